@@ -14,8 +14,12 @@ fn drive_in_memory() -> larder_core::Result<Arc<Drive>> {
     let clock = Clock::system();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?;
     let random = |bytes: &mut [u8]| bytes.fill(0); // used for lock tokens only
-    let deps =
-        DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog: Arc::new(catalog), clock, random };
+    let deps = DriveDeps {
+        chunks: Arc::new(MemoryChunks::default()),
+        catalog: Arc::new(catalog),
+        clock,
+        random,
+    };
     Drive::open(deps, DriveSettings::default())
 }
 
@@ -28,7 +32,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let options = larder_fuse::FuseOptions::new("larder-example");
     if let Some(folder) = std::env::args_os().nth(1) {
         let mounted = larder_fuse::spawn(&drive, Path::new(&folder), &options)?;
-        println!("mounted at {}; stop with: umount {0}", mounted.mountpoint().display());
+        println!(
+            "mounted at {}; stop with: umount {0}",
+            mounted.mountpoint().display()
+        );
         mounted.wait(None);
         return Ok(());
     }
@@ -38,7 +45,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(&file, "hello from a mount\n")?;
     print!("{}", std::fs::read_to_string(&file)?);
     let node = drive.resolve(&larder_core::DrivePath::parse("hello.txt")?)?;
-    println!("the drive stored {} bytes, which every other frontend can read too", node.size_bytes());
+    println!(
+        "the drive stored {} bytes, which every other frontend can read too",
+        node.size_bytes()
+    );
     mounted.unmount()?;
     Ok(())
 }

@@ -20,7 +20,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let clock = Clock::system();
     let catalog = Arc::new(KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?);
     let drive = Drive::open(
-        DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random },
+        DriveDeps {
+            chunks: Arc::new(MemoryChunks::default()),
+            catalog,
+            clock,
+            random,
+        },
         Default::default(),
     )?;
     let service = DavService::new(drive, DavSettings::home(0, 0, random));
@@ -32,11 +37,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let service = service.clone();
         let response = hyper::service::service_fn(move |request| {
             let service = service.clone();
-            let user = User { name: "guest".to_owned(), role: Role::Editor, may_star: true, device: None };
+            let user = User {
+                name: "guest".to_owned(),
+                role: Role::Editor,
+                may_star: true,
+                device: None,
+            };
             async move { Ok::<_, std::convert::Infallible>(service.handle(request, user).await) }
         });
         tokio::spawn(
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), response),
+            hyper::server::conn::http1::Builder::new()
+                .serve_connection(TokioIo::new(stream), response),
         );
     }
 }

@@ -17,9 +17,16 @@ fn random(bytes: &mut [u8]) {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let temporary = tempfile::tempdir()?;
-    let folder = std::env::args_os().nth(1).map_or(temporary.path().join("data"), PathBuf::from);
+    let folder = std::env::args_os()
+        .nth(1)
+        .map_or(temporary.path().join("data"), PathBuf::from);
     let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-    let deps = LogDeps { boot_id, random, key: None, trace: None };
+    let deps = LogDeps {
+        boot_id,
+        random,
+        key: None,
+        trace: None,
+    };
     let store = LogStore::open(&folder, LogSettings::default(), &deps)?;
 
     // The first file is five million random bytes. The second is a copy with one byte prepended.
@@ -44,7 +51,11 @@ fn main() -> Result<(), Box<dyn Error>> {
             read.extend_from_slice(&store.get(id)?); // verified against the chunk's hash
         }
         assert!(read == *file, "the file read back differs");
-        println!("{} bytes in {} chunks: {new_bytes} bytes newly stored", file.len(), ids.len());
+        println!(
+            "{} bytes in {} chunks: {new_bytes} bytes newly stored",
+            file.len(),
+            ids.len()
+        );
     }
     Ok(store.close()?)
 }

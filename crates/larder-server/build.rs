@@ -7,7 +7,10 @@ use std::fs;
 use std::io::{Result, Write};
 use std::path::Path;
 
-#[expect(clippy::disallowed_methods, reason = "Cargo passes the output directory in the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Cargo passes the output directory in the environment"
+)]
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=../../web/dist");
     let dist = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web/dist");

@@ -15,16 +15,26 @@ impl MemoryGroup {
     pub fn new(limit_bytes: u64) -> Option<MemoryGroup> {
         let own = fs::read_to_string("/proc/self/cgroup").ok()?;
         let (parent, limit, swap) = match own.lines().find_map(|line| line.split_once(":memory:")) {
-            Some((_, own)) => {
-                (format!("/sys/fs/cgroup/memory{own}"), "memory.limit_in_bytes", "memory.swappiness")
-            }
+            Some((_, own)) => (
+                format!("/sys/fs/cgroup/memory{own}"),
+                "memory.limit_in_bytes",
+                "memory.swappiness",
+            ),
             // In version 2, a group that contains processes cannot limit its children.
             None => ("/sys/fs/cgroup".to_owned(), "memory.max", "memory.swap.max"),
         };
-        let group =
-            MemoryGroup(tempfile::Builder::new().prefix("larder-test-").tempdir_in(parent).ok()?.keep());
+        let group = MemoryGroup(
+            tempfile::Builder::new()
+                .prefix("larder-test-")
+                .tempdir_in(parent)
+                .ok()?
+                .keep(),
+        );
         let set = |name: &str, value: u64| {
-            File::options().write(true).open(group.0.join(name))?.write_all(value.to_string().as_bytes())
+            File::options()
+                .write(true)
+                .open(group.0.join(name))?
+                .write_all(value.to_string().as_bytes())
         };
         set(limit, limit_bytes).ok()?;
         // This file is missing if the kernel does not support swap.
@@ -42,8 +52,12 @@ impl MemoryGroup {
     /// Returns the number of processes that the kernel has killed for lack of memory.
     pub fn kills(&self) -> u64 {
         let read = |name| fs::read_to_string(self.0.join(name));
-        let events = read("memory.oom_control").or_else(|_| read("memory.events")).expect("the group exists");
-        let count = events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok());
+        let events = read("memory.oom_control")
+            .or_else(|_| read("memory.events"))
+            .expect("the group exists");
+        let count = events
+            .lines()
+            .find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok());
         count.expect("the kernel counts kills")
     }
 }

@@ -38,7 +38,9 @@ impl MachineClock {
         let file = env.path("clock");
         fs::write(&file, "0").expect("the file is written");
         // `TestEnv::with_env_var` needs `'static` strings, so leak them.
-        let leak = |path: &Path| -> &'static str { Box::leak(path.display().to_string().into_boxed_str()) };
+        let leak = |path: &Path| -> &'static str {
+            Box::leak(path.display().to_string().into_boxed_str())
+        };
         let env = env.with_env_var("LD_PRELOAD", leak(&library));
         let env = env.with_env_var("LARDER_TEST_CLOCK", leak(&file));
         (MachineClock(file), env)
@@ -58,6 +60,10 @@ fn compile_library(folder: &Path) -> PathBuf {
     let library = folder.join("clock.so");
     fs::write(&source, LIBRARY_SOURCE).expect("the file is written");
     let files = [&source, &library].map(|path| path.display().to_string());
-    process::ok("cc", &["-shared", "-fPIC", "-O1", "-o", &files[1], &files[0]], 60);
+    process::ok(
+        "cc",
+        &["-shared", "-fPIC", "-O1", "-o", &files[1], &files[0]],
+        60,
+    );
     library
 }

@@ -27,7 +27,18 @@ impl SmallDisk {
     pub fn with_size(path: PathBuf, size_mib: u64) -> SmallDisk {
         std::fs::create_dir_all(&path).expect("the mount point is created");
         let options = format!("size={size_mib}m,mode=0700");
-        ok("mount", &["-t", "tmpfs", "-o", &options, "larder-small-disk", text(&path)], 20);
+        ok(
+            "mount",
+            &[
+                "-t",
+                "tmpfs",
+                "-o",
+                &options,
+                "larder-small-disk",
+                text(&path),
+            ],
+            20,
+        );
         SmallDisk(path)
     }
 
@@ -45,7 +56,10 @@ impl SmallDisk {
         let device = ok("mountpoint", &["-d", text(&self.0)], 20).stdout;
         let stat = std::fs::read_to_string(format!("/sys/dev/block/{}/stat", device.trim()));
         let stat = stat.expect("the disk is a block device");
-        let fields: Vec<u64> = stat.split_whitespace().flat_map(str::parse::<u64>).collect();
+        let fields: Vec<u64> = stat
+            .split_whitespace()
+            .flat_map(str::parse::<u64>)
+            .collect();
         (fields[0], fields[2] * 512)
     }
 
@@ -60,7 +74,8 @@ impl SmallDisk {
         (0..FILL_ATTEMPTS).any(|_| {
             let disk = rustix::fs::statvfs(&self.0).expect("the disk has a size");
             let used = (disk.f_blocks - disk.f_bfree) * disk.f_frsize;
-            self.resize((used + SLACK_BYTES).min(GROWN_DISK_MIB << 20)).is_ok()
+            self.resize((used + SLACK_BYTES).min(GROWN_DISK_MIB << 20))
+                .is_ok()
         })
     }
 

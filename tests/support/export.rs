@@ -14,7 +14,9 @@ const TIMEOUT_SECS: u64 = 600;
 pub fn example_script(name: &str) -> Option<Command> {
     let libraries = super::library("LARDER_TEST_EXPORT_LIBRARIES", "python3")?;
     let mut script = Command::new("python3");
-    script.arg(format!("{}/examples/{name}", env!("CARGO_MANIFEST_DIR"))).env("PYTHONPATH", libraries);
+    script
+        .arg(format!("{}/examples/{name}", env!("CARGO_MANIFEST_DIR")))
+        .env("PYTHONPATH", libraries);
     Some(script)
 }
 
@@ -40,6 +42,11 @@ pub fn export_with_both(env: &TestEnv, key: Option<&Path>) -> Vec<(PathBuf, Proc
 pub fn exported_state(root: &Path) -> BTreeMap<PathBuf, String> {
     snapshot_tree(root, |found| {
         let links = if found.is_file() { found.nlink() } else { 0 };
-        format!("{:o} {}.{:09} {links}", found.mode(), found.mtime(), found.mtime_nsec())
+        format!(
+            "{:o} {}.{:09} {links}",
+            found.mode(),
+            found.mtime(),
+            found.mtime_nsec()
+        )
     })
 }

@@ -26,7 +26,10 @@ pub struct TestResponse {
 impl TestResponse {
     /// Returns the first value of the header `name`.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Returns true for a 2xx status.
@@ -42,7 +45,8 @@ impl TestResponse {
     /// Parses the body. Panics unless it is JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("invalid JSON ({e}): {}", self.text()))
+        serde_json::from_slice(&self.body)
+            .unwrap_or_else(|e| panic!("invalid JSON ({e}): {}", self.text()))
     }
 }
 
@@ -58,27 +62,47 @@ impl Client {
     /// Creates a client for the server at `address`. It connects at the first request.
     pub fn new(address: SocketAddr, user: &str, password: &str) -> Client {
         let authorization = format!("Basic {}", base64(format!("{user}:{password}").as_bytes()));
-        Client { authorization, ..Client::anonymous(address) }
+        Client {
+            authorization,
+            ..Client::anonymous(address)
+        }
     }
 
     /// Creates a client that authenticates with a device token.
     pub fn bearer(address: SocketAddr, token: &str) -> Client {
-        Client { address, authorization: format!("Bearer {token}"), ..Client::anonymous(address) }
+        Client {
+            address,
+            authorization: format!("Bearer {token}"),
+            ..Client::anonymous(address)
+        }
     }
 
     /// Creates a client without credentials.
     pub fn anonymous(address: SocketAddr) -> Client {
-        Client { address, authorization: String::new(), stream: None, timeout: TIMEOUT }
+        Client {
+            address,
+            authorization: String::new(),
+            stream: None,
+            timeout: TIMEOUT,
+        }
     }
 
     /// Points the client at a different server address.
     pub fn with_address(self, address: SocketAddr) -> Client {
-        Client { address, stream: None, ..self }
+        Client {
+            address,
+            stream: None,
+            ..self
+        }
     }
 
     /// Sets the timeout for connecting, reading and writing.
     pub fn with_timeout(self, timeout: Duration) -> Client {
-        Client { timeout, stream: None, ..self }
+        Client {
+            timeout,
+            stream: None,
+            ..self
+        }
     }
 
     /// Returns the value of the Authorization header.
@@ -90,16 +114,30 @@ impl Client {
     /// headers of the first response, which may be 100 Continue. The body is left unread.
     #[track_caller]
     pub fn open(&self, request_line: &str, header_lines: &str) -> (BufReader<TcpStream>, String) {
-        let Client { address, authorization, .. } = self;
+        let Client {
+            address,
+            authorization,
+            ..
+        } = self;
         let mut stream = connect(*address).expect("the client connects");
-        let auth_header =
-            if authorization.is_empty() { "" } else { &format!("Authorization: {authorization}\r\n") };
-        let head = format!("{request_line} HTTP/1.1\r\nHost: {address}\r\n{auth_header}{header_lines}\r\n");
-        stream.get_mut().write_all(head.as_bytes()).expect("the request is sent");
+        let auth_header = if authorization.is_empty() {
+            ""
+        } else {
+            &format!("Authorization: {authorization}\r\n")
+        };
+        let head = format!(
+            "{request_line} HTTP/1.1\r\nHost: {address}\r\n{auth_header}{header_lines}\r\n"
+        );
+        stream
+            .get_mut()
+            .write_all(head.as_bytes())
+            .expect("the request is sent");
         let mut response = String::new();
         while !response.ends_with("\r\n\r\n") {
             assert_ne!(
-                stream.read_line(&mut response).expect("the server responds"),
+                stream
+                    .read_line(&mut response)
+                    .expect("the server responds"),
                 0,
                 "{request_line}: {response}"
             );
@@ -150,8 +188,9 @@ impl Client {
             let stream = self.stream.as_mut().ok_or(ErrorKind::NotConnected)?;
             read_response(stream, method == "HEAD")
         });
-        let should_close =
-            response.as_ref().map_or(true, |response| response.header("connection") == Some("close"));
+        let should_close = response.as_ref().map_or(true, |response| {
+            response.header("connection") == Some("close")
+        });
         if should_close {
             self.stream = None;
         }
@@ -160,10 +199,21 @@ impl Client {
 
     /// Sends a request, and panics unless it succeeds.
     #[track_caller]
-    pub fn ok(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> TestResponse {
+    pub fn ok(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> TestResponse {
         let response = self.send(method, path, headers, body);
         let response = response.unwrap_or_else(|e| panic!("{method} {path}: {e}"));
-        assert!(response.is_success(), "{method} {path}: {} {}", response.status, response.text());
+        assert!(
+            response.is_success(),
+            "{method} {path}: {} {}",
+            response.status,
+            response.text()
+        );
         response
     }
 
@@ -171,11 +221,21 @@ impl Client {
     #[track_caller]
     pub fn metric(&mut self, name: &str) -> u64 {
         let metrics = self.ok("GET", "/metrics", &[], b"").text();
-        let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {metrics}"))
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value
+            .and_then(|value| value.parse().ok())
+            .unwrap_or_else(|| panic!("no {name} in {metrics}"))
     }
 
-    fn request(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<()> {
+    fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Result<()> {
         let stream = self.stream.as_mut().ok_or(ErrorKind::NotConnected)?;
         let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\n", self.address);
         if !self.authorization.is_empty() {
@@ -185,7 +245,9 @@ impl Client {
         for (name, value) in headers {
             head += &format!("{name}: {value}\r\n");
         }
-        stream.get_mut().write_all(&[head.as_bytes(), b"\r\n"].concat())?;
+        stream
+            .get_mut()
+            .write_all(&[head.as_bytes(), b"\r\n"].concat())?;
         stream.get_mut().write_all(body)
     }
 
@@ -198,8 +260,12 @@ impl Client {
             self.request("GET", path, &[], b"")?;
             let mut stream = self.stream.take().ok_or(ErrorKind::NotConnected)?;
             let head = read_head(&mut stream)?;
-            let length = head.header("content-length").and_then(|length| length.parse().ok());
-            let length = length.filter(|_| head.is_success()).ok_or_else(|| Error::other(head.text()))?;
+            let length = head
+                .header("content-length")
+                .and_then(|length| length.parse().ok());
+            let length = length
+                .filter(|_| head.is_success())
+                .ok_or_else(|| Error::other(head.text()))?;
             std::io::copy(&mut stream.take(length), &mut std::io::sink())
         };
         drain().unwrap_or_else(|e| panic!("GET {path}: {e}"))
@@ -208,7 +274,10 @@ impl Client {
 
 /// Returns true if the other side has closed the connection.
 fn is_disconnect(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+    matches!(
+        error.kind(),
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+    )
 }
 
 /// Connects, with a timeout on connecting, reading and writing.
@@ -253,16 +322,24 @@ pub fn read_response(stream: &mut impl BufRead, no_body: bool) -> Result<TestRes
 fn read_head(stream: &mut impl BufRead) -> Result<TestResponse> {
     loop {
         let status = line(stream)?;
-        let code = status.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
+        let code = status
+            .strip_prefix("HTTP/1.1 ")
+            .and_then(|rest| rest.get(..3)?.parse().ok());
         let code: u16 = code.ok_or_else(|| Error::new(ErrorKind::InvalidData, status))?;
         let mut headers = Vec::new();
         loop {
             let text = line(stream)?;
-            let Some((name, value)) = text.split_once(':') else { break };
+            let Some((name, value)) = text.split_once(':') else {
+                break;
+            };
             headers.push((name.to_lowercase(), value.trim().to_string()));
         }
         if code >= 200 {
-            return Ok(TestResponse { status: code, headers, body: Vec::new() });
+            return Ok(TestResponse {
+                status: code,
+                headers,
+                body: Vec::new(),
+            });
         }
     }
 }
@@ -283,7 +360,10 @@ fn body(stream: &mut impl BufRead, response: &TestResponse) -> Result<Vec<u8>> {
             }
         }
     }
-    match response.header("content-length").map(|length| length.parse()) {
+    match response
+        .header("content-length")
+        .map(|length| length.parse())
+    {
         Some(Ok(length)) => {
             body.resize(length, 0);
             stream.read_exact(&mut body)?;
@@ -303,19 +383,28 @@ fn line(stream: &mut impl BufRead) -> Result<String> {
     if bytes.pop() != Some(b'\n') {
         return Err(ErrorKind::UnexpectedEof.into());
     }
-    Ok(String::from_utf8_lossy(&bytes).trim_end_matches('\r').to_string())
+    Ok(String::from_utf8_lossy(&bytes)
+        .trim_end_matches('\r')
+        .to_string())
 }
 
 /// Encodes Base64. Source: RFC 4648 § 4.
 pub fn base64(bytes: &[u8]) -> String {
-    const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const CHARACTERS: &[u8; 64] =
+        b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
     for group in bytes.chunks(3) {
-        let word =
-            group.iter().fold(0u32, |word, byte| word << 8 | u32::from(*byte)) << (8 * (3 - group.len()));
+        let word = group
+            .iter()
+            .fold(0u32, |word, byte| word << 8 | u32::from(*byte))
+            << (8 * (3 - group.len()));
         for index in 0..4 {
             let character = CHARACTERS[(word >> (18 - 6 * index) & 63) as usize];
-            text.push(if index <= group.len() { character.into() } else { '=' });
+            text.push(if index <= group.len() {
+                character.into()
+            } else {
+                '='
+            });
         }
     }
     text

@@ -34,7 +34,9 @@ pub fn missing_requirement(mount: bool, programs: &[&str]) -> Option<String> {
     if mount && !Path::new("/dev/fuse").exists() {
         return Some("there is no /dev/fuse".into());
     }
-    let missing = programs.iter().find(|program| find_program(program).is_none())?;
+    let missing = programs
+        .iter()
+        .find(|program| find_program(program).is_none())?;
     Some(format!("{missing} is not installed"))
 }
 
@@ -56,12 +58,20 @@ const PARTIAL_COPY_FILTERS: [&str; 11] = [
 /// Copies the Rust toolchain to `target`, as an example of real data: about 400 files with 57 MB, or all
 /// 52,000 files with 1.4 GB when scaled up.
 pub fn copy_toolchain(target: &Path) {
-    let filters = if is_scaled_up() { &[][..] } else { &PARTIAL_COPY_FILTERS[..] };
+    let filters = if is_scaled_up() {
+        &[][..]
+    } else {
+        &PARTIAL_COPY_FILTERS[..]
+    };
     let source = process::ok("rustc", &["--print", "sysroot"], 60).stdout;
     let source = format!("{}/", source.trim());
     let target = target.display().to_string();
     let options = ["-a", "--no-owner", "--no-group"];
-    process::ok("rsync", &[&options, filters, &[source.as_str(), &target]].concat(), 300);
+    process::ok(
+        "rsync",
+        &[&options, filters, &[source.as_str(), &target]].concat(),
+        300,
+    );
 }
 
 /// Returns the library directory given by the environment variable `name`. If the directory or `interpreter`
@@ -69,7 +79,9 @@ pub fn copy_toolchain(target: &Path) {
 pub fn library(name: &str, interpreter: &str) -> Option<String> {
     let folder = setting(name).filter(|folder| Path::new(folder).is_dir());
     let missing = || format!("{name} does not point to a library: run tests/run");
-    if let Some(why) = missing_requirement(false, &[interpreter]).or_else(|| folder.is_none().then(missing)) {
+    if let Some(why) =
+        missing_requirement(false, &[interpreter]).or_else(|| folder.is_none().then(missing))
+    {
         skip(&why);
         return None;
     }
@@ -79,7 +91,9 @@ pub fn library(name: &str, interpreter: &str) -> Option<String> {
 /// Looks up `program` in `PATH`, `/usr/sbin` and `/sbin`.
 pub fn find_program(program: &str) -> Option<PathBuf> {
     let path = format!("{}:/usr/sbin:/sbin", setting("PATH").unwrap_or_default());
-    path.split(':').map(|folder| Path::new(folder).join(program)).find(|file| file.is_file())
+    path.split(':')
+        .map(|folder| Path::new(folder).join(program))
+        .find(|file| file.is_file())
 }
 
 /// Polls until `done` is true. Returns false after two minutes, which is ample even on a busy machine. Use
@@ -100,7 +114,8 @@ pub fn within(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
             return false;
         }
         // Many conditions are checked by running a command, so poll less often the longer the wait lasts.
-        let pause = (started.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_millis(100));
+        let pause =
+            (started.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_millis(100));
         let _ = never.recv_timeout(pause);
     }
 }

@@ -54,16 +54,26 @@ impl TestMount {
     }
 
     /// Like [`TestMount::with_options`], but mounts an existing drive.
-    pub fn for_drive(drive: Arc<Drive>, limit_s: u64, change: impl FnOnce(&mut FuseOptions)) -> Option<Self> {
+    pub fn for_drive(
+        drive: Arc<Drive>,
+        limit_s: u64,
+        change: impl FnOnce(&mut FuseOptions),
+    ) -> Option<Self> {
         if !can_mount() {
             return None;
         }
         let mut options = FuseOptions::new("larder-test");
         change(&mut options);
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let mounted = larder_fuse::spawn(&drive, folder.path(), &options).expect("the drive is mounted");
+        let mounted =
+            larder_fuse::spawn(&drive, folder.path(), &options).expect("the drive is mounted");
         let guard = guard(&mounted, limit_s);
-        let mount = Self { drive, mounted: Some(mounted), folder, guard };
+        let mount = Self {
+            drive,
+            mounted: Some(mounted),
+            folder,
+            guard,
+        };
         // Open up the root folder, because its mode determines what other users can access.
         if !options.read_only {
             make_world_writable(mount.folder.path());
@@ -73,8 +83,16 @@ impl TestMount {
 
     /// Returns the path of `name` in the mount; "" is the root folder.
     pub fn path(&self, name: &str) -> PathBuf {
-        let root = self.folder.path().canonicalize().expect("the mount responds");
-        if name.is_empty() { root } else { root.join(name) }
+        let root = self
+            .folder
+            .path()
+            .canonicalize()
+            .expect("the mount responds");
+        if name.is_empty() {
+            root
+        } else {
+            root.join(name)
+        }
     }
 
     /// Returns the drive.
@@ -95,12 +113,24 @@ impl TestMount {
     /// Like [`TestMount::upload`], but as `actor`. The kernel is not notified of changes by [`silent_actor`].
     pub fn upload_as(&self, actor: &Actor, path: &str, bytes: &[u8]) -> Node {
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let parent = self.drive.resolve(&drive_path(folder)).expect("the folder exists").id;
+        let parent = self
+            .drive
+            .resolve(&drive_path(folder))
+            .expect("the folder exists")
+            .id;
         let mut upload = self.drive.upload();
         upload.write(bytes).expect("the bytes are written");
         let name = Name::new(name).expect("the name is valid");
-        let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-        let published = self.change(|_| upload.finish(actor, target)).expect("the upload is published");
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime: None,
+            mode: 0o644,
+        };
+        let published = self
+            .change(|_| upload.finish(actor, target))
+            .expect("the upload is published");
         self.drive.node(published.id).expect("the node exists")
     }
 
@@ -119,7 +149,12 @@ impl TestMount {
     /// Commits operations directly to the drive, which is much faster than a system call for each.
     pub fn commit(&self, ops: &[Op]) {
         for batch in ops.chunks(1000) {
-            let committed = self.drive.commit(&dav_actor(), Vec::new(), batch.to_vec(), Durability::Process);
+            let committed = self.drive.commit(
+                &dav_actor(),
+                Vec::new(),
+                batch.to_vec(),
+                Durability::Process,
+            );
             committed.expect("the change is committed");
         }
         self.settle();
@@ -157,7 +192,10 @@ impl TestMount {
 
     /// Returns the id of the node at `path`.
     pub fn node_id(&self, path: &str) -> NodeId {
-        self.drive.resolve(&drive_path(path)).expect("the path exists").id
+        self.drive
+            .resolve(&drive_path(path))
+            .expect("the path exists")
+            .id
     }
 }
 
@@ -189,21 +227,44 @@ pub fn drive_path(path: &str) -> DrivePath {
 /// Creates a drive in memory.
 pub fn drive_in_memory() -> Arc<Drive> {
     let clock = Clock::system();
-    let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+    let catalog =
+        KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
     let chunks = Arc::new(MemoryChunks::default());
-    let deps = DriveDeps { chunks, catalog: Arc::new(catalog), clock, random };
+    let deps = DriveDeps {
+        chunks,
+        catalog: Arc::new(catalog),
+        clock,
+        random,
+    };
     Drive::open(deps, DriveSettings::default()).expect("the file opens")
 }
 
 /// Creates a drive in `folder`.
 pub fn drive_in(folder: &Path) -> Arc<Drive> {
     let clock = Clock::system();
-    let deps = log::LogDeps { boot_id: "test".to_owned(), random, key: None, trace: None };
-    let store = LogStore::open(folder, log::LogSettings::default(), &deps).expect("the store opens");
+    let deps = log::LogDeps {
+        boot_id: "test".to_owned(),
+        random,
+        key: None,
+        trace: None,
+    };
+    let store =
+        LogStore::open(folder, log::LogSettings::default(), &deps).expect("the store opens");
     let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("the catalog opens");
-    let deps = DriveDeps { chunks: store, catalog: Arc::new(catalog), clock, random };
-    Drive::open(deps, DriveSettings { data_dir: Some(folder.to_owned()), ..DriveSettings::default() })
-        .expect("the file opens")
+    let deps = DriveDeps {
+        chunks: store,
+        catalog: Arc::new(catalog),
+        clock,
+        random,
+    };
+    Drive::open(
+        deps,
+        DriveSettings {
+            data_dir: Some(folder.to_owned()),
+            ..DriveSettings::default()
+        },
+    )
+    .expect("the file opens")
 }
 
 fn random(bytes: &mut [u8]) {
@@ -214,7 +275,13 @@ fn random(bytes: &mut [u8]) {
 /// process could be blocked in the kernel, or have been killed.
 fn guard(mounted: &FuseMount, limit_s: u64) -> Child {
     let child = Command::new("setsid")
-        .args(["sh", "-c", GUARD_SCRIPT, "guard", &mounted.minor().to_string()])
+        .args([
+            "sh",
+            "-c",
+            GUARD_SCRIPT,
+            "guard",
+            &mounted.minor().to_string(),
+        ])
         .arg(mounted.mountpoint())
         .args([limit_s.to_string(), std::process::id().to_string()])
         .current_dir("/")
@@ -226,10 +293,13 @@ fn guard(mounted: &FuseMount, limit_s: u64) -> Child {
 
 /// Returns true if this machine can mount. Otherwise it records the test as skipped, with the reason.
 pub fn can_mount() -> bool {
-    larder_fuse::is_available().map_err(|reason| super::skip(&reason.to_string())).is_ok()
+    larder_fuse::is_available()
+        .map_err(|reason| super::skip(&reason.to_string()))
+        .is_ok()
 }
 
 fn make_world_writable(folder: &Path) {
     use std::os::unix::fs::PermissionsExt;
-    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o777)).expect("mode was changed");
+    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o777))
+        .expect("mode was changed");
 }

@@ -41,8 +41,16 @@ impl ProcessOutput {
 
 impl std::fmt::Display for ProcessOutput {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let outcome = self.status.map_or("timed out".to_string(), |status| status.to_string());
-        write!(f, "{}: {outcome}\n{}\n{}", self.command, tail(&self.stdout), tail(&self.stderr))
+        let outcome = self
+            .status
+            .map_or("timed out".to_string(), |status| status.to_string());
+        write!(
+            f,
+            "{}: {outcome}\n{}\n{}",
+            self.command,
+            tail(&self.stdout),
+            tail(&self.stderr)
+        )
     }
 }
 
@@ -64,9 +72,16 @@ pub struct RunningProcess {
 /// Starts `command`.
 pub fn start(command: &mut Command) -> RunningProcess {
     let name = format!("{command:?}");
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0);
     let mut child = command.spawn().unwrap_or_else(|e| panic!("{name}: {e}"));
-    let output = [read_in_background(child.stdout.take()), read_in_background(child.stderr.take())];
+    let output = [
+        read_in_background(child.stdout.take()),
+        read_in_background(child.stderr.take()),
+    ];
     RunningProcess {
         command: name,
         group: child.id() as i32,
@@ -92,7 +107,9 @@ pub fn on_terminal(command: &Command) -> Command {
     let parts = std::iter::once(command.get_program()).chain(command.get_args());
     let parts: Vec<String> = parts.map(|part| format!("'{}'", part.display())).collect();
     let mut script = Command::new("script");
-    script.args(["-qec", &parts.join(" "), "/dev/null"]).env("TERM", "xterm");
+    script
+        .args(["-qec", &parts.join(" "), "/dev/null"])
+        .env("TERM", "xterm");
     // Otherwise the first start of a server would open the developer's browser.
     script.env_remove("DISPLAY").env_remove("WAYLAND_DISPLAY");
     for (name, value) in command.get_envs() {
@@ -123,7 +140,10 @@ impl RunningProcess {
     /// Waits for the process to exit, or kills it after `timeout_secs` seconds.
     pub fn finish(mut self, timeout_secs: u64) -> ProcessOutput {
         self.input = None;
-        let status = self.exit_status.recv_timeout(Duration::from_secs(timeout_secs)).ok();
+        let status = self
+            .exit_status
+            .recv_timeout(Duration::from_secs(timeout_secs))
+            .ok();
         if status.is_none() {
             self.kill();
         }
@@ -131,7 +151,12 @@ impl RunningProcess {
         // A grandchild may keep the pipe open forever.
         let text = |pipe: &Receiver<String>| pipe.recv_timeout(OUTPUT_TIMEOUT).unwrap_or_default();
         let [stdout, stderr] = [text(&self.output[0]), text(&self.output[1])];
-        ProcessOutput { command: self.command, status, stdout, stderr }
+        ProcessOutput {
+            command: self.command,
+            status,
+            stdout,
+            stderr,
+        }
     }
 
     /// Returns true if the process exits within `wait`.
@@ -163,10 +188,18 @@ pub fn freeze(id: i32) {
     signal(id, libc::SIGSTOP);
     let is_stopped = |thread: DirEntry| {
         let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('T'))
+        stat.rsplit_once(") ")
+            .is_some_and(|(_, fields)| fields.starts_with('T'))
     };
-    let threads = || fs::read_dir(format!("/proc/{id}/task")).expect("the process exists").flatten();
-    assert!(eventually(|| threads().all(is_stopped)), "the process does not stop");
+    let threads = || {
+        fs::read_dir(format!("/proc/{id}/task"))
+            .expect("the process exists")
+            .flatten()
+    };
+    assert!(
+        eventually(|| threads().all(is_stopped)),
+        "the process does not stop"
+    );
 }
 
 /// Reaps `child` in a thread, so that callers can wait for it with a timeout.

@@ -50,13 +50,19 @@ struct Shared {
 impl Proxy {
     /// Starts a proxy that forwards to `target`.
     pub fn start(target: SocketAddr) -> Proxy {
-        Self::with_listener(TcpListener::bind("127.0.0.1:0").expect("a port is free"), target)
+        Self::with_listener(
+            TcpListener::bind("127.0.0.1:0").expect("a port is free"),
+            target,
+        )
     }
 
     /// Starts a proxy that forwards connections from `listener` to `target`.
     pub fn with_listener(listener: TcpListener, target: SocketAddr) -> Proxy {
         let address = listener.local_addr().expect("the address is bound");
-        let shared = Arc::new(Shared { target: Mutex::new(Some(target)), ..Shared::default() });
+        let shared = Arc::new(Shared {
+            target: Mutex::new(Some(target)),
+            ..Shared::default()
+        });
         let serving = shared.clone();
         // The thread runs until the test process exits.
         std::thread::spawn(move || {
@@ -144,7 +150,11 @@ impl Proxy {
 
     /// Records the traffic from now on. Returns what was recorded since the last call.
     pub fn record(&self) -> Vec<u8> {
-        self.shared.recorded.lock().replace(Vec::new()).unwrap_or_default()
+        self.shared
+            .recorded
+            .lock()
+            .replace(Vec::new())
+            .unwrap_or_default()
     }
 }
 
@@ -161,7 +171,8 @@ impl Shared {
     fn forward(self: &Arc<Self>, device: TcpStream) {
         // Hold the lock until the connection is registered, or `redirect` could miss it.
         let target = self.target.lock();
-        let server = target.and_then(|target| TcpStream::connect_timeout(&target, CONNECT_TIMEOUT).ok());
+        let server =
+            target.and_then(|target| TcpStream::connect_timeout(&target, CONNECT_TIMEOUT).ok());
         let Some(server) = server else { return };
         let ends = [Arc::new(device), Arc::new(server)];
         self.streams.lock().extend(ends.clone());
@@ -185,11 +196,17 @@ impl Shared {
             if !to_device && contains(&buffer[..len], " HTTP/1.1") {
                 self.requests.fetch_add(1, Ordering::Relaxed);
                 let dropped_path = *self.dropped_path.lock();
-                if dropped_path.is_some_and(|path| contains(&buffer[..len], &format!("{path} HTTP/1.1"))) {
+                if dropped_path
+                    .is_some_and(|path| contains(&buffer[..len], &format!("{path} HTTP/1.1")))
+                {
                     break;
                 }
             }
-            let transferred = if to_device { &self.bytes_to_devices } else { &self.bytes_to_server };
+            let transferred = if to_device {
+                &self.bytes_to_devices
+            } else {
+                &self.bytes_to_server
+            };
             let mut limits = self.limits.lock();
             while limits[usize::from(to_device)]
                 .is_some_and(|limit| transferred.load(Ordering::Relaxed) >= limit)
@@ -206,22 +223,33 @@ impl Shared {
             if let Some(recorded) = self.recorded.lock().as_mut() {
                 recorded.extend_from_slice(&buffer[..len]);
             }
-            let edited = self.replacement.lock().map(|replacement| replace_all(&buffer[..len], replacement));
-            if (&**to).write_all(edited.as_deref().unwrap_or(&buffer[..len])).is_err() {
+            let edited = self
+                .replacement
+                .lock()
+                .map(|replacement| replace_all(&buffer[..len], replacement));
+            if (&**to)
+                .write_all(edited.as_deref().unwrap_or(&buffer[..len]))
+                .is_err()
+            {
                 break;
             }
         }
-        self.closed_connections.fetch_add(u64::from(!to_device), Ordering::Relaxed);
+        self.closed_connections
+            .fetch_add(u64::from(!to_device), Ordering::Relaxed);
         let _ = from.shutdown(Shutdown::Both);
         let _ = to.shutdown(Shutdown::Both);
         // Close both sockets. While one stays open, its peer may block sending data that is never read.
-        self.streams.lock().retain(|end| !Arc::ptr_eq(end, from) && !Arc::ptr_eq(end, to));
+        self.streams
+            .lock()
+            .retain(|end| !Arc::ptr_eq(end, from) && !Arc::ptr_eq(end, to));
     }
 
     /// Returns true if the next read of file content should be corrupted, and decrements the remaining count.
     fn should_corrupt(&self) -> bool {
         let decrement = |decrement: u64| decrement.checked_sub(1);
-        self.reads_to_corrupt.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
+        self.reads_to_corrupt
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
+            .is_ok()
     }
 }
 

@@ -32,7 +32,11 @@ impl Transfer {
     pub fn measure(transfer: impl FnOnce() -> usize) -> Transfer {
         let started = Instant::now();
         let bytes = transfer();
-        Transfer { bytes, started, finished: Instant::now() }
+        Transfer {
+            bytes,
+            started,
+            finished: Instant::now(),
+        }
     }
 
     /// Returns the rate in bytes per second.
@@ -45,9 +49,20 @@ impl Transfer {
 /// Summing the individual rates would overestimate the combined rate, because no transfer lasts the whole
 /// time.
 fn total(transfers: &[Transfer]) -> (f64, f64) {
-    let started = transfers.iter().map(|transfer| transfer.started).min().expect("there is a transfer");
-    let finished = transfers.iter().map(|transfer| transfer.finished).max().expect("there is a transfer");
-    let bytes = transfers.iter().map(|transfer| transfer.bytes).sum::<usize>();
+    let started = transfers
+        .iter()
+        .map(|transfer| transfer.started)
+        .min()
+        .expect("there is a transfer");
+    let finished = transfers
+        .iter()
+        .map(|transfer| transfer.finished)
+        .max()
+        .expect("there is a transfer");
+    let bytes = transfers
+        .iter()
+        .map(|transfer| transfer.bytes)
+        .sum::<usize>();
     (bytes as f64, (finished - started).as_secs_f64())
 }
 
@@ -62,7 +77,10 @@ pub fn assert_rate_limited(limit: f64, mut measure: impl FnMut() -> Vec<Transfer
         let (bytes, seconds) = total(&transfers);
         let rates: Vec<_> = transfers.iter().map(Transfer::rate).collect();
         let allowed = limit * (seconds * (1.0 + TOLERANCE) + BURST_SECS) + GRANT_SLACK_BYTES;
-        assert!(bytes < allowed, "{bytes} bytes in {seconds:.3} s exceed {limit}: {rates:?}");
+        assert!(
+            bytes < allowed,
+            "{bytes} bytes in {seconds:.3} s exceed {limit}: {rates:?}"
+        );
         let slowest = rates.iter().copied().fold(f64::INFINITY, f64::min);
         let fastest = rates.iter().copied().fold(0.0, f64::max);
         if bytes / seconds > limit * MIN_RATE_FRACTION && slowest > fastest * MIN_RATE_FRACTION {

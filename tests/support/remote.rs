@@ -60,7 +60,14 @@ impl RemoteWorld {
     /// Like `RemoteWorld::new`, but the server also mounts its drive, and runs in its own network namespace
     /// if permitted.
     pub fn in_own_network() -> Option<RemoteWorld> {
-        Self::start(|| TestEnv::new().with_mount(TEST_TIMEOUT_SECS).in_own_network(), &[])
+        Self::start(
+            || {
+                TestEnv::new()
+                    .with_mount(TEST_TIMEOUT_SECS)
+                    .in_own_network()
+            },
+            &[],
+        )
     }
 
     fn start(server_env: impl FnOnce() -> TestEnv, arguments: &[&str]) -> Option<RemoteWorld> {
@@ -71,10 +78,18 @@ impl RemoteWorld {
         let server_env = server_env();
         let server = server_env.start();
         let proxy = Proxy::start(server.address());
-        let device = TestEnv::new().with_mount(TEST_TIMEOUT_SECS).with_args(arguments);
+        let device = TestEnv::new()
+            .with_mount(TEST_TIMEOUT_SECS)
+            .with_args(arguments);
         device.log_in(proxy.address());
         let random = RefCell::new(Random::seeded());
-        Some(RemoteWorld { device, server_env, server: Some(server), proxy, random })
+        Some(RemoteWorld {
+            device,
+            server_env,
+            server: Some(server),
+            proxy,
+            random,
+        })
     }
 
     /// Mounts the server's drive on the device.
@@ -92,12 +107,16 @@ impl RemoteWorld {
 
     /// Uploads a file to the server.
     pub fn put(&self, path: &str, body: &[u8]) {
-        self.server().client().ok("PUT", &format!("/dav/home/{path}"), &[], body);
+        self.server()
+            .client()
+            .ok("PUT", &format!("/dav/home/{path}"), &[], body);
     }
 
     /// Sends a request without a body to the server.
     pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)]) {
-        self.server().client().ok(method, &format!("/dav/home/{path}"), headers, b"");
+        self.server()
+            .client()
+            .ok(method, &format!("/dav/home/{path}"), headers, b"");
     }
 
     /// Returns the server.
@@ -122,7 +141,11 @@ impl RemoteWorld {
         while idle_intervals < IDLE_INTERVALS {
             let _ = never.recv_timeout(IDLE_INTERVAL);
             let current = self.proxy.bytes_to_devices();
-            idle_intervals = if current == before { idle_intervals + 1 } else { 0 };
+            idle_intervals = if current == before {
+                idle_intervals + 1
+            } else {
+                0
+            };
             before = current;
         }
         before
@@ -159,7 +182,13 @@ impl RemoteWorld {
 pub fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("the folder is listed");
     let mut names: Vec<String> = entries
-        .map(|entry| entry.expect("the entry is readable").file_name().to_string_lossy().into_owned())
+        .map(|entry| {
+            entry
+                .expect("the entry is readable")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        })
         .collect();
     names.sort_unstable();
     names

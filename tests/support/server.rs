@@ -25,7 +25,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Returns the path of the binary under test: `LARDER_TEST_BINARY`, or else the one from the same build.
 pub fn binary() -> &'static str {
     static PATH: OnceLock<String> = OnceLock::new();
-    PATH.get_or_init(|| setting("LARDER_TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_larder").into()))
+    PATH.get_or_init(|| {
+        setting("LARDER_TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_larder").into())
+    })
 }
 
 /// A process whose output is read line by line while it runs. Dropping it kills the process.
@@ -38,15 +40,25 @@ pub struct LineProcess {
 impl LineProcess {
     /// Starts `command`.
     pub fn start(command: &mut Command) -> LineProcess {
-        let mut child =
-            command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the process starts");
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the process starts");
         let id = child.id() as i32;
         let stdout = BufReader::new(child.stdout.take().expect("the output is piped"));
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
-            stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+            stdout
+                .lines()
+                .map_while(Result::ok)
+                .try_for_each(|line| sender.send(line))
         });
-        LineProcess { id, exit_status: Some(reap_in_background(child)), lines }
+        LineProcess {
+            id,
+            exit_status: Some(reap_in_background(child)),
+            lines,
+        }
     }
 
     /// Returns the process id.
@@ -57,14 +69,22 @@ impl LineProcess {
     /// Returns the next line. Panics if none arrives within `timeout_secs` seconds.
     #[track_caller]
     pub fn line(&self, timeout_secs: u64) -> String {
-        self.lines.recv_timeout(Duration::from_secs(timeout_secs)).expect("the line arrives in time")
+        self.lines
+            .recv_timeout(Duration::from_secs(timeout_secs))
+            .expect("the line arrives in time")
     }
 
     /// Waits for the process to exit, and returns its status.
     #[track_caller]
     pub fn exit_status(mut self) -> ExitStatus {
-        let exit_status = self.exit_status.take().expect("taken once").recv_timeout(SHUTDOWN_TIMEOUT);
-        exit_status.expect("the process exits after SIGTERM").expect("waiting for the child succeeds")
+        let exit_status = self
+            .exit_status
+            .take()
+            .expect("taken once")
+            .recv_timeout(SHUTDOWN_TIMEOUT);
+        exit_status
+            .expect("the process exits after SIGTERM")
+            .expect("waiting for the child succeeds")
     }
 
     fn kill(&mut self) {
@@ -125,7 +145,8 @@ impl TestEnv {
 
     /// Adds arguments for servers.
     pub fn with_args(mut self, arguments: &[&str]) -> TestEnv {
-        self.arguments.extend(arguments.iter().map(ToString::to_string));
+        self.arguments
+            .extend(arguments.iter().map(ToString::to_string));
         self
     }
 
@@ -161,12 +182,17 @@ impl TestEnv {
 
     /// Returns the group that was given to [`TestEnv::in_memory_group`].
     pub fn memory_group(&self) -> &MemoryGroup {
-        self.memory_group.as_ref().expect("the environment has a memory limit")
+        self.memory_group
+            .as_ref()
+            .expect("the environment has a memory limit")
     }
 
     /// Wraps `command` to run in the namespace, if there is one.
     pub fn wrap_in_namespace(&self, command: Command) -> Command {
-        self.namespace.as_ref().map(|namespace| namespace.enter(&command)).unwrap_or(command)
+        self.namespace
+            .as_ref()
+            .map(|namespace| namespace.enter(&command))
+            .unwrap_or(command)
     }
 
     /// Gives all commands a configuration file with this content.
@@ -202,7 +228,14 @@ impl TestEnv {
     /// inherit the open file, and a file that is open for writing cannot be executed.
     pub fn copy_binary(&self) -> PathBuf {
         let program = self.path("larder");
-        process::ok("cp", &[binary(), program.to_str().expect("the temporary path is UTF-8")], 60);
+        process::ok(
+            "cp",
+            &[
+                binary(),
+                program.to_str().expect("the temporary path is UTF-8"),
+            ],
+            60,
+        );
         program
     }
 
@@ -215,14 +248,20 @@ impl TestEnv {
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(binary());
         command.args(arguments).arg("--data").arg(self.data_dir());
-        command.env("HOME", self.path("home")).env("LARDER_ADMIN_PASSWORD", PASSWORD);
+        command
+            .env("HOME", self.path("home"))
+            .env("LARDER_ADMIN_PASSWORD", PASSWORD);
         if self.config_path().exists() {
             command.env("LARDER_CONFIG", self.config_path());
         }
         command.envs(self.env_vars.iter().copied());
-        for variable in
-            ["XDG_DATA_HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "NOTIFY_SOCKET"]
-        {
+        for variable in [
+            "XDG_DATA_HOME",
+            "XDG_CACHE_HOME",
+            "XDG_CONFIG_HOME",
+            "XDG_RUNTIME_DIR",
+            "NOTIFY_SOCKET",
+        ] {
             command.env_remove(variable);
         }
         command
@@ -236,14 +275,18 @@ impl TestEnv {
     /// Runs `larder … --json`, and returns the parsed output. Panics unless the command succeeds.
     #[track_caller]
     pub fn json(&self, arguments: &[&str], timeout_secs: u64) -> serde_json::Value {
-        let output = self.run(&[arguments, &["--json"]].concat(), timeout_secs).ok();
-        serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("invalid JSON ({e}): {output}"))
+        let output = self
+            .run(&[arguments, &["--json"]].concat(), timeout_secs)
+            .ok();
+        serde_json::from_str(&output.stdout)
+            .unwrap_or_else(|e| panic!("invalid JSON ({e}): {output}"))
     }
 
     /// Starts a server and waits until it is ready.
     #[track_caller]
     pub fn start(&self) -> Server {
-        self.try_start().unwrap_or_else(|reason| panic!("{reason}\n{}", self.log()))
+        self.try_start()
+            .unwrap_or_else(|reason| panic!("{reason}\n{}", self.log()))
     }
 
     /// Starts a server and waits until it is ready.
@@ -270,10 +313,19 @@ impl TestEnv {
     /// Logs in to the server at `address` with the given user name and password.
     #[track_caller]
     pub fn log_in_as(&self, address: SocketAddr, [user, password]: [&str; 2]) {
-        let login = &["login", &format!("http://{address}"), "--user", user, "--password-stdin"];
+        let login = &[
+            "login",
+            &format!("http://{address}"),
+            "--user",
+            user,
+            "--password-stdin",
+        ];
         let mut login = self.command(login);
         login.args(self.namespace.as_ref().map(|_| "--insecure-http"));
-        process::start(&mut self.wrap_in_namespace(login)).feed(password.as_bytes()).finish(60).ok();
+        process::start(&mut self.wrap_in_namespace(login))
+            .feed(password.as_bytes())
+            .finish(60)
+            .ok();
     }
 
     /// Mounts the `home` project of the server at `address`, and waits until the mount is ready.
@@ -297,11 +349,16 @@ impl TestEnv {
     /// Starts mounting the `home` project of the server at `address`, and kills the process after `lifetime`,
     /// whether or not the mount is ready.
     pub fn mount_and_kill(&self, address: SocketAddr, lifetime: Duration) {
-        self.spawn_command(&mut self.mount_command(&format!("http://{address}/home"))).kill_after(lifetime);
+        self.spawn_command(&mut self.mount_command(&format!("http://{address}/home")))
+            .kill_after(lifetime);
     }
 
     fn mount_command(&self, project: &str) -> Command {
-        let point = self.watchdog.as_ref().expect("the environment was created with a mount").point();
+        let point = self
+            .watchdog
+            .as_ref()
+            .expect("the environment was created with a mount")
+            .point();
         let mut command = self.command(&["mount", project]);
         command.arg(point).args(&self.arguments);
         self.wrap_in_namespace(command)
@@ -322,7 +379,9 @@ impl TestEnv {
             return self.spawn_command(command.args(["--listen", &listen]).args(&self.arguments));
         };
         let listen = SocketAddr::new(namespace.address(), self.port).to_string();
-        command.args(["--listen", &listen, "--insecure-http"]).args(&self.arguments);
+        command
+            .args(["--listen", &listen, "--insecure-http"])
+            .args(&self.arguments);
         self.spawn_command(&mut namespace.enter(&command))
     }
 
@@ -330,8 +389,15 @@ impl TestEnv {
         if let Some(group) = &self.memory_group {
             group.add(command);
         }
-        let log = OpenOptions::new().create(true).append(true).open(self.log_file()).expect("the log opens");
-        Server { process: LineProcess::start(command.stderr(log)), address: ([127, 0, 0, 1], 0).into() }
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log_file())
+            .expect("the log opens");
+        Server {
+            process: LineProcess::start(command.stderr(log)),
+            address: ([127, 0, 0, 1], 0).into(),
+        }
     }
 
     fn log_file(&self) -> PathBuf {
@@ -402,11 +468,17 @@ impl Server {
     /// Returns the memory use of the process in KiB. `field` is `VmRSS:` for the current value or `VmHWM:`
     /// for the peak. Source: proc_pid_status(5).
     pub fn status_kib(&self, field: &str) -> u64 {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.id())).expect("the status is read");
-        let value =
-            status.lines().find_map(|line| line.strip_prefix(field)).expect("the status has the field");
-        value.trim().trim_end_matches(" kB").parse().expect("the text is a number")
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.id()))
+            .expect("the status is read");
+        let value = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field))
+            .expect("the status has the field");
+        value
+            .trim()
+            .trim_end_matches(" kB")
+            .parse()
+            .expect("the text is a number")
     }
 
     /// Kills the process after `lifetime`, unless it has exited before.
@@ -441,6 +513,9 @@ impl Server {
 
 /// Returns the address in the first URL of a line.
 fn parse_address(line: &str) -> Option<SocketAddr> {
-    let rest = line.split_once("http://").or_else(|| line.split_once("https://"))?.1;
+    let rest = line
+        .split_once("http://")
+        .or_else(|| line.split_once("https://"))?
+        .1;
     rest.split(['/', ' ', '\'', '"']).next()?.parse().ok()
 }

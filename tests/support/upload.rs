@@ -36,7 +36,12 @@ impl<'a> Upload<'a> {
         content: &'a [u8],
     ) -> Upload<'a> {
         let dav_path = format!("/dav/{project}/{name}");
-        let mut upload = Upload { login, dav_path, api_path: String::new(), content };
+        let mut upload = Upload {
+            login,
+            dav_path,
+            api_path: String::new(),
+            content,
+        };
         let request = json!({
             "project": project,
             "file_name": name,
@@ -44,9 +49,16 @@ impl<'a> Upload<'a> {
             "chunk_size": CHUNK_BYTES,
         });
         let request = request.to_string();
-        let started = upload.client(server).ok("POST", "/api/sync/upload/start", &[JSON], request.as_bytes());
+        let started = upload.client(server).ok(
+            "POST",
+            "/api/sync/upload/start",
+            &[JSON],
+            request.as_bytes(),
+        );
         let started = started.json();
-        let id = started["upload_id"].as_str().unwrap_or_else(|| panic!("no id in {started}"));
+        let id = started["upload_id"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no id in {started}"));
         upload.api_path = format!("/api/sync/upload/{id}");
         upload
     }
@@ -58,16 +70,32 @@ impl<'a> Upload<'a> {
 
     /// Returns the numbers of the chunks that the server does not have.
     fn missing(&self, client: &mut Client) -> Vec<u64> {
-        let resumed = client.ok("POST", &format!("{}/resume", self.api_path), &[JSON], b"{}").json();
+        let resumed = client
+            .ok("POST", &format!("{}/resume", self.api_path), &[JSON], b"{}")
+            .json();
         let number = |value: &Value| value.as_u64().expect("the value is a number");
-        let ranges = resumed["missing_ranges"].as_array().expect("there is a list").iter();
-        ranges.flat_map(|range| number(&range["first"])..=number(&range["last"])).collect()
+        let ranges = resumed["missing_ranges"]
+            .as_array()
+            .expect("there is a list")
+            .iter();
+        ranges
+            .flat_map(|range| number(&range["first"])..=number(&range["last"]))
+            .collect()
     }
 
     fn send(&self, client: &mut Client, number: u64) -> io::Result<TestResponse> {
-        let chunk = self.content.chunks(CHUNK_BYTES).nth(number as usize).expect("the chunk is in the file");
+        let chunk = self
+            .content
+            .chunks(CHUNK_BYTES)
+            .nth(number as usize)
+            .expect("the chunk is in the file");
         let headers = [("Content-Type", "application/octet-stream")];
-        client.send("POST", &format!("{}/chunk/{number}", self.api_path), &headers, chunk)
+        client.send(
+            "POST",
+            &format!("{}/chunk/{number}", self.api_path),
+            &headers,
+            chunk,
+        )
     }
 
     /// Sends these chunks over several connections, and kills the server once half of them are acknowledged.
@@ -82,7 +110,9 @@ impl<'a> Upload<'a> {
                 let next = &next;
                 scope.spawn(move || {
                     while let Some(number) = numbers.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let Ok(response) = self.send(&mut client, *number) else { return };
+                        let Ok(response) = self.send(&mut client, *number) else {
+                            return;
+                        };
                         assert_eq!(response.status, 200, "chunk {number}: {}", response.text());
                         ack_sender.send(*number).expect("the receiver is alive");
                     }
@@ -104,7 +134,10 @@ impl<'a> Upload<'a> {
         let lost = std::thread::scope(|scope| {
             let mut client = self.client(server).with_address(proxy.address());
             let sending = scope.spawn(move || self.send(&mut client, last));
-            assert!(eventually(|| proxy.is_paused()), "the server did not respond");
+            assert!(
+                eventually(|| proxy.is_paused()),
+                "the server did not respond"
+            );
             proxy.redirect(None);
             proxy.pause_at(None);
             sending.join().expect("the client does not panic")
@@ -126,21 +159,41 @@ impl<'a> Upload<'a> {
         let missing = self.missing(&mut client);
         let (last, others) = missing.split_last().expect("chunks are missing");
         for number in others {
-            assert_eq!(self.send(&mut client, *number).expect("the server responds").status, 200);
+            assert_eq!(
+                self.send(&mut client, *number)
+                    .expect("the server responds")
+                    .status,
+                200
+            );
         }
-        assert_eq!(client.send("GET", &self.dav_path, &[], b"").expect("the server responds").status, 404);
+        assert_eq!(
+            client
+                .send("GET", &self.dav_path, &[], b"")
+                .expect("the server responds")
+                .status,
+            404
+        );
 
         self.lose_response(&server, *last);
-        let progress = client.ok("GET", &format!("{}/progress", self.api_path), &[], b"").json();
+        let progress = client
+            .ok("GET", &format!("{}/progress", self.api_path), &[], b"")
+            .json();
         assert!(progress["file"]["path"].is_string(), "{progress}");
         for number in [*last, *last, 0] {
             let repeated = self.send(&mut client, number).expect("the server responds");
             assert_eq!(repeated.status, 200, "{}", repeated.text());
             let repeated = repeated.json();
-            assert_eq!((&repeated["completed"], &repeated["file"]), (&json!(true), &progress["file"]));
+            assert_eq!(
+                (&repeated["completed"], &repeated["file"]),
+                (&json!(true), &progress["file"])
+            );
         }
         let stored = client.ok("GET", &self.dav_path, &[], b"").body;
-        assert!(stored == self.content, "{} has the wrong content", self.dav_path);
+        assert!(
+            stored == self.content,
+            "{} has the wrong content",
+            self.dav_path
+        );
         server
     }
 }

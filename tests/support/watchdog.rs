@@ -40,7 +40,12 @@ impl Watchdog {
                 wait = Duration::from_secs(1);
             }
         });
-        Watchdog { point: point.to_path_buf(), stop: Some(stop), thread: Some(thread), fired }
+        Watchdog {
+            point: point.to_path_buf(),
+            stop: Some(stop),
+            thread: Some(thread),
+            fired,
+        }
     }
 
     /// Returns the mount point.
@@ -63,14 +68,18 @@ impl Drop for Watchdog {
             }
         }
         if self.fired.load(Ordering::SeqCst) && !std::thread::panicking() {
-            panic!("the watchdog had to abort the mount at {}", self.point.display());
+            panic!(
+                "the watchdog had to abort the mount at {}",
+                self.point.display()
+            );
         }
     }
 }
 
 /// Removes the topmost mount at `point` without waiting for its server.
 pub fn detach(point: &Path) {
-    let commands: [(&str, &[&str]); 2] = [("umount", &["-l"]), ("fusermount3", &["-u", "-z", "-q"])];
+    let commands: [(&str, &[&str]); 2] =
+        [("umount", &["-l"]), ("fusermount3", &["-u", "-z", "-q"])];
     for (program, arguments) in commands {
         let mut command = std::process::Command::new(program);
         if super::process::run(command.args(arguments).arg(point), 10).code() == 0 {
@@ -99,10 +108,18 @@ fn mounts_below(point: &Path) -> Vec<(u32, PathBuf)> {
 }
 
 fn abort(point: &Path) {
-    mounts_below(point).into_iter().for_each(|(minor, _)| abort_connection(minor));
-    if !Path::new("/sys/fs/fuse/connections").read_dir().is_ok_and(|mut dir| dir.next().is_some()) {
+    mounts_below(point)
+        .into_iter()
+        .for_each(|(minor, _)| abort_connection(minor));
+    if !Path::new("/sys/fs/fuse/connections")
+        .read_dir()
+        .is_ok_and(|mut dir| dir.next().is_some())
+    {
         // fusectl is not mounted here. umount(2) with MNT_FORCE aborts the connection, too.
-        super::process::run(std::process::Command::new("umount").arg("-f").arg(point), 10);
+        super::process::run(
+            std::process::Command::new("umount").arg("-f").arg(point),
+            10,
+        );
     }
 }
 

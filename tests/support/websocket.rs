@@ -42,21 +42,34 @@ impl WebSocket {
 
     /// Like [`WebSocket::send`], for plain text.
     pub fn send_text(&mut self, text: &str) {
-        let length = u16::try_from(text.len()).expect("the message is under 64 KiB").to_be_bytes();
-        let length = if text.len() < 126 { vec![0x80 | length[1]] } else { [&[0xfe], &length[..]].concat() };
+        let length = u16::try_from(text.len())
+            .expect("the message is under 64 KiB")
+            .to_be_bytes();
+        let length = if text.len() < 126 {
+            vec![0x80 | length[1]]
+        } else {
+            [&[0xfe], &length[..]].concat()
+        };
         let frame = [&[TEXT], &length[..], &[0; 4], text.as_bytes()].concat();
-        self.0.get_mut().write_all(&frame).expect("the connection is open");
+        self.0
+            .get_mut()
+            .write_all(&frame)
+            .expect("the connection is open");
     }
 
     /// Sends a pong, to show the server that the client is alive.
     pub fn pong(&mut self) {
-        self.0.get_mut().write_all(&PONG).expect("the connection is open");
+        self.0
+            .get_mut()
+            .write_all(&PONG)
+            .expect("the connection is open");
     }
 
     /// Waits for the next text message and parses it as JSON. Responds to pings in the meantime.
     #[track_caller]
     pub fn message(&mut self) -> Value {
-        serde_json::from_str(&self.text().expect("the socket is open")).expect("the content is valid JSON")
+        serde_json::from_str(&self.text().expect("the socket is open"))
+            .expect("the content is valid JSON")
     }
 
     /// Like [`WebSocket::message`], for plain text. Returns `None` if the server closes the socket.
@@ -66,14 +79,19 @@ impl WebSocket {
             let mut header = [0; 2];
             self.0.read_exact(&mut header).expect("the frame is read");
             let mut length = usize::from(header[1]);
-            assert!(length < 127, "expected an unmasked frame under 64 KiB: {header:?}");
+            assert!(
+                length < 127,
+                "expected an unmasked frame under 64 KiB: {header:?}"
+            );
             if length == 126 {
                 let mut bytes = [0; 2];
                 self.0.read_exact(&mut bytes).expect("the length is read");
                 length = u16::from_be_bytes(bytes).into();
             }
             let mut body = vec![0; length];
-            self.0.read_exact(&mut body).expect("the whole frame is read");
+            self.0
+                .read_exact(&mut body)
+                .expect("the whole frame is read");
             if header[0] == TEXT {
                 return Some(String::from_utf8(body).expect("the text is valid UTF-8"));
             }

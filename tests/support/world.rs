@@ -21,7 +21,8 @@ const PUSH_TIMEOUT_SECS: &str = "240";
 const PUSH_PROCESS_TIMEOUT_SECS: u64 = 270;
 /// Error codes for an item that was removed or replaced after its folder was listed, which happens while a
 /// device applies remote changes.
-const CONCURRENT_REMOVAL_ERRNOS: [i32; 4] = [libc::ENOENT, libc::ENOTDIR, libc::EISDIR, libc::ESTALE];
+const CONCURRENT_REMOVAL_ERRNOS: [i32; 4] =
+    [libc::ENOENT, libc::ENOTDIR, libc::EISDIR, libc::ESTALE];
 
 /// Returns the time limit of a device's mount, in seconds.
 fn mount_timeout_secs() -> u64 {
@@ -64,7 +65,12 @@ impl World {
     pub fn start_in(server_env: TestEnv) -> World {
         let server = server_env.start();
         let proxy = Proxy::start(server.address());
-        World { server_env, server: Some(server), proxy, random: RefCell::new(Random::seeded()) }
+        World {
+            server_env,
+            server: Some(server),
+            proxy,
+            random: RefCell::new(Random::seeded()),
+        }
     }
 
     pub fn device(&self) -> Device {
@@ -73,19 +79,26 @@ impl World {
 
     /// Like [`World::device`], with extra arguments for `larder mount`.
     pub fn device_with_args(&self, arguments: &[&str]) -> Device {
-        let env = TestEnv::new().with_mount(mount_timeout_secs()).with_args(arguments);
+        let env = TestEnv::new()
+            .with_mount(mount_timeout_secs())
+            .with_args(arguments);
         env.log_in(self.proxy.address());
         let mut device = Device { env, process: None };
         device.mount(self);
         // List the folder once, so that the device has its entries cached whatever happens next.
-        fs::read_dir(device.env.mount_point()).expect("the folder is listed").for_each(drop);
+        fs::read_dir(device.env.mount_point())
+            .expect("the folder is listed")
+            .for_each(drop);
         device
     }
 
     /// Creates the user `add_user_args` with `role`, and starts a device logged in as that user.
     pub fn device_with_role(&self, role: &str) -> Device {
         let add_user_args = ["user", "add", "guest", "--role", role, "--password-stdin"];
-        process::start(&mut self.server_env.command(&add_user_args)).feed(b"of the guest").finish(60).ok();
+        process::start(&mut self.server_env.command(&add_user_args))
+            .feed(b"of the guest")
+            .finish(60)
+            .ok();
         let env = TestEnv::new().with_mount(mount_timeout_secs());
         env.log_in_as(self.proxy.address(), ["guest", "of the guest"]);
         let mut device = Device { env, process: None };
@@ -119,7 +132,10 @@ impl World {
     }
 
     pub fn get(&self, path: &str) -> Vec<u8> {
-        self.server().client().ok("GET", &format!("/dav/home/{path}"), &[], b"").body
+        self.server()
+            .client()
+            .ok("GET", &format!("/dav/home/{path}"), &[], b"")
+            .body
     }
 
     pub fn shut_down(mut self, devices: Vec<Device>) {
@@ -133,7 +149,8 @@ impl Device {
     #[track_caller]
     pub fn mount(&mut self, world: &World) {
         let mounted = self.env.mount_home(world.proxy.address());
-        self.process = Some(mounted.unwrap_or_else(|reason| panic!("{reason}\n{}", self.env.log())));
+        self.process =
+            Some(mounted.unwrap_or_else(|reason| panic!("{reason}\n{}", self.env.log())));
     }
 
     /// Stops the device cleanly.
@@ -152,7 +169,8 @@ impl Device {
     }
 
     pub fn write(&self, name: &str, content: &[u8]) {
-        fs::write(self.path(name), content).unwrap_or_else(|e| panic!("{name}: {e}\n{}", self.env.log()));
+        fs::write(self.path(name), content)
+            .unwrap_or_else(|e| panic!("{name}: {e}\n{}", self.env.log()));
     }
 
     pub fn read(&self, name: &str) -> Vec<u8> {
@@ -172,14 +190,20 @@ impl Device {
     }
 
     pub fn pending_changes(&self) -> u64 {
-        self.push_status()["changes"].as_u64().expect("the value is a number")
+        self.push_status()["changes"]
+            .as_u64()
+            .expect("the value is a number")
     }
 
     /// Returns the names in the mount, sorted.
     pub fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(self.env.mount_point()).expect("the folder is listed");
-        let name = |entry: std::io::Result<fs::DirEntry>| entry.expect("the entry is readable").file_name();
-        let mut names: Vec<String> = entries.map(|e| name(e).into_string().expect("it is UTF-8")).collect();
+        let name = |entry: std::io::Result<fs::DirEntry>| {
+            entry.expect("the entry is readable").file_name()
+        };
+        let mut names: Vec<String> = entries
+            .map(|e| name(e).into_string().expect("it is UTF-8"))
+            .collect();
         names.sort();
         names
     }
@@ -189,7 +213,8 @@ impl Device {
     pub fn contents(&self) -> Vec<(String, Vec<u8>)> {
         let content = |name: String| fs::read(self.path(&name)).map(|body| (name, body));
         let read = || self.names().into_iter().map(content).collect();
-        retry_on_errno(&CONCURRENT_REMOVAL_ERRNOS, read).unwrap_or_else(|e| panic!("{e}\n{}", self.env.log()))
+        retry_on_errno(&CONCURRENT_REMOVAL_ERRNOS, read)
+            .unwrap_or_else(|e| panic!("{e}\n{}", self.env.log()))
     }
 }
 
@@ -197,8 +222,10 @@ impl Device {
 #[track_caller]
 pub fn push(device: &TestEnv) {
     let mount = device.mount_point().display().to_string();
-    let pushed =
-        device.run(&["push", &mount, "--wait", "--timeout", PUSH_TIMEOUT_SECS], PUSH_PROCESS_TIMEOUT_SECS);
+    let pushed = device.run(
+        &["push", &mount, "--wait", "--timeout", PUSH_TIMEOUT_SECS],
+        PUSH_PROCESS_TIMEOUT_SECS,
+    );
     assert_eq!(pushed.code(), 0, "{pushed}\n{}", device.log());
 }
 
@@ -218,9 +245,14 @@ pub fn publish_with(host: &TestEnv, folder: &Path, arguments: &[&str]) -> LinePr
 /// Describes every path below `root` by its `attributes` and its content hash or link target. Starts over if
 /// an item is removed concurrently.
 #[track_caller]
-pub fn snapshot_tree(root: &Path, attributes: fn(&Metadata) -> String) -> BTreeMap<PathBuf, String> {
-    retry_on_errno(&CONCURRENT_REMOVAL_ERRNOS, || try_snapshot_tree(root, attributes))
-        .expect("all items are readable")
+pub fn snapshot_tree(
+    root: &Path,
+    attributes: fn(&Metadata) -> String,
+) -> BTreeMap<PathBuf, String> {
+    retry_on_errno(&CONCURRENT_REMOVAL_ERRNOS, || {
+        try_snapshot_tree(root, attributes)
+    })
+    .expect("all items are readable")
 }
 
 fn try_snapshot_tree(
@@ -242,8 +274,12 @@ fn try_snapshot_tree(
                 blake3::hash(&fs::read(&path)?).to_string()
             };
             let line = format!("{} {content}", attributes(&metadata));
-            snapshot
-                .insert(path.strip_prefix(root).expect("the path is below the folder").to_path_buf(), line);
+            snapshot.insert(
+                path.strip_prefix(root)
+                    .expect("the path is below the folder")
+                    .to_path_buf(),
+                line,
+            );
         }
     }
     Ok(snapshot)

@@ -23,18 +23,27 @@ const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccdde
 
 /// Returns a test environment with bucket credentials.
 fn env_with_credentials() -> TestEnv {
-    Bucket::ENV.into_iter().fold(TestEnv::new(), |env, (name, value)| env.with_env_var(name, value))
+    Bucket::ENV
+        .into_iter()
+        .fold(TestEnv::new(), |env, (name, value)| {
+            env.with_env_var(name, value)
+        })
 }
 
 /// Returns a test environment with bucket credentials and the backup key, whose servers get `arguments`.
 pub fn backup_env(arguments: &[&str]) -> TestEnv {
-    env_with_credentials().with_env_var("LARDER_BACKUP_KEY", KEY).with_args(arguments)
+    env_with_credentials()
+        .with_env_var("LARDER_BACKUP_KEY", KEY)
+        .with_args(arguments)
 }
 
 /// Starts an in-memory bucket whose objects the test can inspect and corrupt.
 pub fn bucket_in_memory() -> (Bucket, MemoryObjects) {
     let objects = MemoryObjects::new();
-    (Bucket::in_memory(Ipv4Addr::LOCALHOST.into(), objects.clone()), objects)
+    (
+        Bucket::in_memory(Ipv4Addr::LOCALHOST.into(), objects.clone()),
+        objects,
+    )
 }
 
 /// Runs `larder backup` with `subcommand`, which must succeed, and returns its JSON output.
@@ -56,11 +65,16 @@ fn put(client: &mut Client, name: &str, content: &[u8]) {
 
 #[track_caller]
 fn get(client: &mut Client, name: &str) -> Vec<u8> {
-    client.ok("GET", &format!("/dav/home/{name}"), &[], b"").body
+    client
+        .ok("GET", &format!("/dav/home/{name}"), &[], b"")
+        .body
 }
 
 #[track_caller]
 fn warnings(client: &mut Client) -> Vec<Value> {
     let status = client.ok("GET", "/api/server/status", &[], b"").json();
-    status["warnings"].as_array().expect("there is a list").clone()
+    status["warnings"]
+        .as_array()
+        .expect("there is a list")
+        .clone()
 }

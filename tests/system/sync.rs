@@ -56,7 +56,8 @@ impl Device {
 
     fn command(&self, options: &[&str]) -> Command {
         let folder = self.path("");
-        self.env.command(&[&["sync", text(&folder), REMOTE], options].concat())
+        self.env
+            .command(&[&["sync", text(&folder), REMOTE], options].concat())
     }
 
     fn run(&self, options: &[&str]) -> ProcessOutput {
@@ -67,7 +68,8 @@ impl Device {
     #[track_caller]
     fn sync(&self, options: &[&str]) -> Value {
         let output = self.run(&[options, &["--json"]].concat()).ok();
-        serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("invalid JSON ({e}): {output}"))
+        serde_json::from_str(&output.stdout)
+            .unwrap_or_else(|e| panic!("invalid JSON ({e}): {output}"))
     }
 
     fn write(&self, path: &str, content: &str) {
@@ -85,7 +87,12 @@ impl Device {
 fn assert_same(one: &Device, other: &Device) {
     let excludes = ["-x", ".larder-sync*", "-x", ".larder-trash"];
     let [one, other] = [one, other].map(|device| device.path(""));
-    let arguments = [&["-r", "--no-dereference"], &excludes[..], &[text(&one), text(&other)]].concat();
+    let arguments = [
+        &["-r", "--no-dereference"],
+        &excludes[..],
+        &[text(&one), text(&other)],
+    ]
+    .concat();
     process::ok("diff", &arguments, TIMEOUT_SECS);
 }
 
@@ -97,23 +104,45 @@ fn syncs_changes_in_both_directions() {
     let device = Device::new(server.address());
     device.write("a", "from here");
     let planned = device.sync(&["--dry-run"]);
-    assert_eq!(planned, json!([{ "step": "send", "path": "a", "to": null }]));
+    assert_eq!(
+        planned,
+        json!([{ "step": "send", "path": "a", "to": null }])
+    );
     assert_eq!(device.sync(&[])["sent"], 1);
-    assert_eq!(client.ok("GET", &format!("{DAV}/a"), &[], b"").text(), "from here");
+    assert_eq!(
+        client.ok("GET", &format!("{DAV}/a"), &[], b"").text(),
+        "from here"
+    );
 
     client.ok("PUT", &format!("{DAV}/b"), &[], b"from there");
     fs::rename(device.path("a"), device.path("moved")).expect("the file is renamed");
     let output = device.sync(&[]);
-    assert_eq!([&output["received"], &output["renamed"], &output["sent_bytes"]], [1, 1, 0]);
+    assert_eq!(
+        [
+            &output["received"],
+            &output["renamed"],
+            &output["sent_bytes"]
+        ],
+        [1, 1, 0]
+    );
     assert_eq!(device.read("b"), "from there");
-    assert_eq!(client.ok("GET", &format!("{DAV}/moved"), &[], b"").text(), "from here");
+    assert_eq!(
+        client.ok("GET", &format!("{DAV}/moved"), &[], b"").text(),
+        "from here"
+    );
     assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
 
     fs::remove_file(device.path("b")).expect("the file is removed");
     assert_eq!(device.sync(&["--keep-deleted"])["kept"], 1);
     client.ok("GET", &format!("{DAV}/b"), &[], b"");
     assert_eq!(device.sync(&[])["deleted"], 1);
-    assert_eq!(client.send("GET", &format!("{DAV}/b"), &[], b"").expect("the server responds").status, 404);
+    assert_eq!(
+        client
+            .send("GET", &format!("{DAV}/b"), &[], b"")
+            .expect("the server responds")
+            .status,
+        404
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -127,9 +156,15 @@ fn logins_and_caches_are_never_synced() {
     let private = [".config/larder/servers", ".local/share/larder-devices"];
     fs::create_dir_all(home.join(private[1]).join("host/home")).expect("the folder is created");
     fs::write(home.join("letter"), "from here").expect("the file is written");
-    device.env.run(&["sync", text(&home), "home/all"], TIMEOUT_SECS).ok();
+    device
+        .env
+        .run(&["sync", text(&home), "home/all"], TIMEOUT_SECS)
+        .ok();
     let mut client = server.client();
-    assert_eq!(client.ok("GET", "/dav/home/all/letter", &[], b"").text(), "from here");
+    assert_eq!(
+        client.ok("GET", "/dav/home/all/letter", &[], b"").text(),
+        "from here"
+    );
     for folder in private {
         let found = client.send("GET", &format!("/dav/home/all/{folder}/"), &[], b"");
         assert_eq!(found.expect("the server responds").status, 404, "{folder}");
@@ -155,11 +190,19 @@ fn conflicts_are_listed_and_resolved() {
     let listed = device.env.json(&["conflicts", text(&folder)], TIMEOUT_SECS);
     assert_eq!(listed.as_array().map(Vec::len), Some(1), "{listed}");
     let file = device.path("a.txt");
-    device.env.json(&["conflicts", text(&file), "--keep", "local"], TIMEOUT_SECS);
+    device
+        .env
+        .json(&["conflicts", text(&file), "--keep", "local"], TIMEOUT_SECS);
     assert_eq!(device.read("a.txt"), "device");
-    assert_eq!(device.env.json(&["conflicts", text(&folder)], TIMEOUT_SECS), json!([]));
+    assert_eq!(
+        device.env.json(&["conflicts", text(&folder)], TIMEOUT_SECS),
+        json!([])
+    );
     device.sync(&[]);
-    assert_eq!(client.ok("GET", &format!("{DAV}/a.txt"), &[], b"").text(), "device");
+    assert_eq!(
+        client.ok("GET", &format!("{DAV}/a.txt"), &[], b"").text(),
+        "device"
+    );
 }
 
 #[test]
@@ -185,10 +228,19 @@ fn a_restored_server_is_rejected_until_the_user_agrees() {
     proxy.redirect(Some(server.address()));
 
     let rejected = device.run(&[]);
-    assert!(rejected.code() == 1 && rejected.stderr.contains("--start-over"), "{rejected}");
+    assert!(
+        rejected.code() == 1 && rejected.stderr.contains("--start-over"),
+        "{rejected}"
+    );
     assert_eq!(device.sync(&["--start-over"])["deleted"], 0);
     assert_eq!(device.read("b"), "b");
-    assert_eq!(server.client().ok("GET", &format!("{DAV}/b"), &[], b"").text(), "b");
+    assert_eq!(
+        server
+            .client()
+            .ok("GET", &format!("{DAV}/b"), &[], b"")
+            .text(),
+        "b"
+    );
 }
 
 #[test]
@@ -218,7 +270,13 @@ fn start_over_does_not_reuse_ids_the_server_forgot() {
     let server = env.start();
     proxy.redirect(Some(server.address()));
     device.sync(&["--start-over"]);
-    assert_eq!(server.client().ok("GET", &format!("{DAV}/own"), &[], b"").text(), "own");
+    assert_eq!(
+        server
+            .client()
+            .ok("GET", &format!("{DAV}/own"), &[], b"")
+            .text(),
+        "own"
+    );
 }
 
 #[test]
@@ -230,7 +288,9 @@ fn corrupted_data_never_becomes_a_file() {
     device.sync(&[]);
     // The proxy corrupts only long responses, so the content must not compress too well.
     let content = larder_core::hex::encode(&larder_testkit::Random::seeded().bytes(100_000));
-    server.client().ok("PUT", &format!("{DAV}/a"), &[], content.as_bytes());
+    server
+        .client()
+        .ok("PUT", &format!("{DAV}/a"), &[], content.as_bytes());
     proxy.corrupt_content(true);
     let output = device.run(&[]);
     assert!(output.code() != 0 && !device.path("a").exists(), "{output}");
@@ -242,7 +302,10 @@ fn corrupted_data_never_becomes_a_file() {
 /// Wraps `command` so that `program` runs it with these options.
 fn wrap_command(program: &str, options: &[&str], command: &Command) -> Command {
     let mut wrapped = Command::new(program);
-    wrapped.args(options).arg(command.get_program()).args(command.get_args());
+    wrapped
+        .args(options)
+        .arg(command.get_program())
+        .args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {
             Some(value) => wrapped.env(name, value),
@@ -259,7 +322,11 @@ fn syncs_many_files_with_a_low_descriptor_limit() {
     let [one, other] = [(); 2].map(|()| Device::new(server.address()));
     (0..300).for_each(|number| one.write(&number.to_string(), "a"));
     one.sync(&[]);
-    process::run(&mut wrap_command("prlimit", &["--nofile=200"], &other.command(&[])), TIMEOUT_SECS).ok();
+    process::run(
+        &mut wrap_command("prlimit", &["--nofile=200"], &other.command(&[])),
+        TIMEOUT_SECS,
+    )
+    .ok();
     assert_same(&one, &other);
 }
 
@@ -267,7 +334,11 @@ fn syncs_many_files_with_a_low_descriptor_limit() {
 fn run_as_user(device: &Device, options: &[&str]) -> ProcessOutput {
     let mut command = device.command(options);
     if is_root() {
-        command = wrap_command("setpriv", &["--bounding-set=-dac_override,-dac_read_search"], &command);
+        command = wrap_command(
+            "setpriv",
+            &["--bounding-set=-dac_override,-dac_read_search"],
+            &command,
+        );
     }
     process::run(&mut command, TIMEOUT_SECS)
 }
@@ -282,14 +353,21 @@ fn assert_kept_if_unreadable(device: &Device, server: &Server, reason: &str) {
     device.sync(&[]);
     // This changes only the folder's mtime on the server.
     for method in ["PUT", "DELETE"] {
-        server.client().ok(method, &format!("{DAV}/secret/passing"), &[], b"");
+        server
+            .client()
+            .ok(method, &format!("{DAV}/secret/passing"), &[], b"");
     }
     fs::set_permissions(device.path("secret"), fs::Permissions::from_mode(0o000))
         .expect("the mode is changed");
     let output = run_as_user(device, &["--max-delete", "100"]);
     let reported = format!("Not synced: secret: {reason}");
-    assert!(output.code() == 1 && output.stdout.contains(&reported), "{output}");
-    server.client().ok("GET", &format!("{DAV}/secret/a"), &[], b"");
+    assert!(
+        output.code() == 1 && output.stdout.contains(&reported),
+        "{output}"
+    );
+    server
+        .client()
+        .ok("GET", &format!("{DAV}/secret/a"), &[], b"");
     // Restore access, so that the folder can be cleaned up with the test's other files.
     fs::set_permissions(device.path("secret"), fs::Permissions::from_mode(0o700))
         .expect("the mode is changed");
@@ -311,7 +389,9 @@ fn a_file_arrives_in_a_folder_that_cannot_be_read() {
     let inbox = device.path("inbox");
     fs::create_dir(&inbox).expect("the folder is created");
     device.sync(&[]);
-    server.client().ok("PUT", &format!("{DAV}/inbox/a"), &[], b"a");
+    server
+        .client()
+        .ok("PUT", &format!("{DAV}/inbox/a"), &[], b"a");
     fs::set_permissions(&inbox, fs::Permissions::from_mode(0o300)).expect("the mode is changed");
     let output = run_as_user(&device, &[]);
     assert!(output.stdout.contains("received 1 "), "{output}");
@@ -351,7 +431,10 @@ fn full_disk_loses_nothing_and_the_next_run_resumes() {
     (0..100).for_each(|number| one.write(&number.to_string(), &"content".repeat(1000)));
     one.sync(&[]);
     let output = other.run(&[]);
-    assert!(output.code() == 1 && output.stdout.contains("Not synced: large"), "{output}");
+    assert!(
+        output.code() == 1 && output.stdout.contains("Not synced: large"),
+        "{output}"
+    );
     assert_eq!(other.read("large"), "old");
     disk.grow();
     other.sync(&[]);
@@ -366,7 +449,11 @@ fn a_long_run_shows_its_progress_on_a_terminal() {
     let env = TestEnv::new();
     let server = env.start();
     let device = Device::new(server.address());
-    fs::write(device.path("film"), larder_testkit::Random::seeded().bytes(3 << 20)).expect("it is written");
+    fs::write(
+        device.path("film"),
+        larder_testkit::Random::seeded().bytes(3 << 20),
+    )
+    .expect("it is written");
     let slow = device.command(&["--limit-up", "1MiB/s"]);
     let output = process::run(&mut process::on_terminal(&slow), TIMEOUT_SECS).ok();
     assert!(output.stdout.contains("Syncing"), "{output}");

@@ -33,22 +33,34 @@ fn in_own_network(program: &str) -> Option<Command> {
         command.args(["--net", "sh", "-ec", NETWORK_SETUP_SCRIPT, "sh", program]);
         command
     };
-    command("true").output().is_ok_and(|output| output.status.success()).then(|| command(program))
+    command("true")
+        .output()
+        .is_ok_and(|output| output.status.success())
+        .then(|| command(program))
 }
 
 /// Runs the flows of a subject.
 fn check(subject: &str) {
     let is_installed = web_dir().join("node_modules/playwright-core").is_dir();
-    let missing =
-        (!is_installed).then(|| "the packages of the web app are not installed: run tests/run".into());
-    if let Some(reason) = missing_requirement(false, &["node", "chromium-headless-shell"]).or(missing) {
+    let missing = (!is_installed)
+        .then(|| "the packages of the web app are not installed: run tests/run".into());
+    if let Some(reason) =
+        missing_requirement(false, &["node", "chromium-headless-shell"]).or(missing)
+    {
         return skip(&reason);
     }
     let mut command = in_own_network("node").unwrap_or_else(|| Command::new("node"));
-    command.current_dir(web_dir()).args(["--test", &format!("tests/{subject}.test.mjs")]);
+    command
+        .current_dir(web_dir())
+        .args(["--test", &format!("tests/{subject}.test.mjs")]);
     let output = process::run(command.env("LARDER_BIN", binary()), TIMEOUT_SECS);
     // `ok` shows only the last lines, but Node reports an error before its stack and the remaining flows.
-    assert!(output.code() == 0, "{output}\nFull output:\n{}\n{}", output.stdout, output.stderr);
+    assert!(
+        output.code() == 0,
+        "{output}\nFull output:\n{}\n{}",
+        output.stdout,
+        output.stderr
+    );
 }
 
 #[test]
@@ -209,7 +221,9 @@ fn mounts_are_managed_in_a_browser() {
 
 #[test]
 fn browsers_on_one_lan_send_files_directly() {
-    let denied = in_own_network("true").is_none().then(|| "this user cannot make network namespaces".into());
+    let denied = in_own_network("true")
+        .is_none()
+        .then(|| "this user cannot make network namespaces".into());
     if let Some(reason) = missing_requirement(false, &["nft", "curl"]).or(denied) {
         return skip(&reason);
     }
@@ -218,7 +232,13 @@ fn browsers_on_one_lan_send_files_directly() {
 
 #[test]
 fn main_flows_work_in_firefox_and_webkit() {
-    let programs = ["firefox-esr", "geckodriver", "WebKitWebDriver", "xvfb-run", "ffmpeg"];
+    let programs = [
+        "firefox-esr",
+        "geckodriver",
+        "WebKitWebDriver",
+        "xvfb-run",
+        "ffmpeg",
+    ];
     if let Some(reason) = missing_requirement(false, &programs) {
         return skip(&reason);
     }
@@ -233,8 +253,16 @@ fn settings_are_changed_in_a_browser() {
 #[test]
 fn every_web_test_file_is_run() {
     let files = std::fs::read_dir(web_dir().join("tests")).expect("the folder is read");
-    let names = files.map(|file| file.expect("the folder is read").file_name().display().to_string());
+    let names = files.map(|file| {
+        file.expect("the folder is read")
+            .file_name()
+            .display()
+            .to_string()
+    });
     for subject in names.filter_map(|name| name.strip_suffix(".test.mjs").map(str::to_owned)) {
-        assert!(include_str!("web.rs").contains(&format!("check(\"{subject}\")")), "{subject} has no test");
+        assert!(
+            include_str!("web.rs").contains(&format!("check(\"{subject}\")")),
+            "{subject} has no test"
+        );
     }
 }

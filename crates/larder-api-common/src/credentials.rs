@@ -54,20 +54,30 @@ pub enum AcceptedCredentials {
 /// Path prefixes that are followed by the secret of a shareable link. These secrets are redacted based on
 /// their position in the path. Recognizing them by their form is not enough, because an extra character, such
 /// as a sentence's final period, would stop a secret from looking like a token.
-const SECRET_PREFIXES: [&str; 5] =
-    ["/s/", "/api/guest/", "/invite/", "/index.php/login/v2/flow/", "/remote.php/direct/"];
+const SECRET_PREFIXES: [&str; 5] = [
+    "/s/",
+    "/api/guest/",
+    "/invite/",
+    "/index.php/login/v2/flow/",
+    "/remote.php/direct/",
+];
 
 /// Redacts a URL path for logging. Removes the secrets of links, and any segment that looks like a token.
 /// WebDAV file paths are left unchanged.
 pub fn redact_secrets(path: &str) -> Cow<'_, str> {
-    let prefix = SECRET_PREFIXES.iter().find(|prefix| path.starts_with(**prefix));
+    let prefix = SECRET_PREFIXES
+        .iter()
+        .find(|prefix| path.starts_with(**prefix));
     let secret_index = prefix.map(|prefix| prefix.matches('/').count());
-    let is_secret = |(index, part): (usize, &str)| Some(index) == secret_index || looks_like_token(part);
+    let is_secret =
+        |(index, part): (usize, &str)| Some(index) == secret_index || looks_like_token(part);
     if path.starts_with("/dav/") || !path.split('/').enumerate().any(is_secret) {
         return Cow::Borrowed(path);
     }
     let parts = path.split('/').enumerate();
-    let parts: Vec<&str> = parts.map(|part| if is_secret(part) { "…" } else { part.1 }).collect();
+    let parts: Vec<&str> = parts
+        .map(|part| if is_secret(part) { "…" } else { part.1 })
+        .collect();
     Cow::Owned(parts.join("/"))
 }
 
@@ -79,12 +89,21 @@ mod tests {
     fn redacts_secrets_in_paths() {
         let secret = "A".repeat(43);
         for (path, logged) in [
-            (format!("/api/invites/{secret}/accept"), "/api/invites/…/accept".to_owned()),
+            (
+                format!("/api/invites/{secret}/accept"),
+                "/api/invites/…/accept".to_owned(),
+            ),
             (format!("/invite/{secret}"), "/invite/…".to_owned()),
             (format!("/s/{secret}./trip"), "/s/…/trip".to_owned()),
-            (format!("/index.php/login/v2/flow/{secret}%20"), "/index.php/login/v2/flow/…".to_owned()),
+            (
+                format!("/index.php/login/v2/flow/{secret}%20"),
+                "/index.php/login/v2/flow/…".to_owned(),
+            ),
             (format!("/dav/home/{secret}"), format!("/dav/home/{secret}")),
-            ("/api/projects/home".to_owned(), "/api/projects/home".to_owned()),
+            (
+                "/api/projects/home".to_owned(),
+                "/api/projects/home".to_owned(),
+            ),
         ] {
             assert_eq!(redact_secrets(&path), logged);
         }

@@ -63,7 +63,9 @@ impl Epochs {
     ) -> Result<Self> {
         let catalog = drive.catalog();
         let record = catalog.record(RawTable::Settings, settings::EPOCHS)?;
-        let stored = record.map(|json| serde_json::from_slice::<Vec<Epoch>>(&json)).transpose();
+        let stored = record
+            .map(|json| serde_json::from_slice::<Vec<Epoch>>(&json))
+            .transpose();
         let mut epochs = stored
             .map_err(|e| Error::corrupt("damaged change feed epoch record").with_source(e))?
             .unwrap_or_default();
@@ -72,23 +74,40 @@ impl Epochs {
         if epochs.last().is_some_and(|last| last.began >= start.0) {
             return Ok(Self(epochs));
         }
-        let next_start = epochs
-            .last()
-            .and_then(|last| known_starts.iter().find(|known_starts| known_starts.0 > last.began));
+        let next_start = epochs.last().and_then(|last| {
+            known_starts
+                .iter()
+                .find(|known_starts| known_starts.0 > last.began)
+        });
         if let Some(missed_start) = next_start.filter(|next_start| next_start.0 < start.0) {
             // The server started at least once without this project storing an epoch. It may have been
             // restored before that start, so end the last epoch there, with a placeholder whose number no
             // cursor has.
-            epochs.push(Epoch { number: [0; NUMBER_BYTES], began: missed_start.0.clone() });
+            epochs.push(Epoch {
+                number: [0; NUMBER_BYTES],
+                began: missed_start.0.clone(),
+            });
         }
         epochs.drain(..epochs.len().saturating_sub(MAX_EPOCHS - 1));
         let mut number = [0; NUMBER_BYTES];
         random(&mut number);
-        epochs.push(Epoch { number, began: start.0.clone() });
+        epochs.push(Epoch {
+            number,
+            began: start.0.clone(),
+        });
         let value = Some(serde_json::to_vec(&epochs).expect("epochs always serialize"));
-        let ops = vec![Op::SetRecord { table: RawTable::Settings, key: settings::EPOCHS.to_vec(), value }];
+        let ops = vec![Op::SetRecord {
+            table: RawTable::Settings,
+            key: settings::EPOCHS.to_vec(),
+            value,
+        }];
         // The number is handed to devices in cursors, so it must survive a power failure.
-        match drive.commit(&Actor::new(Frontend::Api, 0, 0, ""), Vec::new(), ops, Durability::Power) {
+        match drive.commit(
+            &Actor::new(Frontend::Api, 0, 0, ""),
+            Vec::new(),
+            ops,
+            Durability::Power,
+        ) {
             // A full disk must not prevent reading and deleting. This epoch's cursors become invalid at the
             // next start, and devices that hold one reconcile once.
             Err(error) if error.kind().is_full() => {
@@ -101,12 +120,17 @@ impl Epochs {
 
     /// Returns the positions at which the epochs began, oldest first.
     pub(crate) fn starts(&self) -> Vec<Cursor> {
-        self.0.iter().map(|epoch| Cursor(epoch.began.clone())).collect()
+        self.0
+            .iter()
+            .map(|epoch| Cursor(epoch.began.clone()))
+            .collect()
     }
 
     /// Returns the number of the current epoch.
     fn number(&self) -> [u8; NUMBER_BYTES] {
-        self.0.last().map_or([0; NUMBER_BYTES], |epoch| epoch.number)
+        self.0
+            .last()
+            .map_or([0; NUMBER_BYTES], |epoch| epoch.number)
     }
 
     /// Prefixes a store cursor with the current epoch number. The caller must encrypt the result before
@@ -131,7 +155,9 @@ impl Epochs {
             return self.validate(client_cursor);
         };
         // The key differs if the backup was made before the server first needed one.
-        let cursor = cipher.decrypt_bytes(&context(number), encrypted.to_vec()).ok_or_else(restored_error)?;
+        let cursor = cipher
+            .decrypt_bytes(&context(number), encrypted.to_vec())
+            .ok_or_else(restored_error)?;
         self.validate(&Cursor([&number[..], &cursor].concat()))
     }
 
@@ -149,7 +175,11 @@ impl Epochs {
         };
         let Some(index) = self.0.iter().position(|epoch| epoch.number == *number) else {
             let has_expired = self.0.len() == MAX_EPOCHS && cursor <= &self.0[0].began[..];
-            return Err(if has_expired { expired_error() } else { restored_error() });
+            return Err(if has_expired {
+                expired_error()
+            } else {
+                restored_error()
+            });
         };
         match self.0.get(index + 1) {
             Some(next) if cursor > &next.began[..] => Err(restored_error()),
@@ -165,7 +195,9 @@ impl ProjectAccess {
     /// # Errors
     /// Errors from [`larder_services::Services::cipher`].
     pub fn encode_cursor(&self, position: &Cursor) -> Result<String> {
-        Ok(encode_cursor(&self.epochs().encrypt(self.services().cipher()?, position)))
+        Ok(encode_cursor(
+            &self.epochs().encrypt(self.services().cipher()?, position),
+        ))
     }
 
     /// Decodes a device's cursor to a position in the project's feed. Must be called on a blocking thread,
@@ -175,7 +207,8 @@ impl ProjectAccess {
     /// `Conflict` if a restore removed the changes before the cursor, `Invalid` if it is malformed, and
     /// errors from [`larder_services::Services::cipher`].
     pub fn decode_cursor(&self, client_cursor: &Cursor) -> Result<Cursor> {
-        self.epochs().decrypt(self.services().cipher()?, client_cursor)
+        self.epochs()
+            .decrypt(self.services().cipher()?, client_cursor)
     }
 }
 
@@ -204,8 +237,10 @@ mod tests {
     use std::sync::Arc;
 
     fn epochs(list: &[(u8, u8)]) -> Epochs {
-        let epoch =
-            |(number, began): &(u8, u8)| Epoch { number: [*number; NUMBER_BYTES], began: vec![*began] };
+        let epoch = |(number, began): &(u8, u8)| Epoch {
+            number: [*number; NUMBER_BYTES],
+            began: vec![*began],
+        };
         Epochs(list.iter().map(epoch).collect())
     }
 
@@ -214,22 +249,36 @@ mod tests {
         let before = epochs(&[(1, 0), (2, 5)]);
         let client_cursor = before.with_epoch(&Cursor(vec![9]));
         assert_eq!(
-            before.validate(&client_cursor).expect("the cursor belongs to this epoch"),
+            before
+                .validate(&client_cursor)
+                .expect("the cursor belongs to this epoch"),
             Cursor(vec![9])
         );
         // The server started again, and was restored from a backup at position 7.
         assert_eq!(
-            epochs(&[(1, 0), (2, 5), (3, 9)]).validate(&client_cursor).expect("still there"),
+            epochs(&[(1, 0), (2, 5), (3, 9)])
+                .validate(&client_cursor)
+                .expect("still there"),
             Cursor(vec![9])
         );
         for restored in [epochs(&[(1, 0), (2, 5), (4, 7)]), epochs(&[(1, 0), (4, 4)])] {
-            let error = restored.validate(&client_cursor).expect_err("the changes are lost");
-            assert_eq!((error.kind(), error.code()), (ErrorKind::Conflict, ErrorCode::ServerRestored));
+            let error = restored
+                .validate(&client_cursor)
+                .expect_err("the changes are lost");
+            assert_eq!(
+                (error.kind(), error.code()),
+                (ErrorKind::Conflict, ErrorCode::ServerRestored)
+            );
         }
-        let expired = epochs(&[(3, 9); MAX_EPOCHS]).validate(&client_cursor).expect_err("the epoch is gone");
+        let expired = epochs(&[(3, 9); MAX_EPOCHS])
+            .validate(&client_cursor)
+            .expect_err("the epoch is gone");
         assert_eq!(expired.code(), ErrorCode::Conflict);
         assert_eq!(
-            before.validate(&Cursor(vec![1])).expect_err("too short for a cursor").kind(),
+            before
+                .validate(&Cursor(vec![1]))
+                .expect_err("too short for a cursor")
+                .kind(),
             ErrorKind::Invalid
         );
     }
@@ -237,10 +286,16 @@ mod tests {
     #[test]
     fn restore_is_detected_even_if_the_first_request_is_late() {
         let clock = Clock::manual(Timestamp(1));
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let catalog = Arc::new(catalog);
         let chunks = Arc::new(MemoryChunks::default());
-        let deps = DriveDeps { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
+        let deps = DriveDeps {
+            chunks,
+            catalog,
+            clock,
+            random: |bytes| bytes.fill(7),
+        };
         let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
         let begin = |starts: &[u8], random: fn(&mut [u8])| {
             let starts: Vec<Cursor> = starts.iter().map(|start| Cursor(vec![*start])).collect();
@@ -251,26 +306,36 @@ mod tests {
         // The server was restored to position 5. Other projects may have grown the log before this request.
         let restored = begin(&[1, 5], |bytes| bytes.fill(2));
         assert_eq!(
-            restored.validate(&client_cursor).expect_err("the changes are lost").kind(),
+            restored
+                .validate(&client_cursor)
+                .expect_err("the changes are lost")
+                .kind(),
             ErrorKind::Conflict
         );
 
         let client_cursor = restored.with_epoch(&Cursor(vec![9]));
         let continued = begin(&[1, 5], |bytes| bytes.fill(3));
         assert_eq!(
-            continued.validate(&client_cursor).expect("the server has not restarted"),
+            continued
+                .validate(&client_cursor)
+                .expect("the server has not restarted"),
             Cursor(vec![9])
         );
 
         // The server was restored to position 7, and started once more before the next request.
         let later = begin(&[1, 5, 7, 20], |bytes| bytes.fill(4));
         assert_eq!(
-            later.validate(&client_cursor).expect_err("the changes are lost").kind(),
+            later
+                .validate(&client_cursor)
+                .expect_err("the changes are lost")
+                .kind(),
             ErrorKind::Conflict
         );
         let client_cursor = later.with_epoch(&Cursor(vec![30]));
         assert_eq!(
-            later.validate(&client_cursor).expect("the cursor belongs to this epoch"),
+            later
+                .validate(&client_cursor)
+                .expect("the cursor belongs to this epoch"),
             Cursor(vec![30])
         );
     }

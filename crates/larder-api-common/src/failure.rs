@@ -50,7 +50,11 @@ impl Failure {
 
     /// Returns a 400 for an invalid `field` in the request.
     pub fn invalid(field: &str, reason: impl std::fmt::Display) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, ErrorKind::Invalid, format!("{field}: {reason}"))
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            ErrorKind::Invalid,
+            format!("{field}: {reason}"),
+        )
     }
 
     /// Returns a 400 for a `field` that does not contain a valid change feed cursor.
@@ -66,7 +70,12 @@ impl Failure {
         match rejection {
             AuthError::RateLimited(wait_s) => {
                 let message = "too many requests or failed logins";
-                retry_later(StatusCode::TOO_MANY_REQUESTS, ErrorKind::RateLimited, message, wait_s)
+                retry_later(
+                    StatusCode::TOO_MANY_REQUESTS,
+                    ErrorKind::RateLimited,
+                    message,
+                    wait_s,
+                )
             }
             AuthError::Busy(wait_s) => retry_later(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -77,12 +86,15 @@ impl Failure {
             AuthError::NeedsCsrfToken => {
                 let message = "this request requires the X-CSRF-Token header";
                 let failure = Self::new(StatusCode::FORBIDDEN, ErrorKind::Denied, message);
-                failure.code(ErrorCode::CsrfTokenRequired).hint("`GET /api/me` returns its value")
+                failure
+                    .code(ErrorCode::CsrfTokenRequired)
+                    .hint("`GET /api/me` returns its value")
             }
             AuthError::NeedsCode => {
                 let hint = "pass a code from your authenticator app with --code or in the Larder-Code header; \
                      other applications should use an app password";
-                let message = "this user needs a two-factor code in addition to the password".to_owned();
+                let message =
+                    "this user needs a two-factor code in addition to the password".to_owned();
                 Self {
                     message,
                     code: ErrorCode::SecondFactorRequired,
@@ -91,11 +103,14 @@ impl Failure {
             }
             AuthError::Unknown => {
                 let (message, schemes): (_, &[HeaderValue]) = match accepted {
-                    AcceptedCredentials::Password => ("expected a user name and password", &[BASIC]),
-                    AcceptedCredentials::Token => ("expected a device token", &[BEARER]),
-                    AcceptedCredentials::Either => {
-                        ("expected a device token, or a user name and password", &[BEARER, BASIC])
+                    AcceptedCredentials::Password => {
+                        ("expected a user name and password", &[BASIC])
                     }
+                    AcceptedCredentials::Token => ("expected a device token", &[BEARER]),
+                    AcceptedCredentials::Either => (
+                        "expected a device token, or a user name and password",
+                        &[BEARER, BASIC],
+                    ),
                 };
                 let hint = "check the user name, the password and, if enabled, the two-factor code; a device \
                      that was removed has to log in again";
@@ -123,7 +138,10 @@ impl Failure {
 
     /// Sets the parameters of the code.
     pub fn params(self, params: ErrorParams) -> Self {
-        Self { params: Some(Box::new(params)), ..self }
+        Self {
+            params: Some(Box::new(params)),
+            ..self
+        }
     }
 
     /// Adds a hint that tells the client how to fix the problem.
@@ -138,8 +156,17 @@ impl Failure {
         if self.kind == ErrorKind::Invalid {
             return self;
         }
-        let message = self.status.canonical_reason().unwrap_or_default().to_lowercase();
-        Self { message, params: None, hint: None, ..self }
+        let message = self
+            .status
+            .canonical_reason()
+            .unwrap_or_default()
+            .to_lowercase();
+        Self {
+            message,
+            params: None,
+            hint: None,
+            ..self
+        }
     }
 
     /// Overrides the status code.
@@ -174,7 +201,11 @@ impl Failure {
             code: self.code.as_str().to_owned(),
             params: self.params.map(|params| *params),
             status: self.status.as_u16(),
-            title: self.status.canonical_reason().unwrap_or_default().to_owned(),
+            title: self
+                .status
+                .canonical_reason()
+                .unwrap_or_default()
+                .to_owned(),
             about: "about:blank".to_owned(),
             detail: self.message,
             elsewhere: self.is_hosted_elsewhere,
@@ -186,11 +217,19 @@ impl Failure {
         let status = self.status;
         let extra_headers = std::mem::take(&mut self.headers);
         let problem = self.into_problem();
-        let bytes = Bytes::from(serde_json::to_vec(&problem).expect("plain values always serialize"));
-        let mut response = Response::new(Full::new(bytes).map_err(|never| match never {}).boxed_unsync());
+        let bytes =
+            Bytes::from(serde_json::to_vec(&problem).expect("plain values always serialize"));
+        let mut response = Response::new(
+            Full::new(bytes)
+                .map_err(|never| match never {})
+                .boxed_unsync(),
+        );
         *response.status_mut() = status;
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/problem+json"),
+        );
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         for (name, value) in extra_headers {
             headers.append(name, value);
@@ -203,15 +242,18 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let status = match error.kind() {
             ErrorKind::NotFound => StatusCode::NOT_FOUND,
-            ErrorKind::Exists | ErrorKind::NotADirectory | ErrorKind::NotEmpty => StatusCode::CONFLICT,
+            ErrorKind::Exists | ErrorKind::NotADirectory | ErrorKind::NotEmpty => {
+                StatusCode::CONFLICT
+            }
             ErrorKind::IsADirectory => StatusCode::METHOD_NOT_ALLOWED,
             ErrorKind::Invalid | ErrorKind::NameTooLong => StatusCode::BAD_REQUEST,
             ErrorKind::Denied | ErrorKind::ReadOnly => StatusCode::FORBIDDEN,
             ErrorKind::Locked => StatusCode::LOCKED,
             ErrorKind::Conflict => StatusCode::PRECONDITION_FAILED,
-            ErrorKind::NoSpace | ErrorKind::QuotaExceeded | ErrorKind::TooLarge | ErrorKind::TooManyLinks => {
-                StatusCode::INSUFFICIENT_STORAGE
-            }
+            ErrorKind::NoSpace
+            | ErrorKind::QuotaExceeded
+            | ErrorKind::TooLarge
+            | ErrorKind::TooManyLinks => StatusCode::INSUFFICIENT_STORAGE,
             ErrorKind::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             ErrorKind::Unavailable | ErrorKind::OutOfMemory => StatusCode::SERVICE_UNAVAILABLE,
             ErrorKind::Corrupt | ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
@@ -225,7 +267,10 @@ impl From<Error> for Failure {
         failure.cause = is_server_fault.then(|| error.to_string());
         match status {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                let wait_s = error.retry_after().map_or(0, |wait| wait.as_secs()).max(RETRY_AFTER_S);
+                let wait_s = error
+                    .retry_after()
+                    .map_or(0, |wait| wait.as_secs())
+                    .max(RETRY_AFTER_S);
                 failure.header(header::RETRY_AFTER, wait_s.into())
             }
             _ => failure,
@@ -243,8 +288,8 @@ pub fn problem(status: StatusCode, kind: ErrorKind, message: &str) -> Response<B
 /// they are allowed to see the underlying cause.
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
-        let mut error =
-            Error::new(failure.kind, failure.cause.unwrap_or(failure.message)).with_code(failure.code);
+        let mut error = Error::new(failure.kind, failure.cause.unwrap_or(failure.message))
+            .with_code(failure.code);
         if let Some(params) = failure.params {
             error = error.with_params(*params);
         }
@@ -263,10 +308,17 @@ mod tests {
 
     #[test]
     fn logs_a_failed_request() {
-        let request = http::Request::get("/api/changes?after=1").body(()).expect("the request is valid");
+        let request = http::Request::get("/api/changes?after=1")
+            .body(())
+            .expect("the request is valid");
         let (head, ()) = request.into_parts();
-        let log = capture_logs(Level::WARN, || Failure::from(Error::corrupt("damaged record")).log(&head));
-        assert!(log.contains(r#"method=GET path="/api/changes" error=damaged record"#), "{log}");
+        let log = capture_logs(Level::WARN, || {
+            Failure::from(Error::corrupt("damaged record")).log(&head)
+        });
+        assert!(
+            log.contains(r#"method=GET path="/api/changes" error=damaged record"#),
+            "{log}"
+        );
     }
 
     #[test]
@@ -276,27 +328,48 @@ mod tests {
             .expect("the request is valid");
         let (head, ()) = request.into_parts();
         let log = |error: Error| capture_logs(Level::WARN, || Failure::from(error).log(&head));
-        assert_eq!(log(Error::unavailable("its owner has paused").hosted_elsewhere()), "");
-        assert_eq!(log(Error::new(ErrorKind::QuotaExceeded, "the quota is 1 byte")), "");
-        assert_ne!(log(Error::new(ErrorKind::QuotaExceeded, "that of the disk").with_source("EDQUOT")), "");
+        assert_eq!(
+            log(Error::unavailable("its owner has paused").hosted_elsewhere()),
+            ""
+        );
+        assert_eq!(
+            log(Error::new(ErrorKind::QuotaExceeded, "the quota is 1 byte")),
+            ""
+        );
+        assert_ne!(
+            log(Error::new(ErrorKind::QuotaExceeded, "that of the disk").with_source("EDQUOT")),
+            ""
+        );
     }
 
     #[test]
     fn each_error_kind_is_sent_under_its_own_name() {
         let protocol = include_str!("../../larder-device-proto/PROTOCOL.md");
-        let (_, table) = protocol.split_once("| kind | status |").expect("the table is there");
+        let (_, table) = protocol
+            .split_once("| kind | status |")
+            .expect("the table is there");
         let (table, _) = table.split_once("\n\n").expect("text follows the table");
         for kind in ErrorKind::ALL {
             let name = kind.as_str();
-            assert_eq!(Failure::from(Error::new(kind, "x")).into_problem().kind, name);
-            assert!(table.contains(&format!("`{name}`")), "{name} is not in PROTOCOL.md");
+            assert_eq!(
+                Failure::from(Error::new(kind, "x")).into_problem().kind,
+                name
+            );
+            assert!(
+                table.contains(&format!("`{name}`")),
+                "{name} is not in PROTOCOL.md"
+            );
         }
     }
 
     #[test]
     fn a_problem_has_the_code_and_parameters_of_its_error() {
         let sent = |error: Error| serde_json::json!(Failure::from(error).into_problem());
-        let full = sent(Error::denied("x").with_code(ErrorCode::LinkFull).with_params(ErrorParams::max(3)));
+        let full = sent(
+            Error::denied("x")
+                .with_code(ErrorCode::LinkFull)
+                .with_params(ErrorParams::max(3)),
+        );
         assert_eq!([&full["kind"], &full["code"]], ["denied", "link-full"]);
         assert_eq!(full["params"], serde_json::json!({ "max": 3 }));
         let plain = sent(Error::denied("x"));
@@ -307,7 +380,9 @@ mod tests {
     #[test]
     fn a_missing_second_factor_has_a_different_code_than_a_wrong_password() {
         let code = |rejection| {
-            Failure::from_auth_error(rejection, AcceptedCredentials::Password).into_problem().code
+            Failure::from_auth_error(rejection, AcceptedCredentials::Password)
+                .into_problem()
+                .code
         };
         assert_eq!(code(AuthError::NeedsCode), "second-factor-required");
         assert_eq!(code(AuthError::Unknown), "invalid-credentials");
@@ -340,7 +415,10 @@ mod tests {
         ] {
             let response = Failure::from(Error::new(kind, "x")).into_response();
             assert_eq!(response.status().as_u16(), status, "{kind:?}");
-            assert_eq!(response.headers().contains_key(header::RETRY_AFTER), [429, 503].contains(&status));
+            assert_eq!(
+                response.headers().contains_key(header::RETRY_AFTER),
+                [429, 503].contains(&status)
+            );
         }
     }
 }

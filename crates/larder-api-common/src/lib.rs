@@ -49,7 +49,9 @@ mod query;
 pub mod response;
 pub mod rules;
 
-pub use credentials::{AcceptedCredentials, AuthError, SessionCookie, UnauthenticatedClient, redact_secrets};
+pub use credentials::{
+    AcceptedCredentials, AuthError, SessionCookie, UnauthenticatedClient, redact_secrets,
+};
 pub use failure::{Failure, RETRY_AFTER_S, problem};
 pub use query::{Query, is_flag_set, is_flag_set_or_invalid};
 
@@ -150,7 +152,12 @@ impl Api {
     pub fn new(services: Arc<Services>, settings: ApiSettings) -> Result<Self> {
         let pool = FairPool::new(settings.max_jobs, settings.budget.clone());
         let projects = ProjectStates::new(services.home(), settings.random)?;
-        Ok(Self(Arc::new(ApiState { services, settings, pool, projects })))
+        Ok(Self(Arc::new(ApiState {
+            services,
+            settings,
+            pool,
+            projects,
+        })))
     }
 
     /// Returns the server's user and project services.
@@ -178,8 +185,12 @@ impl Api {
     pub fn queue(&self, caller: &Caller) -> UserQueue {
         let services = self.0.services.clone();
         let checked_caller = caller.clone();
-        let account_check = AccountCheck::new(move || services.callers().is_still_valid(&checked_caller));
-        self.0.pool.queue(&caller.user).with_account_check(account_check)
+        let account_check =
+            AccountCheck::new(move || services.callers().is_still_valid(&checked_caller));
+        self.0
+            .pool
+            .queue(&caller.user)
+            .with_account_check(account_check)
     }
 
     /// Returns the access of `caller` to a project for which `Api::enter` has authorized `action`. The first
@@ -204,7 +215,12 @@ impl Api {
 
     /// A blocking version of [`Api::access`], for read access.
     pub fn read_access(&self, caller: &Caller, handle: &ProjectHandle) -> Result<ProjectAccess> {
-        Ok(self.build_access(self.0.projects.find_or_init(handle)?, caller, handle, ProjectAction::Read))
+        Ok(self.build_access(
+            self.0.projects.find_or_init(handle)?,
+            caller,
+            handle,
+            ProjectAction::Read,
+        ))
     }
 
     fn build_access(
@@ -217,11 +233,29 @@ impl Api {
         let ProjectHandle { number, role, .. } = *handle;
         let services = self.0.services.clone();
         let checked_caller = caller.clone();
-        let account_check =
-            AccountCheck::new(move || services.access().still_permits(&checked_caller, number, action));
-        let queue = self.0.pool.queue(&caller.user).with_account_check(account_check);
-        let drive = if handle.drive.past_time().is_some() { &handle.drive } else { &state.drive };
-        ProjectAccess { api: self.clone(), number, drive: drive.clone(), role, queue, state }
+        let account_check = AccountCheck::new(move || {
+            services
+                .access()
+                .still_permits(&checked_caller, number, action)
+        });
+        let queue = self
+            .0
+            .pool
+            .queue(&caller.user)
+            .with_account_check(account_check);
+        let drive = if handle.drive.past_time().is_some() {
+            &handle.drive
+        } else {
+            &state.drive
+        };
+        ProjectAccess {
+            api: self.clone(),
+            number,
+            drive: drive.clone(),
+            role,
+            queue,
+            state,
+        }
     }
 }
 

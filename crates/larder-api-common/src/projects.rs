@@ -34,7 +34,10 @@ impl Api {
         action: ProjectAction,
     ) -> Result<ProjectHandle> {
         let services = &self.0.services;
-        if let Some(handle) = services.access().try_open_project(caller, project, action)? {
+        if let Some(handle) = services
+            .access()
+            .try_open_project(caller, project, action)?
+        {
             return Ok(handle);
         }
         let queue = self.0.pool.queue(&caller.user);
@@ -42,7 +45,12 @@ impl Api {
         let caller = caller.clone();
         let project = project.to_owned();
         // Boxed, so that it does not enlarge the futures of other requests.
-        Box::pin(queue.call(move || services.access().open_project_or_past(&caller, &project, action))).await
+        Box::pin(queue.call(move || {
+            services
+                .access()
+                .open_project_or_past(&caller, &project, action)
+        }))
+        .await
     }
 
     /// Runs a blocking call on the per-user queue of `caller`.
@@ -83,7 +91,10 @@ impl Api {
         let enter = move || -> Result<Vec<ProjectHandle>> {
             let mut handles = Vec::new();
             for project in services.access().visible_projects(&caller)?.iter() {
-                match services.access().open_project(&caller, &project.id, ProjectAction::Read) {
+                match services
+                    .access()
+                    .open_project(&caller, &project.id, ProjectAction::Read)
+                {
                     Ok(handle) => handles.push(handle),
                     // The caller has since left the project, or these credentials do not cover it.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -106,8 +117,17 @@ pub(crate) struct ProjectState {
 impl ProjectState {
     fn init(drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
         let notifications = CommitNotifier::new(drive, &shared.home);
-        let epochs = Epochs::begin(drive, &shared.start_position, &shared.known_starts, shared.random)?;
-        Ok(Arc::new(Self { drive: drive.clone(), notifications, epochs }))
+        let epochs = Epochs::begin(
+            drive,
+            &shared.start_position,
+            &shared.known_starts,
+            shared.random,
+        )?;
+        Ok(Arc::new(Self {
+            drive: drive.clone(),
+            notifications,
+            epochs,
+        }))
     }
 }
 
@@ -142,11 +162,21 @@ impl ProjectStates {
     pub(crate) fn new(home: &Arc<Drive>, random: fn(&mut [u8])) -> Result<Self> {
         let streams = Streams::default();
         let start_position = home.catalog().latest_cursor()?;
-        let mut shared =
-            SharedState { home: home.clone(), start_position, known_starts: Vec::new(), streams, random };
+        let mut shared = SharedState {
+            home: home.clone(),
+            start_position,
+            known_starts: Vec::new(),
+            streams,
+            random,
+        };
         let home = ProjectState::init(home, &shared)?;
         shared.known_starts = home.epochs.starts();
-        Ok(Self { home, others: RwLock::default(), init_locks: Default::default(), shared })
+        Ok(Self {
+            home,
+            others: RwLock::default(),
+            init_locks: Default::default(),
+            shared,
+        })
     }
 
     pub(crate) fn streams(&self) -> &Streams {

@@ -15,13 +15,17 @@ const MAX_CURSOR_BYTES: usize = 128;
 /// Returns true if the query of `uri` sets the flag `field`. Also returns true for an invalid value, which
 /// the REST API then rejects.
 pub fn is_flag_set_or_invalid(uri: &Uri, field: &str) -> bool {
-    Query::from_uri(uri).and_then(|query| query.flag(field)).unwrap_or(true)
+    Query::from_uri(uri)
+        .and_then(|query| query.flag(field))
+        .unwrap_or(true)
 }
 
 /// Returns true if the query of `uri` sets the flag `field`. Unlike [`is_flag_set_or_invalid`], returns false
 /// for an invalid value.
 pub fn is_flag_set(uri: &Uri, field: &str) -> bool {
-    Query::from_uri(uri).and_then(|query| query.flag(field)).unwrap_or_default()
+    Query::from_uri(uri)
+        .and_then(|query| query.flag(field))
+        .unwrap_or_default()
 }
 
 /// A URL's query string.
@@ -35,7 +39,10 @@ impl<'a> Query<'a> {
     pub fn from_uri(uri: &'a Uri) -> Result<Self, Failure> {
         let text = uri.query().unwrap_or_default();
         if text.len() > MAX_QUERY_BYTES {
-            return Err(Failure::invalid("query", format_args!("expected at most {MAX_QUERY_BYTES} bytes")));
+            return Err(Failure::invalid(
+                "query",
+                format_args!("expected at most {MAX_QUERY_BYTES} bytes"),
+            ));
         }
         Ok(Query(text))
     }
@@ -51,9 +58,16 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if the field occurs twice or is not percent-encoded UTF-8.
     pub fn text(&self, field: &str) -> Result<Option<String>, Failure> {
-        let pairs = self.0.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        let mut values = pairs.filter(|(key, _)| *key == field).map(|(_, value)| value);
-        let Some(value) = values.next() else { return Ok(None) };
+        let pairs = self
+            .0
+            .split('&')
+            .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        let mut values = pairs
+            .filter(|(key, _)| *key == field)
+            .map(|(_, value)| value);
+        let Some(value) = values.next() else {
+            return Ok(None);
+        };
         if values.next().is_some() {
             return Err(Failure::invalid(field, "parameter given more than once"));
         }
@@ -88,10 +102,17 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if it is not a number from 1 to `max`.
     pub fn limit(&self, default_limit: usize, max: usize) -> Result<usize, Failure> {
-        let Some(text) = self.text("limit")? else { return Ok(default_limit) };
+        let Some(text) = self.text("limit")? else {
+            return Ok(default_limit);
+        };
         let is_all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text.parse().ok().filter(|number| is_all_digits && (1..=max).contains(number));
-        number.ok_or_else(|| Failure::invalid("limit", format_args!("expected a number from 1 to {max}")))
+        let number = text
+            .parse()
+            .ok()
+            .filter(|number| is_all_digits && (1..=max).contains(number));
+        number.ok_or_else(|| {
+            Failure::invalid("limit", format_args!("expected a number from 1 to {max}"))
+        })
     }
 
     /// Returns the number in `field`, or `None` if it is absent.
@@ -99,9 +120,16 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if it is not a number.
     pub fn number(&self, field: &str) -> Result<Option<usize>, Failure> {
-        let Some(text) = self.text(field)? else { return Ok(None) };
-        let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-        number.map(Some).ok_or_else(|| Failure::invalid(field, "expected a number"))
+        let Some(text) = self.text(field)? else {
+            return Ok(None);
+        };
+        let number = text
+            .parse()
+            .ok()
+            .filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+        number
+            .map(Some)
+            .ok_or_else(|| Failure::invalid(field, "expected a number"))
     }
 
     /// Returns the name in `after`, where the previous page ended.
@@ -109,7 +137,9 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if it is not a valid name.
     pub fn after_name(&self) -> Result<Option<Name>, Failure> {
-        self.text("after")?.map(|text| name("after", &text)).transpose()
+        self.text("after")?
+            .map(|text| name("after", &text))
+            .transpose()
     }
 
     /// Returns the components of `path`. An empty path has none.
@@ -117,7 +147,9 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if the path is missing or invalid, or has more than [`MAX_PATH_DEPTH`] components.
     pub fn path(&self) -> Result<Vec<Name>, Failure> {
-        let text = self.text("path")?.ok_or_else(|| Failure::invalid("path", "missing"))?;
+        let text = self
+            .text("path")?
+            .ok_or_else(|| Failure::invalid("path", "missing"))?;
         if text.is_empty() {
             return Ok(Vec::new());
         }
@@ -136,7 +168,10 @@ impl<'a> Query<'a> {
     /// 400 if it is not a number.
     pub fn rules(&self) -> Result<Option<u64>, Failure> {
         self.text("rules")?
-            .map(|text| text.parse().map_err(|_| Failure::invalid("rules", "expected a version number")))
+            .map(|text| {
+                text.parse()
+                    .map_err(|_| Failure::invalid("rules", "expected a version number"))
+            })
             .transpose()
     }
 
@@ -145,8 +180,10 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if it is not a number.
     pub fn growth_bytes(&self) -> Result<u64, Failure> {
-        let number =
-            |text: String| text.parse().map_err(|_| Failure::invalid("growth", "expected a number of bytes"));
+        let number = |text: String| {
+            text.parse()
+                .map_err(|_| Failure::invalid("growth", "expected a number of bytes"))
+        };
         self.text("growth")?.map_or(Ok(0), number)
     }
 
@@ -155,8 +192,12 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if it is missing or invalid.
     pub fn after_cursor(&self) -> Result<Cursor, Failure> {
-        let text = self.text("after")?.ok_or_else(|| Failure::invalid("after", "missing"))?;
-        let cursor = parse_cursor(&text).ok().filter(|_| text.len() <= MAX_CURSOR_BYTES);
+        let text = self
+            .text("after")?
+            .ok_or_else(|| Failure::invalid("after", "missing"))?;
+        let cursor = parse_cursor(&text)
+            .ok()
+            .filter(|_| text.len() <= MAX_CURSOR_BYTES);
         cursor.ok_or_else(|| Failure::invalid_cursor("after"))
     }
 }
@@ -189,37 +230,87 @@ mod tests {
 
     #[test]
     fn flags_are_set_with_and_without_a_value() {
-        for (query, is_set) in
-            [("", false), ("x=false", false), ("x", true), ("x=", true), ("y&x=true", true)]
-        {
+        for (query, is_set) in [
+            ("", false),
+            ("x=false", false),
+            ("x", true),
+            ("x=", true),
+            ("y&x=true", true),
+        ] {
             let uri = uri(query);
             let flag = Query::from_uri(&uri).expect("the query is short").flag("x");
             assert_eq!(flag.ok(), Some(is_set), "{query}");
             assert_eq!(is_flag_set_or_invalid(&uri, "x"), is_set, "{query}");
         }
         let uri = uri("x=1");
-        assert!(Query::from_uri(&uri).expect("the query is short").flag("x").is_err());
+        assert!(
+            Query::from_uri(&uri)
+                .expect("the query is short")
+                .flag("x")
+                .is_err()
+        );
         assert!(is_flag_set_or_invalid(&uri, "x"), "the REST API rejects it");
     }
 
     #[test]
     fn invalid_parameters_are_rejected() {
         let long = "x".repeat(256);
-        for value in ["%", "%zz", "%FF", "..", "%25", "a/b", "%2500", "", &long, "a&after=b"] {
+        for value in [
+            "%",
+            "%zz",
+            "%FF",
+            "..",
+            "%25",
+            "a/b",
+            "%2500",
+            "",
+            &long,
+            "a&after=b",
+        ] {
             let uri = uri(&format!("after={value}"));
-            assert!(Query::from_uri(&uri).expect("the query is short").after_name().is_err(), "{value}");
+            assert!(
+                Query::from_uri(&uri)
+                    .expect("the query is short")
+                    .after_name()
+                    .is_err(),
+                "{value}"
+            );
         }
         for value in ["0", "11", "-1", "+1", "", "x", "99999999999999999999"] {
             let uri = uri(&format!("limit={value}"));
-            assert!(Query::from_uri(&uri).expect("the query is short").limit(5, 10).is_err(), "{value}");
+            assert!(
+                Query::from_uri(&uri)
+                    .expect("the query is short")
+                    .limit(5, 10)
+                    .is_err(),
+                "{value}"
+            );
         }
-        for value in ["a/", "/a", "a//b", "a/../b", &"a/".repeat(MAX_PATH_DEPTH + 1)] {
+        for value in [
+            "a/",
+            "/a",
+            "a//b",
+            "a/../b",
+            &"a/".repeat(MAX_PATH_DEPTH + 1),
+        ] {
             let uri = uri(&format!("path={value}"));
-            assert!(Query::from_uri(&uri).expect("the query is short").path().is_err(), "{value}");
+            assert!(
+                Query::from_uri(&uri)
+                    .expect("the query is short")
+                    .path()
+                    .is_err(),
+                "{value}"
+            );
         }
         for value in ["!", "AA==", "A", &"A".repeat(MAX_CURSOR_BYTES + 4)] {
             let uri = uri(&format!("after={value}"));
-            assert!(Query::from_uri(&uri).expect("the query is short").after_cursor().is_err(), "{value}");
+            assert!(
+                Query::from_uri(&uri)
+                    .expect("the query is short")
+                    .after_cursor()
+                    .is_err(),
+                "{value}"
+            );
         }
         let long = uri(&"x".repeat(MAX_QUERY_BYTES + 1));
         assert!(Query::from_uri(&long).is_err());
@@ -227,10 +318,26 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        fuzz_text(&["after=50%2525%25FF+%C3%A4&limit=5&path=a/b&rules=7", "after=AAEC&path="], |query| {
-            let Ok(uri) = format!("/x?{query}").parse::<Uri>() else { return };
-            let Ok(query) = Query::from_uri(&uri) else { return };
-            drop((query.after_name(), query.after_cursor(), query.path(), query.limit(5, 10), query.rules()));
-        });
+        fuzz_text(
+            &[
+                "after=50%2525%25FF+%C3%A4&limit=5&path=a/b&rules=7",
+                "after=AAEC&path=",
+            ],
+            |query| {
+                let Ok(uri) = format!("/x?{query}").parse::<Uri>() else {
+                    return;
+                };
+                let Ok(query) = Query::from_uri(&uri) else {
+                    return;
+                };
+                drop((
+                    query.after_name(),
+                    query.after_cursor(),
+                    query.path(),
+                    query.limit(5, 10),
+                    query.rules(),
+                ));
+            },
+        );
     }
 }

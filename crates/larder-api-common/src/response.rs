@@ -30,8 +30,10 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// Returns true if the client accepts Zstandard, as devices do. Source: RFC 9110 § 12.5.3.
 pub fn accepts_zstd(headers: &HeaderMap) -> bool {
-    let values =
-        headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|header_value| header_value.to_str().ok());
+    let values = headers
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|header_value| header_value.to_str().ok());
     values
         .flat_map(|header_value| header_value.split(','))
         .any(|coding| coding.trim().eq_ignore_ascii_case("zstd"))
@@ -50,27 +52,40 @@ pub fn large_json(payload: &impl Serialize, accepts_zstd: bool) -> Result<Respon
     let compressed = zstd::bulk::compress(&text, ZSTD_LEVEL);
     let compressed = compressed.map_err(|error| Error::io("compressing a response", error))?;
     let mut response = json_text(StatusCode::OK, compressed);
-    response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("zstd"));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_ENCODING, HeaderValue::from_static("zstd"));
     Ok(response)
 }
 
 /// Returns a response with `payload` as JSON.
 pub fn json(status: StatusCode, payload: &impl Serialize) -> Response<Body> {
-    json_text(status, serde_json::to_vec(payload).expect("plain values always serialize"))
+    json_text(
+        status,
+        serde_json::to_vec(payload).expect("plain values always serialize"),
+    )
 }
 
 fn json_text(status: StatusCode, text: Vec<u8>) -> Response<Body> {
     let mut response = bytes(JSON, text.into());
     *response.status_mut() = status;
     // Responses are specific to one user and quickly become stale.
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
 /// Returns a response with `bytes` of type `media_type`.
 pub fn bytes(media_type: &'static str, bytes: Bytes) -> Response<Body> {
-    let mut response = Response::new(Full::new(bytes).map_err(|never| match never {}).boxed_unsync());
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    let mut response = Response::new(
+        Full::new(bytes)
+            .map_err(|never| match never {})
+            .boxed_unsync(),
+    );
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
 }
 
@@ -83,10 +98,16 @@ pub fn empty(status: StatusCode) -> Response<Body> {
 
 /// Keeps the memory reservation `reservation`, if there is one, until the body of `response` has been sent.
 /// The reservation is shrunk to the size of the body.
-pub fn with_reservation(response: Response<Body>, reservation: Option<Reservation>) -> Response<Body> {
-    let Some(mut reservation) = reservation else { return response };
-    let length =
-        http_body::Body::size_hint(response.body()).upper().and_then(|bytes| usize::try_from(bytes).ok());
+pub fn with_reservation(
+    response: Response<Body>,
+    reservation: Option<Reservation>,
+) -> Response<Body> {
+    let Some(mut reservation) = reservation else {
+        return response;
+    };
+    let length = http_body::Body::size_hint(response.body())
+        .upper()
+        .and_then(|bytes| usize::try_from(bytes).ok());
     reservation.shrink(length.unwrap_or(usize::MAX));
     let reservation = Arc::new(reservation);
     response.map(|body| ReservedBody { body, reservation }.boxed_unsync())
@@ -122,7 +143,9 @@ impl http_body::Body for ReservedBody {
 /// Returns an upper bound on the size of a request body in bytes, or `usize::MAX` if there is none.
 pub fn max_length(body: &Incoming) -> usize {
     let length = http_body::Body::size_hint(body).upper();
-    length.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
+    length
+        .and_then(|bytes| usize::try_from(bytes).ok())
+        .unwrap_or(usize::MAX)
 }
 
 /// Incrementally reads a request body of a given media type, up to a size limit.
@@ -147,16 +170,30 @@ impl BodyReader {
         media_type: &'static str,
         limit: usize,
     ) -> Result<Self, Failure> {
-        let content_type =
-            headers.get(header::CONTENT_TYPE).map(|header_value| header_value.to_str().unwrap_or_default());
+        let content_type = headers
+            .get(header::CONTENT_TYPE)
+            .map(|header_value| header_value.to_str().unwrap_or_default());
         let is_expected = |content_type: &str| {
-            content_type.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(media_type)
+            content_type
+                .split(';')
+                .next()
+                .unwrap_or_default()
+                .trim()
+                .eq_ignore_ascii_case(media_type)
         };
         if !content_type.is_some_and(is_expected) {
             let message = format!("Content-Type: expected {media_type}");
-            return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ErrorKind::Invalid, message));
+            return Err(Failure::new(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                ErrorKind::Invalid,
+                message,
+            ));
         }
-        Ok(Self { body, remaining: limit, limit })
+        Ok(Self {
+            body,
+            remaining: limit,
+            limit,
+        })
     }
 
     /// Returns the next part of the body, or `None` at the end.
@@ -166,7 +203,9 @@ impl BodyReader {
     pub async fn next_part(&mut self) -> Result<Option<Bytes>, Failure> {
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| Failure::invalid("body", error))?;
-            let Ok(data) = frame.into_data() else { continue };
+            let Ok(data) = frame.into_data() else {
+                continue;
+            };
             self.remaining = self.remaining.checked_sub(data.len()).ok_or_else(|| {
                 let message = format!("body: more than {} bytes", self.limit);
                 Failure::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorKind::Invalid, message)

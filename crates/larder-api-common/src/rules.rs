@@ -23,13 +23,20 @@ pub struct RuleAuthor<'a> {
 /// # Errors
 /// `Corrupt` if the record is damaged; errors from the catalog.
 pub fn read(drive: &Drive, device: &str) -> Result<RulesRecord> {
-    RulesRecord::decode(drive.catalog().record(RawTable::Rules, device.as_bytes())?.as_deref())
+    RulesRecord::decode(
+        drive
+            .catalog()
+            .record(RawTable::Rules, device.as_bytes())?
+            .as_deref(),
+    )
 }
 
 /// Returns the view of a project's files that `caller` sees. For a device with rules, the view omits the
 /// files that the rules exclude, just as WebDAV does for that device.
 pub fn filtered_drive(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
-    let Some(device) = caller.token() else { return Ok(drive.clone()) };
+    let Some(device) = caller.token() else {
+        return Ok(drive.clone());
+    };
     let record = read(drive, &device.id)?;
     if record.version == 0 {
         return Ok(drive.clone());
@@ -48,9 +55,14 @@ pub fn set(
     update: WireRulesUpdate,
     author: &RuleAuthor<'_>,
 ) -> Result<RulesRecord> {
-    let WireRulesUpdate { text, version: expected_version } = update;
+    let WireRulesUpdate {
+        text,
+        version: expected_version,
+    } = update;
     Rules::parse_checked(&text)?;
-    let stored = drive.catalog().record(RawTable::Rules, device.id.as_bytes())?;
+    let stored = drive
+        .catalog()
+        .record(RawTable::Rules, device.id.as_bytes())?;
     let current_version = RulesRecord::decode(stored.as_deref())?.version;
     if current_version != expected_version {
         return Err(Error::conflict(format!(
@@ -67,13 +79,24 @@ pub fn set(
     };
     let value = record.encode();
     if value.len() > MAX_RECORD_BYTES {
-        return Err(Error::invalid(format!("rules: more than {MAX_RECORD_BYTES} bytes")));
+        return Err(Error::invalid(format!(
+            "rules: more than {MAX_RECORD_BYTES} bytes"
+        )));
     }
     let table = RawTable::Rules;
     let key = device.id.clone().into_bytes();
     let expect = vec![Expect::Record(table, key.clone(), stored)];
-    let ops = vec![Op::SetRecord { table, key, value: Some(value) }];
-    drive.commit(&Actor::new(Frontend::Api, 0, 0, author.user), expect, ops, Durability::Power)?;
+    let ops = vec![Op::SetRecord {
+        table,
+        key,
+        value: Some(value),
+    }];
+    drive.commit(
+        &Actor::new(Frontend::Api, 0, 0, author.user),
+        expect,
+        ops,
+        Durability::Power,
+    )?;
     drive.subscribers().notify_records();
     Ok(record)
 }

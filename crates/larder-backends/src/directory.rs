@@ -36,7 +36,9 @@ const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_ABANDONED_CALLS: usize = 16;
 /// The number of names that a write tries for its temporary file.
 const MAX_TEMP_NAMES: usize = 1000;
-const FOLDER_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const FOLDER_FLAGS: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::CLOEXEC);
 
 /// The objects in a directory.
 ///
@@ -56,8 +58,14 @@ struct Root {
 impl Directory {
     /// Returns the store in `path` whose marker is named `marker`. Does no I/O.
     pub fn new(path: &Path, marker: &str) -> Self {
-        let root = Root { path: path.to_owned(), marker: marker.to_owned() };
-        Self { root: Arc::new(root), abandoned: Mutex::default() }
+        let root = Root {
+            path: path.to_owned(),
+            marker: marker.to_owned(),
+        };
+        Self {
+            root: Arc::new(root),
+            abandoned: Mutex::default(),
+        }
     }
 
     /// Makes `path` a store, and returns the name of its marker. Creates the directory if necessary, but not
@@ -75,7 +83,8 @@ impl Directory {
             File::create(path.join(&marker))?.sync_all()?;
             sync_folder(&openat(CWD, path, FOLDER_FLAGS, Mode::empty())?)
         };
-        create().map_err(|error| store_error(format!("cannot write to {}", path.display()), error))?;
+        create()
+            .map_err(|error| store_error(format!("cannot write to {}", path.display()), error))?;
         Ok(marker)
     }
 
@@ -108,10 +117,16 @@ impl Directory {
     ) -> Result<T> {
         stop::check()?;
         // This also keeps objects apart from temporary files, whose names begin with a dot.
-        if name.split('/').any(|part| part.is_empty() || part.starts_with('.')) {
-            return Err(Error::invalid(format!("{name:?} is not a valid object name")));
+        if name
+            .split('/')
+            .any(|part| part.is_empty() || part.starts_with('.'))
+        {
+            return Err(Error::invalid(format!(
+                "{name:?} is not a valid object name"
+            )));
         }
-        let not_responding = || Error::unavailable(format!("{} is not responding", self.root.path.display()));
+        let not_responding =
+            || Error::unavailable(format!("{} is not responding", self.root.path.display()));
         let mut abandoned = self.abandoned.lock();
         abandoned.retain(|thread| !thread.is_finished());
         if abandoned.len() >= MAX_ABANDONED_CALLS {
@@ -130,8 +145,12 @@ impl Directory {
         let error = loop {
             match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
                 Ok(result) => return result,
-                Err(RecvTimeoutError::Disconnected) => break Error::internal("a backup thread panicked"),
-                Err(RecvTimeoutError::Timeout) if Instant::now() > deadline => break not_responding(),
+                Err(RecvTimeoutError::Disconnected) => {
+                    break Error::internal("a backup thread panicked");
+                }
+                Err(RecvTimeoutError::Timeout) if Instant::now() > deadline => {
+                    break not_responding();
+                }
                 Err(RecvTimeoutError::Timeout) => {}
             }
             if let Err(error) = stop::check() {
@@ -145,18 +164,24 @@ impl Directory {
 
 impl ObjectStore for Directory {
     fn put(&self, name: &str, body: Bytes) -> Result<()> {
-        self.call("write", name, move |root, name| write_object(root, name, &body))
+        self.call("write", name, move |root, name| {
+            write_object(root, name, &body)
+        })
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         if range.as_ref().is_some_and(Range::is_empty) {
             return Err(Error::invalid("cannot read an empty range of an object"));
         }
-        self.call("read", name, |root, name| if_exists(read_object(root, name, range.unwrap_or(0..u64::MAX))))
+        self.call("read", name, |root, name| {
+            if_exists(read_object(root, name, range.unwrap_or(0..u64::MAX)))
+        })
     }
 
     fn delete(&self, name: &str) -> Result<()> {
-        self.call("delete", name, |root, name| if_exists(delete_object(root, name)).map(drop))
+        self.call("delete", name, |root, name| {
+            if_exists(delete_object(root, name)).map(drop)
+        })
     }
 }
 
@@ -167,14 +192,20 @@ impl Root {
         name: &str,
         work: impl FnOnce(&OwnedFd, &str) -> io::Result<T>,
     ) -> Result<T> {
-        let root = openat(CWD, &self.path, FOLDER_FLAGS, Mode::empty()).map_err(|e| self.absent_error(e))?;
-        let check_marker = || statat(&root, &self.marker, AtFlags::empty()).map_err(|e| self.absent_error(e));
+        let root = openat(CWD, &self.path, FOLDER_FLAGS, Mode::empty())
+            .map_err(|e| self.absent_error(e))?;
+        let check_marker =
+            || statat(&root, &self.marker, AtFlags::empty()).map_err(|e| self.absent_error(e));
         check_marker()?;
         let result = work(&root, name);
         // Check again, because an object also seems to be missing if the disk was removed during the call.
         check_marker()?;
-        result
-            .map_err(|error| store_error(format!("cannot {verb} {}", self.path.join(name).display()), error))
+        result.map_err(|error| {
+            store_error(
+                format!("cannot {verb} {}", self.path.join(name).display()),
+                error,
+            )
+        })
     }
 
     fn absent_error(&self, errno: Errno) -> Error {
@@ -182,8 +213,10 @@ impl Root {
         if errno != Errno::NOENT {
             return store_error(format!("cannot open {path}"), errno.into());
         }
-        Error::unavailable(format!("the backup is not at {path}"))
-            .with_hint(format!("connect and mount the disk that has the file {} there", self.marker))
+        Error::unavailable(format!("the backup is not at {path}")).with_hint(format!(
+            "connect and mount the disk that has the file {} there",
+            self.marker
+        ))
     }
 }
 
@@ -195,7 +228,8 @@ fn write_object(root: &OwnedFd, name: &str, body: &[u8]) -> io::Result<()> {
     let written = file.write_all(body).and_then(|()| file.sync_all());
     // SMB servers may refuse to rename an open file.
     drop(file);
-    if let Err(error) = written.and_then(|()| Ok(renameat(folder, &temp_name, folder, file_name)?)) {
+    if let Err(error) = written.and_then(|()| Ok(renameat(folder, &temp_name, folder, file_name)?))
+    {
         let _ = unlinkat(folder, &temp_name, AtFlags::empty());
         return Err(error);
     }
@@ -206,8 +240,16 @@ fn write_object(root: &OwnedFd, name: &str, body: &[u8]) -> io::Result<()> {
 fn read_object(root: &OwnedFd, name: &str, range: Range<u64>) -> io::Result<Bytes> {
     let (folders, file_name) = open_folders(root, name, false)?;
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut file = File::from(openat(folders.last().unwrap_or(root), file_name, flags, Mode::empty())?);
-    let len = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
+    let mut file = File::from(openat(
+        folders.last().unwrap_or(root),
+        file_name,
+        flags,
+        Mode::empty(),
+    )?);
+    let len = range
+        .end
+        .min(file.metadata()?.len())
+        .saturating_sub(range.start);
     let mut bytes = Vec::new();
     bytes.try_reserve_exact(len as usize)?;
     file.seek(SeekFrom::Start(range.start))?;
@@ -225,8 +267,14 @@ fn delete_object(root: &OwnedFd, name: &str) -> io::Result<()> {
 
 /// Opens the folders between `root` and the object `name`, and returns them with the object's file name.
 /// Symlinks are not followed, because whoever can write to a share could point them at this machine's files.
-fn open_folders<'a>(root: &OwnedFd, name: &'a str, create: bool) -> io::Result<(Vec<OwnedFd>, &'a str)> {
-    let Some((path, file_name)) = name.rsplit_once('/') else { return Ok((Vec::new(), name)) };
+fn open_folders<'a>(
+    root: &OwnedFd,
+    name: &'a str,
+    create: bool,
+) -> io::Result<(Vec<OwnedFd>, &'a str)> {
+    let Some((path, file_name)) = name.rsplit_once('/') else {
+        return Ok((Vec::new(), name));
+    };
     let mut folders = Vec::new();
     for part in path.split('/') {
         let parent = folders.last().unwrap_or(root);
@@ -236,7 +284,12 @@ fn open_folders<'a>(root: &OwnedFd, name: &'a str, create: bool) -> io::Result<(
                 Err(errno) => return Err(errno.into()),
             }
         }
-        folders.push(openat(parent, part, FOLDER_FLAGS | OFlags::NOFOLLOW, Mode::empty())?);
+        folders.push(openat(
+            parent,
+            part,
+            FOLDER_FLAGS | OFlags::NOFOLLOW,
+            Mode::empty(),
+        )?);
     }
     Ok((folders, file_name))
 }
@@ -246,7 +299,11 @@ fn create_temp_file(folder: &OwnedFd) -> io::Result<(File, String)> {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     for _ in 0..MAX_TEMP_NAMES {
-        let name = format!(".{}-{}.tmp", std::process::id(), COUNTER.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            ".{}-{}.tmp",
+            std::process::id(),
+            COUNTER.fetch_add(1, Ordering::Relaxed)
+        );
         match openat(folder, &name, flags, Mode::from_raw_mode(0o666)) {
             Err(Errno::EXIST) => {}
             file => return Ok((file?.into(), name)),

@@ -6,7 +6,9 @@ use crate::{progress, prompt};
 use clap::Subcommand;
 use larder_core::{Error, Result};
 use larder_daemon::backup::drill::DrillResponse;
-use larder_daemon::backup::status::{BackupResponse, Role, USD_PER_GIB_MONTH, USD_PER_THOUSAND_PUTS};
+use larder_daemon::backup::status::{
+    BackupResponse, Role, USD_PER_GIB_MONTH, USD_PER_THOUSAND_PUTS,
+};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::backup_record::as_directory;
 use larder_daemon::control::backup::{BackupChangeResponse, VerifyResponse, find_damage};
@@ -83,39 +85,56 @@ impl BackupCommand {
             Self::Offload => BackupRequest::Offload,
             Self::Prune { force } => BackupRequest::Prune { force },
             Self::Reclaim { yes } => confirm_reclaim(yes).map(|()| BackupRequest::Reclaim)?,
-            Self::Stop { yes, force, no_download } => {
+            Self::Stop {
+                yes,
+                force,
+                no_download,
+            } => {
                 if !yes {
                     confirm_stop(context, no_download)?;
                 }
                 BackupRequest::Stop { force, no_download }
             }
         };
-        let response = progress::send_request(&context.store()?, ControlRequest::Backup { request })?;
+        let response =
+            progress::send_request(&context.store()?, ControlRequest::Backup { request })?;
         let show_change = |text: fn(BackupChangeResponse) -> String| context.show(&response, text);
         match self {
             Self::Status | Self::Run | Self::Reclaim { .. } => {
                 context.show(&response, |backup| format_status(&backup))
             }
-            Self::Verify { quick } => context.show(&response, |verified| format_verify(verified, quick)),
+            Self::Verify { quick } => {
+                context.show(&response, |verified| format_verify(verified, quick))
+            }
             Self::Drill => context.show(&response, format_drill),
             Self::Offload => show_change(|change| {
-                format!("Offloaded  {}; the newest data always stays on disk\n", size(change.offloaded_bytes))
+                format!(
+                    "Offloaded  {}; the newest data always stays on disk\n",
+                    size(change.offloaded_bytes)
+                )
             }),
-            Self::Prune { .. } => {
-                show_change(|change| format!("Deleted  {}\n", count(change.deleted_objects, "object")))
-            }
+            Self::Prune { .. } => show_change(|change| {
+                format!("Deleted  {}\n", count(change.deleted_objects, "object"))
+            }),
             Self::Stop { .. } => show_change(format_stopped),
         }?;
         match self {
-            Self::Status if !decode::<BackupResponse>(&response)?.is_healthy() => Ok(ExitCode::FAILURE),
+            Self::Status if !decode::<BackupResponse>(&response)?.is_healthy() => {
+                Ok(ExitCode::FAILURE)
+            }
             Self::Run if decode::<BackupResponse>(&response)?.is_damaged() => Ok(ExitCode::FAILURE),
             Self::Verify { .. } if !decode::<VerifyResponse>(&response)?.is_intact() => {
                 let hint = "upload the damaged files again, or put the objects back and run `larder admin \
                      scrub`; then verify again";
                 Err(Error::corrupt("the backup is damaged").with_hint(hint))
             }
-            Self::Stop { .. } if !decode::<BackupChangeResponse>(&response)?.damaged_files.is_empty() => {
-                Err(Error::corrupt("some files are damaged").with_hint("upload them again, or delete them"))
+            Self::Stop { .. }
+                if !decode::<BackupChangeResponse>(&response)?
+                    .damaged_files
+                    .is_empty() =>
+            {
+                Err(Error::corrupt("some files are damaged")
+                    .with_hint("upload them again, or delete them"))
             }
             _ => Ok(ExitCode::SUCCESS),
         }
@@ -124,7 +143,11 @@ impl BackupCommand {
 
 fn confirm_reclaim(is_confirmed: bool) -> Result<()> {
     let consequence = "changes made on the other server would no longer be in the backup";
-    if is_confirmed || prompt::confirm(&format!("Take the backup back? Afterward, {consequence}. [y/N] "))? {
+    if is_confirmed
+        || prompt::confirm(&format!(
+            "Take the backup back? Afterward, {consequence}. [y/N] "
+        ))?
+    {
         return Ok(());
     }
     Err(Error::invalid(consequence).with_hint("pass `--yes` to reclaim the backup"))
@@ -134,12 +157,25 @@ fn confirm_reclaim(is_confirmed: bool) -> Result<()> {
 /// skips the prompt.
 fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     let store = context.store()?;
-    let backup: BackupResponse =
-        decode(&progress::send_request(&store, ControlRequest::Backup { request: BackupRequest::Status })?)?;
-    let consequence = format!("the drive in {} would no longer have a backup", store.data.display());
-    let action = if no_download { "Give up all offloaded data" } else { "Download everything" };
+    let backup: BackupResponse = decode(&progress::send_request(
+        &store,
+        ControlRequest::Backup {
+            request: BackupRequest::Status,
+        },
+    )?)?;
+    let consequence = format!(
+        "the drive in {} would no longer have a backup",
+        store.data.display()
+    );
+    let action = if no_download {
+        "Give up all offloaded data"
+    } else {
+        "Download everything"
+    };
     if backup.role == Role::View
-        || prompt::confirm(&format!("{action} and stop backing up? Afterward, {consequence}. [y/N] "))?
+        || prompt::confirm(&format!(
+            "{action} and stop backing up? Afterward, {consequence}. [y/N] "
+        ))?
     {
         return Ok(());
     }
@@ -148,9 +184,22 @@ fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
 
 /// Tells the user to which time a drive was restored, and what a salvage could not recover. This goes to
 /// standard error, because standard output starts with the ready message.
-pub fn report_restore(store: &StoreSettings, restored: &RestoreReport, is_salvaged: bool) -> Result<()> {
-    let age = duration(Clock::system().now().secs().saturating_sub(restored.as_of.secs()).max(0) as u64);
-    eprintln!("Restored the drive as of {} ({age} ago)", to_local(&rfc3339(restored.as_of)));
+pub fn report_restore(
+    store: &StoreSettings,
+    restored: &RestoreReport,
+    is_salvaged: bool,
+) -> Result<()> {
+    let age = duration(
+        Clock::system()
+            .now()
+            .secs()
+            .saturating_sub(restored.as_of.secs())
+            .max(0) as u64,
+    );
+    eprintln!(
+        "Restored the drive as of {} ({age} ago)",
+        to_local(&rfc3339(restored.as_of))
+    );
     if restored.is_index_lost {
         eprintln!("Rebuilding the index, because the backup has lost a part of it");
     }
@@ -159,9 +208,13 @@ pub fn report_restore(store: &StoreSettings, restored: &RestoreReport, is_salvag
     }
     let mut fields = Fields::default();
     fields.add_each("Lost", &restored.lost);
-    let damage = larder_daemon::startup::with_progress("Checking the restored files", || find_damage(store));
+    let damage =
+        larder_daemon::startup::with_progress("Checking the restored files", || find_damage(store));
     if let Ok((lost, scrubbed)) = &damage {
-        fields.add_each("Lost", lost.iter().filter(|name| !restored.lost.contains(name)));
+        fields.add_each(
+            "Lost",
+            lost.iter().filter(|name| !restored.lost.contains(name)),
+        );
         fields.add_each("Damaged", &scrubbed.damaged);
         if scrubbed.lost > 0 {
             fields.add(
@@ -187,7 +240,10 @@ pub fn summary(backup: &BackupResponse) -> String {
             );
         }
         Role::View => {
-            let at = backup.view_of.as_deref().map_or_else(|| "an earlier time".to_owned(), to_local);
+            let at = backup
+                .view_of
+                .as_deref()
+                .map_or_else(|| "an earlier time".to_owned(), to_local);
             format!("this is a view of the drive as of {at}; changes made here are not backed up")
         }
         _ if backup.is_damaged() => {
@@ -200,17 +256,24 @@ pub fn summary(backup: &BackupResponse) -> String {
         _ if !backup.is_complete => format!("cannot be restored yet: {unsent} not uploaded"),
         _ if backup.unsent_bytes == 0 && backup.error.is_some() => "failing".to_owned(),
         Role::Primary if backup.unsent_bytes == 0 => "up to date".to_owned(),
-        Role::Unknown if backup.unsent_bytes == 0 => "not checked against the backup yet".to_owned(),
+        Role::Unknown if backup.unsent_bytes == 0 => {
+            "not checked against the backup yet".to_owned()
+        }
         // This is an upper bound, because the data directory does not record every small object that was
         // uploaded.
         Role::Unknown => format!("not checked against the backup yet: up to {unsent} not uploaded"),
-        Role::Primary if backup.lag_s <= backup.interval_s => format!("{unsent} waiting to be uploaded"),
+        Role::Primary if backup.lag_s <= backup.interval_s => {
+            format!("{unsent} waiting to be uploaded")
+        }
         Role::Primary => format!("{} behind: {unsent} not uploaded", duration(backup.lag_s)),
     };
     if backup.is_fetching {
         state.push_str("; some files are not back on this disk yet, so keep the backup connected");
     }
-    backup.error.iter().fold(state, |state, error| format!("{state}: {error}"))
+    backup
+        .error
+        .iter()
+        .fold(state, |state, error| format!("{state}: {error}"))
 }
 
 /// Summarizes the backup's size and cost in one line.
@@ -218,7 +281,10 @@ pub fn size_and_cost(backup: &BackupResponse) -> String {
     let stored = size(backup.current_bytes + backup.kept_bytes);
     match backup.storage_usd.zip(backup.requests_usd) {
         Some((storage, requests)) => {
-            format!("{stored} in the bucket, about ${:.2} a month plus downloads", storage + requests)
+            format!(
+                "{stored} in the bucket, about ${:.2} a month plus downloads",
+                storage + requests
+            )
         }
         None => format!("{stored} in {}", backup.url),
     }
@@ -231,16 +297,32 @@ fn format_status(backup: &BackupResponse) -> String {
     if backup.role == Role::View {
         return fields.to_string();
     }
-    fields.add("Interval", format!("changes are uploaded within {}", duration(backup.interval_s)));
     fields.add(
-        if as_directory(&backup.url).is_some() { "Size" } else { "Bucket" },
-        format!("{}, plus {} for older restore points", size(backup.current_bytes), size(backup.kept_bytes)),
+        "Interval",
+        format!(
+            "changes are uploaded within {}",
+            duration(backup.interval_s)
+        ),
+    );
+    fields.add(
+        if as_directory(&backup.url).is_some() {
+            "Size"
+        } else {
+            "Bucket"
+        },
+        format!(
+            "{}, plus {} for older restore points",
+            size(backup.current_bytes),
+            size(backup.kept_bytes)
+        ),
     );
     fields.add("Disk", size(backup.local_bytes));
     fields.add_each("Oldest", backup.oldest.as_deref().map(to_local));
     if let Some((storage_usd, requests_usd)) = backup.storage_usd.zip(backup.requests_usd) {
         let costs = [
-            format!("${storage_usd:.2} a month for storage, plus up to ${requests_usd:.2} for requests"),
+            format!(
+                "${storage_usd:.2} a month for storage, plus up to ${requests_usd:.2} for requests"
+            ),
             format!(
                 "at Amazon's list prices: ${USD_PER_GIB_MONTH} per GiB, ${USD_PER_THOUSAND_PUTS} per 1,000 \
                  requests"
@@ -248,7 +330,13 @@ fn format_status(backup: &BackupResponse) -> String {
         ];
         fields.add_each("Cost", costs);
     }
-    fields.add("Key", format!("{} (needed to restore, so keep a copy somewhere safe)", backup.key_file));
+    fields.add(
+        "Key",
+        format!(
+            "{} (needed to restore, so keep a copy somewhere safe)",
+            backup.key_file
+        ),
+    );
     fields.to_string()
 }
 
@@ -256,14 +344,26 @@ fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
     let mut fields = Fields::default();
     match response.damaged.len() as u64 {
         0 if !response.is_intact() => fields.add("Result", "some files are damaged"),
-        0 if is_quick => fields.add("Result", "no object is missing; their contents were not read"),
+        0 if is_quick => fields.add(
+            "Result",
+            "no object is missing; their contents were not read",
+        ),
         0 => fields.add("Result", "the backup is intact"),
         damaged => fields.add("Result", format!("{} damaged", count(damaged, "object"))),
     }
-    fields
-        .add("Checked", format!("{} in {}", size(response.checked_bytes), count(response.objects, "object")));
+    fields.add(
+        "Checked",
+        format!(
+            "{} in {}",
+            size(response.checked_bytes),
+            count(response.objects, "object")
+        ),
+    );
     if response.repaired > 0 {
-        fields.add("Repaired", format!("{} from the local disk", count(response.repaired, "object")));
+        fields.add(
+            "Repaired",
+            format!("{} from the local disk", count(response.repaired, "object")),
+        );
     }
     fields.add_each("Damaged", &response.damaged);
     fields.add_each("Files", &response.damaged_files);
@@ -273,24 +373,51 @@ fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
 fn format_drill(response: DrillResponse) -> String {
     let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
     let mut fields = Fields::default();
-    fields.add("Result", format!("the drive can be restored as of {}", to_local(&response.as_of)));
+    fields.add(
+        "Result",
+        format!(
+            "the drive can be restored as of {}",
+            to_local(&response.as_of)
+        ),
+    );
     fields.add(
         "Opened",
-        format!("in {}, after downloading {}", seconds(response.opened_ms), size(response.received_bytes)),
+        format!(
+            "in {}, after downloading {}",
+            seconds(response.opened_ms),
+            size(response.received_bytes)
+        ),
     );
     let projects = count(response.projects, "project");
     let nodes = number(response.nodes.saturating_sub(response.projects));
-    fields.add("Counted", format!("{nodes} files and folders in {projects}, including deleted ones"));
-    fields.add("Read", format!("{} from {}", size(response.read_bytes), count(response.read_files, "file")));
+    fields.add(
+        "Counted",
+        format!("{nodes} files and folders in {projects}, including deleted ones"),
+    );
+    fields.add(
+        "Read",
+        format!(
+            "{} from {}",
+            size(response.read_bytes),
+            count(response.read_files, "file")
+        ),
+    );
     fields.add("Took", seconds(response.took_ms));
     fields.to_string()
 }
 
 fn format_stopped(response: BackupChangeResponse) -> String {
     let mut fields = Fields::default();
-    let drive = if response.damaged_files.is_empty() { "the whole drive" } else { "the rest of the drive" };
+    let drive = if response.damaged_files.is_empty() {
+        "the whole drive"
+    } else {
+        "the rest of the drive"
+    };
     fields.add_each("Damaged", &response.damaged_files);
-    fields.add("Result", format!("{drive} is on this disk, and is no longer backed up"));
+    fields.add(
+        "Result",
+        format!("{drive} is on this disk, and is no longer backed up"),
+    );
     fields.add("Fetched", size(response.fetched_bytes));
     fields.add(
         "Next",
@@ -331,12 +458,24 @@ mod tests {
         "#]]
         .assert_eq(&format_status(&healthy));
         let error = Some("the store cannot be reached".into());
-        let failing = BackupResponse { lag_s: 600, unsent_bytes: 5 << 20, error, ..healthy };
+        let failing = BackupResponse {
+            lag_s: 600,
+            unsent_bytes: 5 << 20,
+            error,
+            ..healthy
+        };
         expect!["10 min 0 s behind: 5.0 MiB not uploaded: the store cannot be reached"]
             .assert_eq(&summary(&failing));
-        let rejected = BackupResponse { unsent_bytes: 0, ..failing };
+        let rejected = BackupResponse {
+            unsent_bytes: 0,
+            ..failing
+        };
         expect!["failing: the store cannot be reached"].assert_eq(&summary(&rejected));
-        let emptied = BackupResponse { lost_objects: 3, error: None, ..rejected };
+        let emptied = BackupResponse {
+            lost_objects: 3,
+            error: None,
+            ..rejected
+        };
         expect!["damaged: the backup has lost 3 objects; run `larder backup verify --quick`"]
             .assert_eq(&summary(&emptied));
     }
@@ -345,8 +484,13 @@ mod tests {
     fn verify_output() {
         let damaged = vec!["segments/7".into()];
         let damaged_files = vec!["/film".into()];
-        let response =
-            VerifyResponse { objects: 120, checked_bytes: 3 << 30, repaired: 2, damaged, damaged_files };
+        let response = VerifyResponse {
+            objects: 120,
+            checked_bytes: 3 << 30,
+            repaired: 2,
+            damaged,
+            damaged_files,
+        };
         expect![[r#"
             Result    1 object damaged
             Checked   3.0 GiB in 120 objects

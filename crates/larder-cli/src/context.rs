@@ -42,7 +42,11 @@ impl CliContext {
     pub fn load(options: GlobalOptions) -> Result<Self> {
         let config = Config::load(&options)?;
         logging::start(config.log_filter(&options).as_deref())?;
-        Ok(Self { options, config, unmounted_path: OnceLock::new() })
+        Ok(Self {
+            options,
+            config,
+            unmounted_path: OnceLock::new(),
+        })
     }
 
     /// Returns the store settings of each project mounted in `folder`. The list is empty for any other
@@ -51,8 +55,12 @@ impl CliContext {
     /// # Errors
     /// Errors from [`target::projects_in`] and [`Config::store`].
     pub fn projects_in(&self, folder: &Path) -> Result<Vec<StoreSettings>> {
-        let mounts = target::projects_in(folder)?.into_iter().filter(MountEntry::is_trusted);
-        mounts.map(|mount| self.store_in(Some(mount.source))).collect()
+        let mounts = target::projects_in(folder)?
+            .into_iter()
+            .filter(MountEntry::is_trusted);
+        mounts
+            .map(|mount| self.store_in(Some(mount.source)))
+            .collect()
     }
 
     /// Returns the settings of the store that `--data` names, or of the default one.
@@ -85,7 +93,10 @@ impl CliContext {
     /// # Errors
     /// Errors from [`Config::store`].
     pub fn store_in(&self, data: Option<PathBuf>) -> Result<StoreSettings> {
-        self.config.store(&GlobalOptions { data, ..self.options.clone() })
+        self.config.store(&GlobalOptions {
+            data,
+            ..self.options.clone()
+        })
     }
 
     /// Resolves a PATH argument to a drive and a path. With `--data`, the path must be in a mount or in that
@@ -94,7 +105,11 @@ impl CliContext {
     /// # Errors
     /// Errors from [`DriveTarget::resolve`].
     pub fn target(&self, path: &Path) -> Result<DriveTarget> {
-        if self.options.data.is_some() { DriveTarget::resolve(path) } else { DriveTarget::find(path) }
+        if self.options.data.is_some() {
+            DriveTarget::resolve(path)
+        } else {
+            DriveTarget::find(path)
+        }
     }
 
     /// Returns the settings of the store that holds `path`, and the path in its drive.
@@ -135,7 +150,10 @@ impl CliContext {
     ///
     /// # Errors
     /// `NotFound` if there is no remote mount to fall back to; errors from [`CliContext::resolve`].
-    pub fn resolve_all_on_device(&self, path: Option<&Path>) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
+    pub fn resolve_all_on_device(
+        &self,
+        path: Option<&Path>,
+    ) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
         let current_dir = Path::new(".");
         let folder = path.or(self.options.data.is_none().then_some(current_dir));
         let mut drives = folder.map_or(Ok(Vec::new()), |folder| self.projects_in(folder))?;
@@ -144,9 +162,14 @@ impl CliContext {
                 return Ok(vec![self.resolve_on_device(path)?]);
             }
             let mounted = target::mounted()?.into_iter();
-            drives = mounted.map(|(data, _)| self.store_in(Some(data))).collect::<Result<_>>()?;
+            drives = mounted
+                .map(|(data, _)| self.store_in(Some(data)))
+                .collect::<Result<_>>()?;
         }
-        Ok(drives.into_iter().map(|store| (store, Vec::new())).collect())
+        Ok(drives
+            .into_iter()
+            .map(|store| (store, Vec::new()))
+            .collect())
     }
 
     /// Returns the drives and folders that a file command applies to.
@@ -158,7 +181,8 @@ impl CliContext {
     /// Same as [`CliContext::resolve_all_on_device`].
     pub fn resolve_folders(&self, path: Option<&Path>) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
         let current_dir = Path::new(".");
-        let is_in_mount = || DriveTarget::resolve(current_dir).is_ok_and(|target| target.source.is_some());
+        let is_in_mount =
+            || DriveTarget::resolve(current_dir).is_ok_and(|target| target.source.is_some());
         if path.is_none() && is_in_mount() {
             return Ok(vec![self.resolve(current_dir)?]);
         }
@@ -172,7 +196,11 @@ impl CliContext {
     /// Improves a `NotFound` error for a PATH argument outside any mount, if the path exists locally or there
     /// is no drive.
     pub fn explain(&self, error: Error) -> Error {
-        let Some(path) = self.unmounted_path.get().filter(|_| error.kind() == ErrorKind::NotFound) else {
+        let Some(path) = self
+            .unmounted_path
+            .get()
+            .filter(|_| error.kind() == ErrorKind::NotFound)
+        else {
             return error;
         };
         let message = format!("{} is not in a Larder mount", path.display());
@@ -184,7 +212,9 @@ impl CliContext {
         if !path.exists() {
             return error;
         }
-        error.with_hint(format!("{message}, so it was treated as a path in the drive"))
+        error.with_hint(format!(
+            "{message}, so it was treated as a path in the drive"
+        ))
     }
 
     /// Returns the data directories for a command without a path: `--data` if given, then the default drive
@@ -197,7 +227,10 @@ impl CliContext {
         if self.options.data.is_some() || (is_set_up(&default_data) && !remote_only) {
             return Ok(vec![default_data]);
         }
-        Ok(target::remotes()?.into_iter().map(|(data, _)| data).collect())
+        Ok(target::remotes()?
+            .into_iter()
+            .map(|(data, _)| data)
+            .collect())
     }
 
     /// Returns the settings of the local drive, if any, and of everything mounted or published on this
@@ -218,8 +251,14 @@ impl CliContext {
             [target::all_mounts()?, publication::running()].concat()
         };
         others.retain(|(data, _)| *data != local.data);
-        let others = others.into_iter().map(|(data, _)| self.store_in(Some(data)));
-        has_local.then_some(Ok(local)).into_iter().chain(others).collect()
+        let others = others
+            .into_iter()
+            .map(|(data, _)| self.store_in(Some(data)));
+        has_local
+            .then_some(Ok(local))
+            .into_iter()
+            .chain(others)
+            .collect()
     }
 
     /// Sends `request` with [`progress::send_request`], and prints the response with [`CliContext::show`].
@@ -257,7 +296,11 @@ impl CliContext {
 
     /// Prints `line`, or `value` with `--json`.
     pub fn print(&self, line: &str, value: &Value) {
-        let text = if self.options.json { value.to_string() } else { escape::lines(line).into_owned() };
+        let text = if self.options.json {
+            value.to_string()
+        } else {
+            escape::lines(line).into_owned()
+        };
         output::print(&format!("{text}\n"));
     }
 }

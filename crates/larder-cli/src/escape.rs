@@ -17,7 +17,9 @@ pub fn line(text: &str) -> Cow<'_, str> {
 
 /// Like [`line()`], but preserves newlines.
 pub fn lines(text: &str) -> Cow<'_, str> {
-    escape_matching(text, |character| character != '\n' && is_terminal_control(character))
+    escape_matching(text, |character| {
+        character != '\n' && is_terminal_control(character)
+    })
 }
 
 fn escape_matching(text: &str, should_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
@@ -28,7 +30,9 @@ fn escape_matching(text: &str, should_escape: impl Fn(char) -> bool) -> Cow<'_, 
     for character in text.chars() {
         match u32::from(character) {
             _ if !should_escape(character) => output.push(character),
-            code @ 0..0x80 => write!(output, "\\x{code:02x}").expect("writing to a String succeeds"),
+            code @ 0..0x80 => {
+                write!(output, "\\x{code:02x}").expect("writing to a String succeeds")
+            }
             code => write!(output, "\\u{{{code:x}}}").expect("writing to a String succeeds"),
         }
     }
@@ -48,7 +52,10 @@ mod tests {
         );
         assert_eq!(lines("a\nb\r"), "a\nb\\x0d");
         for plain in ["", "plain", "é 日本 \u{1F600} \\x1b", "עברית"] {
-            assert!(matches!(line(plain), Cow::Borrowed(same) if same == plain), "{plain}");
+            assert!(
+                matches!(line(plain), Cow::Borrowed(same) if same == plain),
+                "{plain}"
+            );
         }
     }
 }

@@ -7,120 +7,355 @@ const MAX_PER_PAGE: usize = 3;
 /// What each example does, and its command line.
 const EXAMPLES: &[(&str, &str)] = &[
     ("Serve a drive and mount it at ~/Larder", "larder up"),
-    ("Serve other machines, in the background", "larder up --listen 0.0.0.0 --daemon"),
-    ("Keep an encrypted backup on a second disk", "larder up --backup /mnt/usb/larder"),
-    ("Keep an encrypted backup in a bucket", "larder up --backup s3://family/larder"),
+    (
+        "Serve other machines, in the background",
+        "larder up --listen 0.0.0.0 --daemon",
+    ),
+    (
+        "Keep an encrypted backup on a second disk",
+        "larder up --backup /mnt/usb/larder",
+    ),
+    (
+        "Keep an encrypted backup in a bucket",
+        "larder up --backup s3://family/larder",
+    ),
     ("Stop the server of the default drive", "larder stop"),
-    ("Stop the server of another drive", "larder stop --data /srv/larder"),
+    (
+        "Stop the server of another drive",
+        "larder stop --data /srv/larder",
+    ),
     ("Log in as anna", "larder login drive.lan --user anna"),
-    ("Log out and remove this device from the server", "larder logout https://drive.lan:4918"),
-    ("Mount all your projects at ~/Shared", "larder mount drive.lan"),
-    ("Mount one project read-only", "larder mount https://drive.lan:4918/photos ~/Photos -o ro"),
-    ("Upload all changes, then unmount", "larder umount ~/Shared --wait"),
+    (
+        "Log out and remove this device from the server",
+        "larder logout https://drive.lan:4918",
+    ),
+    (
+        "Mount all your projects at ~/Shared",
+        "larder mount drive.lan",
+    ),
+    (
+        "Mount one project read-only",
+        "larder mount https://drive.lan:4918/photos ~/Photos -o ro",
+    ),
+    (
+        "Upload all changes, then unmount",
+        "larder umount ~/Shared --wait",
+    ),
     ("Watch the transfers of all mounts", "larder status --watch"),
-    ("Show whether a file is on this device", "larder status ~/Shared/home/trip.mkv"),
+    (
+        "Show whether a file is on this device",
+        "larder status ~/Shared/home/trip.mkv",
+    ),
     ("Find out why mounting fails", "larder doctor"),
-    ("Upload a file to a folder of the photos project", "larder copy trip.mkv photos/2026"),
-    ("Move a folder into the drive", "larder copy --move /srv/photos home"),
+    (
+        "Upload a file to a folder of the photos project",
+        "larder copy trip.mkv photos/2026",
+    ),
+    (
+        "Move a folder into the drive",
+        "larder copy --move /srv/photos home",
+    ),
     ("Download a folder", "larder copy photos/2026 ~/Pictures"),
-    ("Print a code and a link, and wait for the receiver", "larder send trip.mkv"),
-    ("Receive files into ~/Downloads", "larder receive CODE ~/Downloads"),
-    ("Preview a sync", "larder sync ~/Documents home/docs --dry-run"),
-    ("Keep a folder in sync", "larder sync ~/Documents home/docs --watch"),
-    ("Make a large folder available to the team project", "larder publish /mnt/footage team/footage"),
-    ("Find invoices in the office project", "larder search invoice office"),
-    ("List the versions of a file", "larder versions ~/Larder/plan.odt"),
-    ("List the files that were deleted from a folder", "larder deleted ~/Larder/Documents"),
-    ("Bring back a deleted file", "larder restore ~/Larder/plan.odt"),
+    (
+        "Print a code and a link, and wait for the receiver",
+        "larder send trip.mkv",
+    ),
+    (
+        "Receive files into ~/Downloads",
+        "larder receive CODE ~/Downloads",
+    ),
+    (
+        "Preview a sync",
+        "larder sync ~/Documents home/docs --dry-run",
+    ),
+    (
+        "Keep a folder in sync",
+        "larder sync ~/Documents home/docs --watch",
+    ),
+    (
+        "Make a large folder available to the team project",
+        "larder publish /mnt/footage team/footage",
+    ),
+    (
+        "Find invoices in the office project",
+        "larder search invoice office",
+    ),
+    (
+        "List the versions of a file",
+        "larder versions ~/Larder/plan.odt",
+    ),
+    (
+        "List the files that were deleted from a folder",
+        "larder deleted ~/Larder/Documents",
+    ),
+    (
+        "Bring back a deleted file",
+        "larder restore ~/Larder/plan.odt",
+    ),
     (
         "Restore version 3 next to the current file",
         "larder restore home/plan.odt --version 3 --to home/plan-old.odt",
     ),
-    ("Take back what ben did in the last two hours", "larder undo photos --by ben --since 2h"),
+    (
+        "Take back what ben did in the last two hours",
+        "larder undo photos --by ben --since 2h",
+    ),
     ("List all conflicts", "larder conflicts"),
-    ("Keep the local version of a file", "larder conflicts ~/Shared/home/plan.odt --keep local"),
-    ("Keep a folder available offline", "larder pin ~/Shared/home/Documents"),
-    ("Let the folder be evicted from the cache again", "larder unpin ~/Shared/home/Documents"),
-    ("List the rules of one mounted project", "larder rules list --in ~/Shared/home"),
-    ("Hide a folder on this device", "larder rules add exclude Videos"),
+    (
+        "Keep the local version of a file",
+        "larder conflicts ~/Shared/home/plan.odt --keep local",
+    ),
+    (
+        "Keep a folder available offline",
+        "larder pin ~/Shared/home/Documents",
+    ),
+    (
+        "Let the folder be evicted from the cache again",
+        "larder unpin ~/Shared/home/Documents",
+    ),
+    (
+        "List the rules of one mounted project",
+        "larder rules list --in ~/Shared/home",
+    ),
+    (
+        "Hide a folder on this device",
+        "larder rules add exclude Videos",
+    ),
     ("Remove the second rule", "larder rules remove 2"),
     ("Load the rules from a file", "larder rules set rules.txt"),
-    ("Remove the local copies of videos", "larder free ~/Shared/home/Videos"),
-    ("Download a folder before other queued fetches", "larder fetch ~/Shared/photos/2026 --priority 10"),
-    ("Wait until the server has all changes", "larder push --wait"),
+    (
+        "Remove the local copies of videos",
+        "larder free ~/Shared/home/Videos",
+    ),
+    (
+        "Download a folder before other queued fetches",
+        "larder fetch ~/Shared/photos/2026 --priority 10",
+    ),
+    (
+        "Wait until the server has all changes",
+        "larder push --wait",
+    ),
     ("Pause all transfers", "larder pause"),
     ("Pause only uploads", "larder pause --up"),
     ("Resume all transfers", "larder resume"),
-    ("Limit downloads during office hours", "larder limit --down 2MiB/s --window \"mon-fri 08:00-18:00\""),
+    (
+        "Limit downloads during office hours",
+        "larder limit --down 2MiB/s --window \"mon-fri 08:00-18:00\"",
+    ),
     ("Save data on a mobile connection", "larder limit --metered"),
-    ("Add a user and print a generated password", "larder user add anna"),
-    ("List the users of a remote server", "larder user list --server https://drive.lan:4918"),
-    ("Set a storage quota", "larder user change anna --quota 50GiB"),
-    ("Generate a new password for anna", "larder user password anna"),
+    (
+        "Add a user and print a generated password",
+        "larder user add anna",
+    ),
+    (
+        "List the users of a remote server",
+        "larder user list --server https://drive.lan:4918",
+    ),
+    (
+        "Set a storage quota",
+        "larder user change anna --quota 50GiB",
+    ),
+    (
+        "Generate a new password for anna",
+        "larder user password anna",
+    ),
     ("Remove the account of anna", "larder user remove anna"),
-    ("Change your password and log out all your devices", "larder password --revoke-devices"),
-    ("Create a project that anna owns", "larder project add photos --owner anna"),
-    ("List projects with their size and quota", "larder project list"),
-    ("Rename a project", "larder project change photos --name pictures"),
-    ("Offer a project to ben", "larder project transfer photos ben"),
+    (
+        "Change your password and log out all your devices",
+        "larder password --revoke-devices",
+    ),
+    (
+        "Create a project that anna owns",
+        "larder project add photos --owner anna",
+    ),
+    (
+        "List projects with their size and quota",
+        "larder project list",
+    ),
+    (
+        "Rename a project",
+        "larder project change photos --name pictures",
+    ),
+    (
+        "Offer a project to ben",
+        "larder project transfer photos ben",
+    ),
     ("Delete a project", "larder project remove photos"),
-    ("Bring back a deleted project", "larder project restore photos"),
-    ("Give ben read-only access", "larder project member add photos ben --role viewer"),
-    ("Show who has access to a project", "larder project member list photos"),
-    ("Let ben change files", "larder project member change photos ben --role editor"),
-    ("Revoke ben's access", "larder project member remove photos ben"),
-    ("Share a folder for a week, with a password", "larder share create photos/2026 --expires 7d --password"),
-    ("Collect files from other people", "larder share create photos/inbox --upload"),
-    ("List the links of the photos project", "larder share list photos"),
-    ("Revoke a link by its ID", "larder share revoke photos 5d20b9c4e8f71a36"),
-    ("Invite up to five viewers", "larder invite create photos --role viewer --uses 5"),
-    ("List the invitations to the photos project", "larder invite list photos"),
-    ("Revoke an invitation by its ID", "larder invite revoke photos 5d20b9c4e8f71a36"),
+    (
+        "Bring back a deleted project",
+        "larder project restore photos",
+    ),
+    (
+        "Give ben read-only access",
+        "larder project member add photos ben --role viewer",
+    ),
+    (
+        "Show who has access to a project",
+        "larder project member list photos",
+    ),
+    (
+        "Let ben change files",
+        "larder project member change photos ben --role editor",
+    ),
+    (
+        "Revoke ben's access",
+        "larder project member remove photos ben",
+    ),
+    (
+        "Share a folder for a week, with a password",
+        "larder share create photos/2026 --expires 7d --password",
+    ),
+    (
+        "Collect files from other people",
+        "larder share create photos/inbox --upload",
+    ),
+    (
+        "List the links of the photos project",
+        "larder share list photos",
+    ),
+    (
+        "Revoke a link by its ID",
+        "larder share revoke photos 5d20b9c4e8f71a36",
+    ),
+    (
+        "Invite up to five viewers",
+        "larder invite create photos --role viewer --uses 5",
+    ),
+    (
+        "List the invitations to the photos project",
+        "larder invite list photos",
+    ),
+    (
+        "Revoke an invitation by its ID",
+        "larder invite revoke photos 5d20b9c4e8f71a36",
+    ),
     ("Join a project", "larder invite accept LINK"),
-    ("Create a read-only password for rclone", "larder access create rclone --scope read --expires 90d"),
-    ("List anna's devices and app passwords", "larder access list --user anna"),
-    ("Rename a device", "larder access rename 5d20b9c4e8f71a36 \"Work laptop\""),
-    ("Revoke a lost device", "larder access remove 5d20b9c4e8f71a36"),
-    ("Check that the backup is up to date", "larder backup status"),
-    ("Upload pending changes before maintenance", "larder backup run"),
+    (
+        "Create a read-only password for rclone",
+        "larder access create rclone --scope read --expires 90d",
+    ),
+    (
+        "List anna's devices and app passwords",
+        "larder access list --user anna",
+    ),
+    (
+        "Rename a device",
+        "larder access rename 5d20b9c4e8f71a36 \"Work laptop\"",
+    ),
+    (
+        "Revoke a lost device",
+        "larder access remove 5d20b9c4e8f71a36",
+    ),
+    (
+        "Check that the backup is up to date",
+        "larder backup status",
+    ),
+    (
+        "Upload pending changes before maintenance",
+        "larder backup run",
+    ),
     ("Check every object in the bucket", "larder backup verify"),
-    ("Check that the drive can be restored", "larder backup drill"),
-    ("Free as much disk space as possible", "larder backup offload"),
+    (
+        "Check that the drive can be restored",
+        "larder backup drill",
+    ),
+    (
+        "Free as much disk space as possible",
+        "larder backup offload",
+    ),
     ("Delete expired restore points now", "larder backup prune"),
-    ("Resume backing up after a trial restore on another machine", "larder backup reclaim"),
-    ("Stop backing up, without a confirmation prompt", "larder backup stop --yes"),
-    ("Get the files out of a snapshot", "larder export /tank/larder/.zfs/snapshot/monday ~/rescued"),
+    (
+        "Resume backing up after a trial restore on another machine",
+        "larder backup reclaim",
+    ),
+    (
+        "Stop backing up, without a confirmation prompt",
+        "larder backup stop --yes",
+    ),
+    (
+        "Get the files out of a snapshot",
+        "larder export /tank/larder/.zfs/snapshot/monday ~/rescued",
+    ),
     ("Show how much is stored", "larder admin stats"),
-    ("Verify the data without saturating the disk", "larder admin scrub --rate 50MiB/s"),
-    ("Show what anna did in the last week", "larder admin audit --user anna --since 7d"),
-    ("Sync a folder every night", "larder admin schedule create ~/Documents home/docs --at 03:00"),
-    ("Test the backup every week", "larder admin schedule create --task drill --every sunday"),
-    ("List the server's maintenance tasks", "larder admin schedule list --of-server"),
-    ("Run a schedule without waiting for its time", "larder admin schedule run ID"),
+    (
+        "Verify the data without saturating the disk",
+        "larder admin scrub --rate 50MiB/s",
+    ),
+    (
+        "Show what anna did in the last week",
+        "larder admin audit --user anna --since 7d",
+    ),
+    (
+        "Sync a folder every night",
+        "larder admin schedule create ~/Documents home/docs --at 03:00",
+    ),
+    (
+        "Test the backup every week",
+        "larder admin schedule create --task drill --every sunday",
+    ),
+    (
+        "List the server's maintenance tasks",
+        "larder admin schedule list --of-server",
+    ),
+    (
+        "Run a schedule without waiting for its time",
+        "larder admin schedule run ID",
+    ),
     ("Suspend a schedule", "larder admin schedule disable ID"),
     ("Reactivate a schedule", "larder admin schedule enable ID"),
     ("Delete a schedule", "larder admin schedule remove ID"),
-    ("Approve a schedule that was created in the web app", "larder admin schedule allow ID"),
-    ("Run due schedules from cron", "larder admin schedule serve --once"),
-    ("Cancel the fetches of a folder", "larder admin cancel ~/Shared/photos/2026"),
-    ("Watch the downloads from a project", "larder admin transfers photos --watch"),
-    ("Find out why a folder is hidden", "larder admin why ~/Shared/home/Videos"),
-    ("List local files as JSON", "larder admin manifest ~/Shared/home --json"),
-    ("Follow the changes in a folder", "larder admin events ~/Larder/Documents"),
-    ("Release a lock that a crashed editor left behind", "larder admin unlock ~/Larder/plan.odt"),
+    (
+        "Approve a schedule that was created in the web app",
+        "larder admin schedule allow ID",
+    ),
+    (
+        "Run due schedules from cron",
+        "larder admin schedule serve --once",
+    ),
+    (
+        "Cancel the fetches of a folder",
+        "larder admin cancel ~/Shared/photos/2026",
+    ),
+    (
+        "Watch the downloads from a project",
+        "larder admin transfers photos --watch",
+    ),
+    (
+        "Find out why a folder is hidden",
+        "larder admin why ~/Shared/home/Videos",
+    ),
+    (
+        "List local files as JSON",
+        "larder admin manifest ~/Shared/home --json",
+    ),
+    (
+        "Follow the changes in a folder",
+        "larder admin events ~/Larder/Documents",
+    ),
+    (
+        "Release a lock that a crashed editor left behind",
+        "larder admin unlock ~/Larder/plan.odt",
+    ),
     ("Check that notifications reach you", "larder admin notify"),
     ("Reclaim disk space now", "larder admin gc"),
     ("Recover from a damaged index", "larder admin rebuild"),
-    ("Enable completion in fish", "larder admin completions fish > ~/.config/fish/completions/larder.fish"),
-    ("Install the man pages for your user", "larder admin man ~/.local/share/man/man1"),
+    (
+        "Enable completion in fish",
+        "larder admin completions fish > ~/.config/fish/completions/larder.fish",
+    ),
+    (
+        "Install the man pages for your user",
+        "larder admin man ~/.local/share/man/man1",
+    ),
 ];
 
 /// Returns the purpose and command line of the first examples for `command`, such as `larder user add`.
 pub fn for_command(command: &str) -> Vec<(&'static str, &'static str)> {
     let mut examples = Vec::new();
     for &(purpose, line) in EXAMPLES {
-        let is_match =
-            line.strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
+        let is_match = line
+            .strip_prefix(command)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
         if is_match && examples.len() < MAX_PER_PAGE {
             examples.push((purpose, line));
         }

@@ -14,7 +14,10 @@ const EX_TEMPFAIL: u8 = 75;
 /// The meaning of the exit codes, for the man pages.
 pub const EXIT_CODES: [(u8, &str); 4] = [
     (0, "Success."),
-    (1, "The command failed, `doctor` found a problem, or `status` found a dead mount."),
+    (
+        1,
+        "The command failed, `doctor` found a problem, or `status` found a dead mount.",
+    ),
     (2, "Invalid arguments or configuration."),
     (EX_TEMPFAIL, "Temporary failure: try again later."),
 ];
@@ -44,7 +47,11 @@ pub fn exit_code(kind: ErrorKind) -> u8 {
 
 /// Prints the error and its hint, if any, and returns the exit code.
 pub fn report(error: &Error, as_json: bool) -> ExitCode {
-    let text = if as_json { format!("{}\n", error_json(error)) } else { text(error) };
+    let text = if as_json {
+        format!("{}\n", error_json(error))
+    } else {
+        text(error)
+    };
     // If standard error is closed, the exit code still signals the failure.
     let _ = std::io::stderr().write_all(text.as_bytes());
     ExitCode::from(exit_code(error.kind()))
@@ -53,15 +60,16 @@ pub fn report(error: &Error, as_json: bool) -> ExitCode {
 fn text(error: &Error) -> String {
     let message = error.to_string();
     let hint = error.hint().filter(|hint| !message.contains(hint));
-    let hint = hint.map_or_else(String::new, |hint| format!("hint: {}\n", escape::lines(hint)));
+    let hint = hint.map_or_else(String::new, |hint| {
+        format!("hint: {}\n", escape::lines(hint))
+    });
     format!("larder: {}\n{hint}", escape::lines(&message))
 }
 
 /// Returns the fields `kind`, `code`, `message` and, if present, `hint`. See
 /// crates/larder-device-proto/PROTOCOL.md.
 fn error_json(error: &Error) -> Value {
-    let mut error_json =
-        json!({ "kind": error.kind().as_str(), "code": error.code(), "message": error.to_string() });
+    let mut error_json = json!({ "kind": error.kind().as_str(), "code": error.code(), "message": error.to_string() });
     if let Some(hint) = error.hint() {
         error_json["hint"] = hint.into();
     }
@@ -75,7 +83,10 @@ mod tests {
     #[test]
     fn error_is_printed_with_its_hint() {
         let error = Error::conflict("port \x1b4918 is in use").with_hint("choose another one");
-        assert_eq!(text(&error), "larder: port \\x1b4918 is in use\nhint: choose another one\n");
+        assert_eq!(
+            text(&error),
+            "larder: port \\x1b4918 is in use\nhint: choose another one\n"
+        );
         let fields = json!({
             "kind": "conflict",
             "code": "conflict",

@@ -6,11 +6,30 @@ use std::fmt::Write;
 
 /// Top-level commands by topic. All other commands are under `admin`.
 pub const GROUPS: [(&str, &[&str]); 7] = [
-    ("Get started", &["up", "stop", "login", "logout", "mount", "umount", "status", "doctor"]),
-    ("Work with files", &["copy", "send", "receive", "sync", "publish", "search"]),
-    ("Recover files", &["versions", "deleted", "restore", "undo", "conflicts"]),
-    ("Manage this device", &["pin", "unpin", "rules", "free", "fetch", "push", "pause", "resume", "limit"]),
-    ("Manage users and sharing", &["user", "password", "project", "share", "invite", "access"]),
+    (
+        "Get started",
+        &[
+            "up", "stop", "login", "logout", "mount", "umount", "status", "doctor",
+        ],
+    ),
+    (
+        "Work with files",
+        &["copy", "send", "receive", "sync", "publish", "search"],
+    ),
+    (
+        "Recover files",
+        &["versions", "deleted", "restore", "undo", "conflicts"],
+    ),
+    (
+        "Manage this device",
+        &[
+            "pin", "unpin", "rules", "free", "fetch", "push", "pause", "resume", "limit",
+        ],
+    ),
+    (
+        "Manage users and sharing",
+        &["user", "password", "project", "share", "invite", "access"],
+    ),
     ("Back up", &["backup", "export"]),
     ("Advanced", &["admin"]),
 ];
@@ -54,7 +73,9 @@ pub fn hide_global_options(cli: Command) -> Command {
     let global_options = cli.get_arguments().filter(|option| option.is_global_set());
     // clap only propagates a global option to commands that lack it, so these hidden copies take precedence
     // and propagate to nested commands.
-    let hidden: Vec<Arg> = global_options.map(|option| option.clone().hide(true)).collect();
+    let hidden: Vec<Arg> = global_options
+        .map(|option| option.clone().hide(true))
+        .collect();
     cli.mut_subcommands(|command| command.args(&hidden))
 }
 
@@ -68,14 +89,20 @@ pub fn apply_layout(cli: Command) -> Command {
         groups(&cli),
         examples::section("larder", &header)
     );
-    with_footers(hide_global_options(cli), "larder").mut_args(hide_details).help_template(template)
+    with_footers(hide_global_options(cli), "larder")
+        .mut_args(hide_details)
+        .help_template(template)
 }
 
 /// Lists the commands by topic.
 fn groups(cli: &Command) -> String {
     let header = cli.get_styles().get_header();
     let literal = cli.get_styles().get_literal();
-    let width = cli.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let width = cli
+        .get_subcommands()
+        .map(|command| command.get_name().len())
+        .max()
+        .unwrap_or(0);
     let mut list = String::new();
     for (topic, names) in GROUPS {
         writeln!(list, "{header}{topic}:{header:#}").expect("writing to a String succeeds");
@@ -96,7 +123,9 @@ fn with_footers(cli: Command, path: &str) -> Command {
         let path = format!("{path} {}", command.get_name());
         let examples = examples::section(&path, command.get_styles().get_header());
         let note = format!("Run `larder --help` to see the global options.\n\n{examples}");
-        with_footers(command, &path).mut_args(hide_details).after_help(note)
+        with_footers(command, &path)
+            .mut_args(hide_details)
+            .after_help(note)
     })
 }
 
@@ -106,7 +135,11 @@ fn hide_details(option: Arg) -> Arg {
     let is_setting = HIDDEN_SETTINGS.contains(&option.get_id().as_str());
     let option = option.hide_env_values(true);
     // Do not call `hide(false)`, because some options are already hidden.
-    if is_setting { option.hide(true) } else { option }
+    if is_setting {
+        option.hide(true)
+    } else {
+        option
+    }
 }
 
 #[cfg(test)]
@@ -173,7 +206,11 @@ mod tests {
     #[test]
     fn help_fits_in_80_columns() {
         for page in pages() {
-            for line in page.lines().map(str::trim_end).filter(|line| !line.starts_with("Usage: ")) {
+            for line in page
+                .lines()
+                .map(str::trim_end)
+                .filter(|line| !line.starts_with("Usage: "))
+            {
                 assert!(line.chars().count() <= 80, "{line}");
             }
         }
@@ -183,7 +220,10 @@ mod tests {
     fn no_default_is_shown_twice() {
         for page in pages() {
             let words = page.split_whitespace().collect::<Vec<_>>().join(" ");
-            let between = words.split("[default: ").skip(1).filter_map(|text| text.strip_suffix("] "));
+            let between = words
+                .split("[default: ")
+                .skip(1)
+                .filter_map(|text| text.strip_suffix("] "));
             let doubled: Vec<&str> = between.filter(|value| !value.contains(']')).collect();
             assert!(doubled.is_empty(), "{doubled:?}: {page}");
         }
@@ -192,8 +232,10 @@ mod tests {
     #[test]
     fn each_command_is_in_exactly_one_group() {
         let cli = Cli::command();
-        let mut grouped: Vec<&str> =
-            GROUPS.into_iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .into_iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
         let mut names: Vec<&str> = cli.get_subcommands().map(Command::get_name).collect();
         names.sort_unstable();
         grouped.sort_unstable();
@@ -246,7 +288,11 @@ mod tests {
     #[test]
     fn options_in_the_guide_exist() {
         let options = |command: &Command| -> Vec<String> {
-            command.get_arguments().filter_map(Arg::get_long).map(str::to_owned).collect()
+            command
+                .get_arguments()
+                .filter_map(Arg::get_long)
+                .map(str::to_owned)
+                .collect()
         };
         let is_separator = |character: char| character != '-' && !character.is_ascii_lowercase();
         for page in guide() {
@@ -273,10 +319,16 @@ mod tests {
     #[test]
     fn policies_are_spelled_with_hyphens() {
         assert!(pages().iter().all(|page| !page.contains("keep_")));
-        for command in ["sync a b --resolve", "admin schedule create a b --resolve", "mount a b --conflicts"]
-        {
+        for command in [
+            "sync a b --resolve",
+            "admin schedule create a b --resolve",
+            "mount a b --conflicts",
+        ] {
             let line = format!("larder {command} keep-newest");
-            assert!(Cli::command().try_get_matches_from(line.split(' ')).is_ok(), "{line}");
+            assert!(
+                Cli::command().try_get_matches_from(line.split(' ')).is_ok(),
+                "{line}"
+            );
         }
     }
 
@@ -290,7 +342,11 @@ mod tests {
             found += command.get_arguments().filter(is_random).count();
             commands.extend(command.get_subcommands().cloned());
         }
-        let tried = [&["admin", "audit", "--after"][..], &["deleted", "--after"], &["invite", "accept"]];
+        let tried = [
+            &["admin", "audit", "--after"][..],
+            &["deleted", "--after"],
+            &["invite", "accept"],
+        ];
         assert_eq!(
             found,
             tried.len(),
@@ -300,18 +356,25 @@ mod tests {
             for text in ["-LgoC", "-help", "--goC", "-5.7.61"] {
                 let line = [&["larder"][..], words, &[text, "--json"]].concat();
                 let matches = apply_layout(Cli::command()).try_get_matches_from(&line);
-                assert!(matches.is_ok_and(|matches| matches.get_flag("json")), "{line:?}");
+                assert!(
+                    matches.is_ok_and(|matches| matches.get_flag("json")),
+                    "{line:?}"
+                );
             }
         }
     }
 
     #[test]
     fn only_the_top_level_page_lists_global_options() {
-        let listed: Vec<bool> = pages().iter().map(|page| page.contains("--encryption-key")).collect();
+        let listed: Vec<bool> = pages()
+            .iter()
+            .map(|page| page.contains("--encryption-key"))
+            .collect();
         assert!(listed[0] && !listed[1..].contains(&true));
         let arguments = ["larder", "user", "list", "--json", "--data", "/data"];
-        let matches =
-            apply_layout(Cli::command()).try_get_matches_from(arguments).expect("they are accepted");
+        let matches = apply_layout(Cli::command())
+            .try_get_matches_from(arguments)
+            .expect("they are accepted");
         assert!(matches.get_flag("json") && matches.contains_id("data"));
     }
 }

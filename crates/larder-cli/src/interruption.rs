@@ -24,7 +24,9 @@ pub fn cancel_on_signal(cancel: Box<dyn Fn() + Send>) -> Result<Arc<AtomicBool>>
         std::process::exit(exit_code(ErrorKind::Unavailable).into());
     };
     // The thread is detached and exits with the process.
-    let started = std::thread::Builder::new().name("larder-signals".to_owned()).spawn(wait);
+    let started = std::thread::Builder::new()
+        .name("larder-signals".to_owned())
+        .spawn(wait);
     started.map_err(|e| Error::io("starting a thread", e))?;
     Ok(was_interrupted)
 }

@@ -198,7 +198,11 @@ fn run() -> ExitCode {
         Command::Admin(admin) if admin.ignores_config() => Ok(CliContext::default()),
         _ => check_service_options(&definition, &matches).and_then(|()| CliContext::load(common)),
     };
-    match context.and_then(|context| command.run(&context).map_err(|error| context.explain(error))) {
+    match context.and_then(|context| {
+        command
+            .run(&context)
+            .map_err(|error| context.explain(error))
+    }) {
         Ok(code) => code,
         Err(error) => failure::report(&error, as_json),
     }
@@ -206,10 +210,15 @@ fn run() -> ExitCode {
 
 /// Suggests `larder share create PATH` when the user types `larder share PATH`.
 fn with_share_tip(mut error: clap::Error) -> clap::Error {
-    let is_share = error.get(ContextKind::Usage).is_some_and(|usage| usage.to_string().contains(" share "));
+    let is_share = error
+        .get(ContextKind::Usage)
+        .is_some_and(|usage| usage.to_string().contains(" share "));
     if is_share && let Some(path) = error.get(ContextKind::InvalidSubcommand) {
         let tip = format!("to create a share link, run `larder share create {path}`");
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![tip.into()]),
+        );
     }
     error
 }
@@ -221,9 +230,16 @@ fn report_parse_outcome(outcome: &clap::Error) -> ExitCode {
         let message = match outcome.kind() {
             ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => "no command given",
             // Keep only the first paragraph. The rest is the usage summary.
-            _ => text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: "),
+            _ => text
+                .split("\n\n")
+                .next()
+                .unwrap_or_default()
+                .trim_start_matches("error: "),
         };
-        return failure::report(&Error::invalid(message).with_hint("see `--help` for usage"), true);
+        return failure::report(
+            &Error::invalid(message).with_hint("see `--help` for usage"),
+            true,
+        );
     }
     // Fails only if the output is closed.
     let _ = outcome.print();
@@ -321,14 +337,20 @@ mod tests {
     fn everyday_commands_are_not_under_admin() {
         for command in ["logout https://host", "down", "password", "rules", "push"] {
             assert!(parse(&format!("larder {command}")).is_ok(), "{command}");
-            assert!(parse(&format!("larder admin {command}")).is_err(), "{command}");
+            assert!(
+                parse(&format!("larder admin {command}")).is_err(),
+                "{command}"
+            );
         }
     }
 
     #[test]
     fn share_with_a_path_suggests_create() {
         let error = parse("larder share photos/2026").expect_err("the subcommand is missing");
-        assert!(error.contains("`larder share create photos/2026`"), "{error}");
+        assert!(
+            error.contains("`larder share create photos/2026`"),
+            "{error}"
+        );
         let other = parse("larder user anna").expect_err("the subcommand is missing");
         assert!(!other.contains("share"), "{other}");
     }
@@ -336,8 +358,14 @@ mod tests {
     #[test]
     fn send_and_receive_take_no_authenticator_code() {
         for command in ["send a", "receive a"] {
-            assert!(parse(&format!("larder {command} --server https://host")).is_ok(), "{command}");
-            assert!(parse(&format!("larder {command} --code 123456")).is_err(), "{command}");
+            assert!(
+                parse(&format!("larder {command} --server https://host")).is_ok(),
+                "{command}"
+            );
+            assert!(
+                parse(&format!("larder {command} --code 123456")).is_err(),
+                "{command}"
+            );
         }
     }
 }

@@ -19,7 +19,9 @@ pub fn print(text: &str) {
 pub fn write(out: &mut impl Write, text: &str) -> Result<bool> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
-        written => written.map(|()| true).map_err(|e| Error::io("standard output", e)),
+        written => written
+            .map(|()| true)
+            .map_err(|e| Error::io("standard output", e)),
     }
 }
 
@@ -30,7 +32,8 @@ pub struct Fields(Vec<(String, String)>);
 impl Fields {
     /// Adds a line.
     pub fn add(&mut self, label: &str, value: impl Display) {
-        let [label, value] = [label, &value.to_string()].map(|text| escape::line(text).into_owned());
+        let [label, value] =
+            [label, &value.to_string()].map(|text| escape::line(text).into_owned());
         self.0.push((label, value));
     }
 
@@ -44,8 +47,15 @@ impl Fields {
 
 impl Display for Fields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = self.0.iter().map(|(label, _)| label.chars().count()).max().unwrap_or(0);
-        self.0.iter().try_for_each(|(label, value)| writeln!(f, "{label:width$}  {value}"))
+        let width = self
+            .0
+            .iter()
+            .map(|(label, _)| label.chars().count())
+            .max()
+            .unwrap_or(0);
+        self.0
+            .iter()
+            .try_for_each(|(label, value)| writeln!(f, "{label:width$}  {value}"))
     }
 }
 
@@ -60,17 +70,27 @@ impl<const N: usize> Table<N> {
     }
 
     pub fn add(&mut self, row: [String; N]) {
-        self.0.push(row.map(|cell| escape::line(&cell).into_owned()));
+        self.0
+            .push(row.map(|cell| escape::line(&cell).into_owned()));
     }
 }
 
 impl<const N: usize> Display for Table<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = |column: usize| self.0.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let width = |column: usize| {
+            self.0
+                .iter()
+                .map(|row| row[column].chars().count())
+                .max()
+                .unwrap_or(0)
+        };
         let widths: [usize; N] = std::array::from_fn(width);
         self.0.iter().try_for_each(|row| {
-            let cells: Vec<String> =
-                row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+            let cells: Vec<String> = row
+                .iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:width$}"))
+                .collect();
             writeln!(f, "{}", cells.join("  ").trim_end())
         })
     }
@@ -100,13 +120,20 @@ pub fn number(number: u64) -> String {
 
 /// Formats a number with its noun, such as `1 file` or `1,204 files`.
 pub fn count(amount: u64, noun: &str) -> String {
-    format!("{} {noun}{}", number(amount), if amount == 1 { "" } else { "s" })
+    format!(
+        "{} {noun}{}",
+        number(amount),
+        if amount == 1 { "" } else { "s" }
+    )
 }
 
 /// Formats the number of files and folders in a drive. `nodes` includes the root folder, which is left out of
 /// the result.
 pub fn files(nodes: u64) -> String {
-    format!("{}, including folders and deleted files", number(nodes.saturating_sub(1)))
+    format!(
+        "{}, including folders and deleted files",
+        number(nodes.saturating_sub(1))
+    )
 }
 
 /// Formats a duration with its largest two units.
@@ -127,7 +154,10 @@ mod tests {
     fn formats_numbers_and_durations() {
         let shown = [0, 999, 1000, 1_234_567].map(number);
         assert_eq!(shown, ["0", "999", "1,000", "1,234,567"]);
-        assert_eq!((count(1, "file"), count(2041, "file")), ("1 file".into(), "2,041 files".into()));
+        assert_eq!(
+            (count(1, "file"), count(2041, "file")),
+            ("1 file".into(), "2,041 files".into())
+        );
         let shown = [59, 61, 7320, 90_000].map(duration);
         assert_eq!(shown, ["59 s", "1 min 1 s", "2 h 2 min", "1 d 1 h"]);
     }
@@ -137,7 +167,10 @@ mod tests {
         let mut fields = Fields::default();
         fields.add("Data", "/data");
         fields.add_each("Mounted", ["/a", "/b"]);
-        assert_eq!(fields.to_string(), "Data     /data\nMounted  /a\n         /b\n");
+        assert_eq!(
+            fields.to_string(),
+            "Data     /data\nMounted  /a\n         /b\n"
+        );
         let mut table = Table::new(["Size", "Name", "Now at"]);
         table.add(["1.5 KiB".into(), "é".into(), String::new()]);
         assert_eq!(table.to_string(), "Size     Name  Now at\n1.5 KiB  é\n");
@@ -151,7 +184,10 @@ mod tests {
         fields.add(name, name);
         table.add([name.into()]);
         for shown in [fields.to_string(), table.to_string()] {
-            assert!(shown.contains("\\x1b]0;pwned\\x07\\x0aforged") && !shown.contains('\x1b'), "{shown}");
+            assert!(
+                shown.contains("\\x1b]0;pwned\\x07\\x0aforged") && !shown.contains('\x1b'),
+                "{shown}"
+            );
         }
     }
 }

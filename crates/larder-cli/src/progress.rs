@@ -41,8 +41,11 @@ impl Bar {
             bar.enable_steady_tick(Duration::from_millis(200));
             bar
         });
-        let numbers =
-            if progress.bytes { "{bytes}/{total_bytes} {bytes_per_sec} {eta}" } else { "{pos}/{len} {eta}" };
+        let numbers = if progress.bytes {
+            "{bytes}/{total_bytes} {bytes_per_sec} {eta}"
+        } else {
+            "{pos}/{len} {eta}"
+        };
         let template = match progress.total {
             0 => "{spinner} {msg}".to_string(),
             _ => format!("{{msg}} {{wide_bar}} {numbers}"),

@@ -36,14 +36,24 @@ impl ProjectPath {
         let is_local = is_local_path(argument);
         let target = DriveTarget::resolve(Path::new(argument));
         let target = if is_local { Some(target?) } else { target.ok() };
-        if let Some((data, target)) = target.and_then(|target| Some((target.source.clone()?, target))) {
+        if let Some((data, target)) =
+            target.and_then(|target| Some((target.source.clone()?, target)))
+        {
             let path = String::from_utf8(target.bytes());
-            let path = path.map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
+            let path =
+                path.map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
             let (source, project) = match ProjectUrl::read(&data)? {
-                Some(url) => (ProjectSource::Server(url.server.clone()), url.stable_id().to_owned()),
+                Some(url) => (
+                    ProjectSource::Server(url.server.clone()),
+                    url.stable_id().to_owned(),
+                ),
                 None => (ProjectSource::Drive(data), HOME.to_owned()),
             };
-            return Ok(Self { source: Some(source), project, path });
+            return Ok(Self {
+                source: Some(source),
+                project,
+                path,
+            });
         }
         if is_local {
             let message = format!("{argument} is not in a Larder mount");
@@ -51,12 +61,17 @@ impl ProjectPath {
                 .with_hint("give a path inside a mount, or a project path such as photos/2026"));
         }
         if argument.contains("://") {
-            let message =
-                format!("invalid path {argument:?}: expected a project and a path, such as photos/2026");
+            let message = format!(
+                "invalid path {argument:?}: expected a project and a path, such as photos/2026"
+            );
             return Err(Error::invalid(message).with_hint("for another server, add --server URL"));
         }
         let (project, path) = argument.split_once('/').unwrap_or((argument, ""));
-        Ok(Self { source: None, project: project.to_owned(), path: path.trim_matches('/').to_owned() })
+        Ok(Self {
+            source: None,
+            project: project.to_owned(),
+            path: path.trim_matches('/').to_owned(),
+        })
     }
 }
 
@@ -72,12 +87,16 @@ mod tests {
 
     #[test]
     fn path_outside_a_mount_starts_with_a_project() {
-        let parse = |text: &str| ProjectPath::parse(text).map(|parsed| (parsed.project, parsed.path));
+        let parse =
+            |text: &str| ProjectPath::parse(text).map(|parsed| (parsed.project, parsed.path));
         assert_eq!(
             parse("photos/2026/").expect("the folder is created"),
             ("photos".to_owned(), "2026".to_owned())
         );
-        assert_eq!(parse("photos").expect("a project"), ("photos".to_owned(), String::new()));
+        assert_eq!(
+            parse("photos").expect("a project"),
+            ("photos".to_owned(), String::new())
+        );
         for invalid in ["/etc/passwd", "./photos", "..", "https://host/photos", ""] {
             assert!(parse(invalid).is_err(), "{invalid}");
         }

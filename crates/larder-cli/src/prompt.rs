@@ -7,7 +7,9 @@ use super::escape;
 use larder_core::{Error, Result};
 use larder_daemon::config::key_file::parse_key;
 use larder_services::MAX_PASSWORD_BYTES;
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
+use rustix::termios::{
+    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
+};
 use std::io::{IsTerminal, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -49,9 +51,13 @@ pub fn password_from_stdin() -> Result<String> {
 pub fn password_change() -> Result<(String, String)> {
     if !std::io::stdin().is_terminal() {
         let text = read_piped(2)?;
-        let lines = text.split_once('\n').map(|(current, new)| (current.trim_end_matches('\r'), new));
+        let lines = text
+            .split_once('\n')
+            .map(|(current, new)| (current.trim_end_matches('\r'), new));
         let missing = || Error::invalid("expected the current and the new password on two lines");
-        return lines.map(|(current, new)| (current.to_owned(), new.to_owned())).ok_or_else(missing);
+        return lines
+            .map(|(current, new)| (current.to_owned(), new.to_owned()))
+            .ok_or_else(missing);
     }
     let current = prompt_password("Current password: ")?;
     let new = prompt_password("New password: ")?;
@@ -78,7 +84,10 @@ pub fn backup_key() -> Result<[u8; 32]> {
 fn read_piped(line_count: u64) -> Result<String> {
     let mut text = String::new();
     let max_bytes = line_count * (MAX_PASSWORD_BYTES as u64 + 2);
-    std::io::stdin().take(max_bytes).read_to_string(&mut text).map_err(read_error)?;
+    std::io::stdin()
+        .take(max_bytes)
+        .read_to_string(&mut text)
+        .map_err(read_error)?;
     Ok(trim_newline(&text))
 }
 
@@ -87,7 +96,9 @@ fn prompt_password(question: &str) -> Result<String> {
     eprint!("{question}");
     let line = read_line_without_echo(std::io::stdin().as_fd());
     eprintln!();
-    let Some(line) = line.map_err(read_error)? else { return Err(raise_interrupt()) };
+    let Some(line) = line.map_err(read_error)? else {
+        return Err(raise_interrupt());
+    };
     let text = String::from_utf8(line).map_err(|e| read_error(std::io::Error::other(e)))?;
     Ok(trim_newline(&text))
 }
@@ -123,7 +134,9 @@ pub fn confirm(question: &str) -> Result<bool> {
 pub fn answer(question: &str) -> Result<String> {
     eprint!("{question}");
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).map_err(|e| Error::invalid("standard input").with_source(e))?;
+    std::io::stdin()
+        .read_line(&mut answer)
+        .map_err(|e| Error::invalid("standard input").with_source(e))?;
     Ok(answer.trim().to_owned())
 }
 
@@ -140,7 +153,11 @@ fn read_line_without_echo(terminal: BorrowedFd<'_>) -> std::io::Result<Option<Ve
     let mut line = vec![0; MAX_LINE_BYTES];
     let length = rustix::io::retry_on_intr(|| rustix::io::read(terminal, &mut line[..]))?;
     line.truncate(length);
-    Ok(if line.last() == Some(&CTRL_C) { None } else { Some(line) })
+    Ok(if line.last() == Some(&CTRL_C) {
+        None
+    } else {
+        Some(line)
+    })
 }
 
 /// Turns off the echo of a terminal until dropped. Source: termios(3), ECHO.
@@ -148,7 +165,9 @@ struct EchoGuard<'a>(Option<(BorrowedFd<'a>, Termios)>);
 
 impl<'a> EchoGuard<'a> {
     fn start(terminal: BorrowedFd<'a>) -> Self {
-        let Ok(original_modes) = tcgetattr(terminal) else { return EchoGuard(None) };
+        let Ok(original_modes) = tcgetattr(terminal) else {
+            return EchoGuard(None);
+        };
         let mut without_echo = original_modes.clone();
         // Make Ctrl-C terminate the line instead of killing the process, which would leave echo off.
         without_echo.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
@@ -174,21 +193,29 @@ mod tests {
 
     /// Types `keys` and returns the line that was read. Checks that echo is restored afterward.
     fn type_keys(keys: &[u8]) -> Option<Vec<u8>> {
-        let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal is opened");
-        grantpt(&keyboard).and_then(|()| unlockpt(&keyboard)).expect("the terminal is unlocked");
+        let keyboard =
+            openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal is opened");
+        grantpt(&keyboard)
+            .and_then(|()| unlockpt(&keyboard))
+            .expect("the terminal is unlocked");
         let name = ptsname(&keyboard, Vec::new())
             .expect("the terminal has a name")
             .into_string()
             .expect("the name is UTF-8");
         let flags = rustix::fs::OFlags::RDWR | rustix::fs::OFlags::NOCTTY;
-        let terminal =
-            rustix::fs::open(name, flags, rustix::fs::Mode::empty()).expect("the terminal is opened");
-        let modes = || tcgetattr(&terminal).expect("the modes are read").local_modes;
+        let terminal = rustix::fs::open(name, flags, rustix::fs::Mode::empty())
+            .expect("the terminal is opened");
+        let modes = || {
+            tcgetattr(&terminal)
+                .expect("the modes are read")
+                .local_modes
+        };
         let original_modes = modes();
         let deadline = Instant::now() + Duration::from_secs(30);
         assert!(original_modes.contains(LocalModes::ECHO | LocalModes::ISIG));
         let line = std::thread::scope(|scope| {
-            let reader = scope.spawn(|| read_line_without_echo(terminal.as_fd()).expect("the line is read"));
+            let reader =
+                scope.spawn(|| read_line_without_echo(terminal.as_fd()).expect("the line is read"));
             while modes().contains(LocalModes::ECHO) {
                 assert!(Instant::now() < deadline, "the terminal still echoes input");
                 std::thread::yield_now();

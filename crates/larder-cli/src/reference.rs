@@ -10,7 +10,8 @@ use std::fmt::{self, Write};
 use std::path::Path;
 
 /// Separates the handwritten part of a page from the generated part.
-const MARKER: &str = "<!-- The rest of this page is generated. See crates/larder-cli/src/reference.rs. -->\n";
+const MARKER: &str =
+    "<!-- The rest of this page is generated. See crates/larder-cli/src/reference.rs. -->\n";
 
 /// Returns all command definitions, with the details that clap only fills in before parsing.
 fn definitions() -> Command {
@@ -27,7 +28,9 @@ fn is_setting(option: &Arg) -> bool {
 /// Returns the options of `larder up` that are settings, including the global ones.
 fn settings(larder: &Command) -> Vec<&Arg> {
     let up = larder.find_subcommand("up").expect("`larder up` exists");
-    up.get_arguments().filter(|option| is_setting(option)).collect()
+    up.get_arguments()
+        .filter(|option| is_setting(option))
+        .collect()
 }
 
 fn write_commands(page: &mut String) -> fmt::Result {
@@ -41,7 +44,9 @@ fn write_commands(page: &mut String) -> fmt::Result {
     for (topic, names) in GROUPS {
         writeln!(page, "\n## {topic}")?;
         for name in names {
-            let command = larder.find_subcommand(name).expect("each group lists existing commands");
+            let command = larder
+                .find_subcommand(name)
+                .expect("each group lists existing commands");
             write_command(page, command, &format!("larder {name}"))?;
         }
     }
@@ -50,8 +55,15 @@ fn write_commands(page: &mut String) -> fmt::Result {
 
 /// Describes `command` and its subcommands. `path` is the full name, such as `larder user add`.
 fn write_command(page: &mut String, command: &Command, path: &str) -> fmt::Result {
-    let about = command.get_long_about().or(command.get_about()).expect("each command has a description");
-    writeln!(page, "\n### {path}\n\n{}", paragraphs(&about.to_string()).join("\n\n"))?;
+    let about = command
+        .get_long_about()
+        .or(command.get_about())
+        .expect("each command has a description");
+    writeln!(
+        page,
+        "\n### {path}\n\n{}",
+        paragraphs(&about.to_string()).join("\n\n")
+    )?;
 
     if !command.is_subcommand_required_set() {
         let usage = command.clone().bin_name(path).render_usage().to_string();
@@ -70,7 +82,10 @@ fn write_command(page: &mut String, command: &Command, path: &str) -> fmt::Resul
         }
     }
 
-    let mut subcommands = command.get_subcommands().filter(|inner| inner.get_name() != "help").peekable();
+    let mut subcommands = command
+        .get_subcommands()
+        .filter(|inner| inner.get_name() != "help")
+        .peekable();
     if subcommands.peek().is_none() {
         writeln!(page, "\n```sh")?;
         for (purpose, line) in examples::for_command(path) {
@@ -85,7 +100,10 @@ fn write_command(page: &mut String, command: &Command, path: &str) -> fmt::Resul
 }
 
 fn write_argument(page: &mut String, argument: &Arg) -> fmt::Result {
-    let short = argument.get_short().map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
+    let short = argument
+        .get_short()
+        .map(|letter| format!("`-{letter}`, "))
+        .unwrap_or_default();
     write!(page, "- {short}`{argument}`: {}", description(argument))?;
     if let Some(variable) = argument.get_env() {
         write!(page, " Environment variable: `{}`.", variable.display())?;
@@ -97,19 +115,36 @@ fn write_settings(page: &mut String) -> fmt::Result {
     let larder = definitions();
     let mut sections: Vec<(&str, Vec<&Arg>)> = vec![("General", Vec::new())];
     for setting in settings(&larder) {
-        let heading = if setting.is_global_set() { None } else { setting.get_help_heading() };
+        let heading = if setting.is_global_set() {
+            None
+        } else {
+            setting.get_help_heading()
+        };
         let heading = heading.unwrap_or("General");
-        match sections.iter_mut().find(|(existing, _)| *existing == heading) {
+        match sections
+            .iter_mut()
+            .find(|(existing, _)| *existing == heading)
+        {
             Some((_, section)) => section.push(setting),
             None => sections.push((heading, vec![setting])),
         }
     }
     for (heading, section) in sections {
-        writeln!(page, "\n## {heading}\n\n| Setting | Description |\n|---|---|")?;
+        writeln!(
+            page,
+            "\n## {heading}\n\n| Setting | Description |\n|---|---|"
+        )?;
         for setting in section {
             let key = setting.get_long().expect("each setting has a flag");
-            let variable = setting.get_env().expect("each setting has a variable").display();
-            writeln!(page, "| `{key}`<br>`{variable}` | {} |", description(setting).replace('|', "\\|"))?;
+            let variable = setting
+                .get_env()
+                .expect("each setting has a variable")
+                .display();
+            writeln!(
+                page,
+                "| `{key}`<br>`{variable}` | {} |",
+                description(setting).replace('|', "\\|")
+            )?;
         }
     }
     Ok(())
@@ -117,10 +152,17 @@ fn write_settings(page: &mut String) -> fmt::Result {
 
 /// Returns the help text of `argument` as one line of Markdown, followed by its default.
 fn description(argument: &Arg) -> String {
-    let help = argument.get_long_help().or(argument.get_help()).expect("each argument has help text");
+    let help = argument
+        .get_long_help()
+        .or(argument.get_help())
+        .expect("each argument has help text");
     // Defaults that clap does not apply itself are part of the help text.
     let help = help.to_string().replace(" [default: ", "\n\nDefault: ");
-    let help = if help.contains("\n\nDefault: ") { help.trim_end_matches(']') } else { &help };
+    let help = if help.contains("\n\nDefault: ") {
+        help.trim_end_matches(']')
+    } else {
+        &help
+    };
     let mut text = paragraphs(help).join(" ");
     if let [default] = argument.get_default_values()
         && argument.get_action().takes_values()
@@ -135,9 +177,17 @@ fn paragraphs(text: &str) -> Vec<String> {
     let mut paragraphs = Vec::new();
     for paragraph in text.split("\n\n") {
         // After splitting at backquotes, every second span is already code, so only the others need quoting.
-        let mut spans: Vec<String> = paragraph.trim_end_matches('.').split('`').map(str::to_owned).collect();
+        let mut spans: Vec<String> = paragraph
+            .trim_end_matches('.')
+            .split('`')
+            .map(str::to_owned)
+            .collect();
         for span in spans.iter_mut().step_by(2) {
-            *span = span.split(' ').map(quote_code).collect::<Vec<_>>().join(" ");
+            *span = span
+                .split(' ')
+                .map(quote_code)
+                .collect::<Vec<_>>()
+                .join(" ");
         }
         paragraphs.push(spans.join("`") + ".");
     }
@@ -146,7 +196,9 @@ fn paragraphs(text: &str) -> Vec<String> {
 
 /// Puts `word` in backquotes if it is a flag, a path or a pattern, which Markdown would otherwise alter.
 fn quote_code(word: &str) -> String {
-    let code = word.trim_start_matches('(').trim_end_matches(['.', ',', ';', ':', ')']);
+    let code = word
+        .trim_start_matches('(')
+        .trim_end_matches(['.', ',', ';', ':', ')']);
     if code.starts_with("--") || code.contains(['/', '*', '_', '<', '~', '$']) {
         word.replacen(code, &format!("`{code}`"), 1)
     } else {
@@ -156,9 +208,13 @@ fn quote_code(word: &str) -> String {
 
 /// Checks that the guide page `name` ends with what `generate` writes, and returns its handwritten part.
 fn check_page(name: &str, generate: fn(&mut String) -> fmt::Result) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../docs/guide")
+        .join(name);
     let current = std::fs::read_to_string(&path).expect("the page exists");
-    let (introduction, _) = current.split_once(MARKER).expect("the page contains the marker");
+    let (introduction, _) = current
+        .split_once(MARKER)
+        .expect("the page contains the marker");
     let mut page = format!("{introduction}{MARKER}");
     generate(&mut page).expect("writing to a String cannot fail");
     expect_test::expect_file![path].assert_eq(&page);
@@ -176,6 +232,9 @@ fn settings_reference_is_up_to_date() {
     // `larder-daemon` parses this example, so every documented setting is a valid key.
     for setting in settings(&definitions()) {
         let key = setting.get_long().expect("each setting has a flag");
-        assert!(introduction.contains(&format!("\n{key} = ")), "the example file does not set {key}");
+        assert!(
+            introduction.contains(&format!("\n{key} = ")),
+            "the example file does not set {key}"
+        );
     }
 }

@@ -58,9 +58,16 @@ impl Screen {
     fn redraw(&mut self, text: &str, rows: usize) -> String {
         let lines: Vec<&str> = text.lines().take(rows).collect();
         // CPL from ECMA-48. A count of zero would be treated as one.
-        let move_up = if self.drawn_rows > 0 { format!("\x1b[{}F", self.drawn_rows) } else { String::new() };
+        let move_up = if self.drawn_rows > 0 {
+            format!("\x1b[{}F", self.drawn_rows)
+        } else {
+            String::new()
+        };
         self.drawn_rows = lines.len();
-        let frame: String = lines.iter().map(|line| format!("{line}{CLEAR_ROW}\n")).collect();
+        let frame: String = lines
+            .iter()
+            .map(|line| format!("{line}{CLEAR_ROW}\n"))
+            .collect();
         format!("{move_up}{NO_WRAP}{frame}{CLEAR_BELOW}{WRAP}")
     }
 }
@@ -87,8 +94,14 @@ mod tests {
     #[test]
     fn each_frame_replaces_the_previous_one() {
         let mut screen = Screen::default();
-        assert_eq!(screen.redraw("a\nb\nc\n", 2), "\x1b[?7la\x1b[K\nb\x1b[K\n\x1b[J\x1b[?7h");
-        assert_eq!(screen.redraw("d\n", 2), "\x1b[2F\x1b[?7ld\x1b[K\n\x1b[J\x1b[?7h");
+        assert_eq!(
+            screen.redraw("a\nb\nc\n", 2),
+            "\x1b[?7la\x1b[K\nb\x1b[K\n\x1b[J\x1b[?7h"
+        );
+        assert_eq!(
+            screen.redraw("d\n", 2),
+            "\x1b[2F\x1b[?7ld\x1b[K\n\x1b[J\x1b[?7h"
+        );
         assert!(screen.redraw("", 2).starts_with("\x1b[1F"));
     }
 }

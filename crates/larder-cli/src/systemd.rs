@@ -35,12 +35,16 @@ impl Unit<'_> {
 
     /// Returns true if systemd has the unit.
     pub fn exists(self) -> bool {
-        self.systemctl(&["cat"]).output().is_ok_and(|output| output.status.success())
+        self.systemctl(&["cat"])
+            .output()
+            .is_ok_and(|output| output.status.success())
     }
 
     /// Returns true if the unit is running.
     pub fn is_active(self) -> bool {
-        self.systemctl(&["is-active"]).output().is_ok_and(|output| output.status.success())
+        self.systemctl(&["is-active"])
+            .output()
+            .is_ok_and(|output| output.status.success())
     }
 
     /// Runs `systemctl` with `arguments` on the unit. If that takes long, a terminal shows the unit's status.
@@ -52,7 +56,8 @@ impl Unit<'_> {
         let output = std::thread::scope(|scope| {
             if std::io::stderr().is_terminal() {
                 // Without this thread, only the status is missing.
-                let _ = std::thread::Builder::new().spawn_scoped(scope, || self.show_status(&finished));
+                let _ =
+                    std::thread::Builder::new().spawn_scoped(scope, || self.show_status(&finished));
             }
             let output = self.systemctl(arguments).output();
             finished.set();
@@ -62,13 +67,18 @@ impl Unit<'_> {
         if output.status.success() {
             return Ok(());
         }
-        Err(self.last_error().unwrap_or_else(|| Error::unavailable(text(&output.stderr).trim())))
+        Err(self
+            .last_error()
+            .unwrap_or_else(|| Error::unavailable(text(&output.stderr).trim())))
     }
 
     fn show_status(self, finished: &Stop) {
         progress::show_during(|show| {
             while finished.pause(STATUS_INTERVAL) {
-                if let Ok(output) = self.systemctl(&["show", "--property=StatusText", "--value"]).output() {
+                if let Ok(output) = self
+                    .systemctl(&["show", "--property=StatusText", "--value"])
+                    .output()
+                {
                     show(&TaskProgress {
                         step: text(&output.stdout).trim().to_owned(),
                         ..TaskProgress::default()
@@ -83,9 +93,15 @@ impl Unit<'_> {
     pub fn failure(self) -> Option<String> {
         let show = ["show", "--property=ActiveState,SubState", "--value"];
         let state = text(&self.systemctl(&show).output().ok()?.stdout);
-        let has_failed = state.lines().any(|state| matches!(state, "failed" | "auto-restart"));
-        has_failed
-            .then(|| self.last_error().as_ref().map_or("its service has failed", Error::message).to_owned())
+        let has_failed = state
+            .lines()
+            .any(|state| matches!(state, "failed" | "auto-restart"));
+        has_failed.then(|| {
+            self.last_error()
+                .as_ref()
+                .map_or("its service has failed", Error::message)
+                .to_owned()
+        })
     }
 
     /// Returns the last error that Larder wrote to the unit's journal, with its hint.
@@ -95,7 +111,9 @@ impl Unit<'_> {
             Unit::User(name) => ("--user-unit", name),
         };
         let mut journal = Command::new("journalctl");
-        journal.args(["--quiet", "--output=cat", "--lines=20", unit_flag, name]).stdin(Stdio::null());
+        journal
+            .args(["--quiet", "--output=cat", "--lines=20", unit_flag, name])
+            .stdin(Stdio::null());
         let Output { stdout, .. } = journal.output().ok()?;
         let mut last = None;
         for line in text(&stdout).lines() {

@@ -34,7 +34,11 @@ impl DriveTarget {
     /// user's mount; errors from reading the mount table.
     pub fn resolve(argument: &Path) -> Result<Self> {
         reject_projects_folder(argument)?;
-        Self::in_mounts(&mount_table::all()?, argument, &normalize(&absolute(argument)?))
+        Self::in_mounts(
+            &mount_table::all()?,
+            argument,
+            &normalize(&absolute(argument)?),
+        )
     }
 
     /// Like [`DriveTarget::resolve`], but `argument` may also start with the name of a mounted project, such
@@ -45,18 +49,29 @@ impl DriveTarget {
     pub fn find(argument: &Path) -> Result<Self> {
         let target = Self::resolve(argument)?;
         let mut names = argument.components();
-        let Some(Component::Normal(project)) = names.next().filter(|_| target.source.is_none()) else {
+        let Some(Component::Normal(project)) = names.next().filter(|_| target.source.is_none())
+        else {
             return Ok(target);
         };
-        let mounted = mount_table::list()?.into_iter().find(|mount| has_project(mount, project));
-        let Some(mount) = mounted else { return Ok(target) };
+        let mounted = mount_table::list()?
+            .into_iter()
+            .find(|mount| has_project(mount, project));
+        let Some(mount) = mounted else {
+            return Ok(target);
+        };
         let path = DrivePath::parse(names.as_path().as_os_str().as_bytes())?;
-        Ok(Self { source: Some(mount.source), path })
+        Ok(Self {
+            source: Some(mount.source),
+            path,
+        })
     }
 
     fn in_mounts(mounts: &[MountEntry], argument: &Path, absolute: &Path) -> Result<Self> {
         let inside = |mount: &&MountEntry| absolute.starts_with(&mount.dir);
-        let nearest = mounts.iter().filter(inside).max_by_key(|mount| mount.dir.as_os_str().len());
+        let nearest = mounts
+            .iter()
+            .filter(inside)
+            .max_by_key(|mount| mount.dir.as_os_str().len());
         let (source, relative_path) = match nearest {
             Some(mount) if !mount.is_trusted() => {
                 let dir = mount.dir.display();
@@ -75,18 +90,25 @@ impl DriveTarget {
                 .any(|part| matches!(part, Component::CurDir | Component::ParentDir)) =>
             {
                 let message = format!("{} is not in a Larder mount", absolute.display());
-                let hint =
-                    "give a path inside a mount, or a path from the root of the drive, such as /photos";
+                let hint = "give a path inside a mount, or a path from the root of the drive, such as /photos";
                 return Err(Error::invalid(message).with_hint(hint));
             }
             None => (None, argument),
         };
-        Ok(Self { source, path: DrivePath::parse(relative_path.as_os_str().as_bytes())? })
+        Ok(Self {
+            source,
+            path: DrivePath::parse(relative_path.as_os_str().as_bytes())?,
+        })
     }
 
     /// Returns the path within the drive, in the format that requests use.
     pub fn bytes(&self) -> Vec<u8> {
-        let names: Vec<&[u8]> = self.path.names().iter().map(|name| name.as_bytes()).collect();
+        let names: Vec<&[u8]> = self
+            .path
+            .names()
+            .iter()
+            .map(|name| name.as_bytes())
+            .collect();
         names.join(&b'/')
     }
 }
@@ -98,13 +120,20 @@ pub fn is_mount_of(mount: &MountEntry, project_url: &ProjectUrl) -> bool {
 
 /// Returns true if the data directory `data` mirrors a project of the server at `url`.
 pub fn mirrors(data: &Path, url: &str) -> bool {
-    ProjectUrl::read(data).ok().flatten().is_some_and(|project_url| project_url.server == url)
+    ProjectUrl::read(data)
+        .ok()
+        .flatten()
+        .is_some_and(|project_url| project_url.server == url)
 }
 
 /// Returns true if `mount` is a mount of the project that the user knows as `name`.
 fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
     match ProjectUrl::read(&mount.source) {
-        Ok(Some(project_url)) if name == &*project_url.project || name == project_url.stable_id() => true,
+        Ok(Some(project_url))
+            if name == &*project_url.project || name == project_url.stable_id() =>
+        {
+            true
+        }
         // When a whole server is mounted, each mount only records the project ID, but its folder carries the
         // name.
         Ok(Some(_)) => {
@@ -124,7 +153,10 @@ fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
 pub fn projects_in(folder: &Path) -> Result<Vec<MountEntry>> {
     let path = normalize(&absolute(folder)?);
     // Do not look inside a mount, because that blocks if its process is unresponsive.
-    if mount_table::all()?.iter().any(|mount| path.starts_with(&mount.dir)) {
+    if mount_table::all()?
+        .iter()
+        .any(|mount| path.starts_with(&mount.dir))
+    {
         return Ok(Vec::new());
     }
     ProjectsFolder::find(folder).map_or(Ok(Vec::new()), |folder| folder.mounts())
@@ -135,7 +167,9 @@ pub fn projects_in(folder: &Path) -> Result<Vec<MountEntry>> {
 /// # Errors
 /// Same as [`projects_in`].
 pub fn remotes_in(folder: &Path) -> Result<Vec<(PathBuf, PathBuf)>> {
-    let mounts = projects_in(folder)?.into_iter().filter(MountEntry::is_trusted);
+    let mounts = projects_in(folder)?
+        .into_iter()
+        .filter(MountEntry::is_trusted);
     Ok(mounts.map(|mount| (mount.source, mount.dir)).collect())
 }
 
@@ -145,7 +179,10 @@ fn reject_projects_folder(path: &Path) -> Result<()> {
     if mounts.is_empty() {
         return Ok(());
     }
-    let dirs: Vec<String> = mounts.iter().map(|mount| mount.dir.display().to_string()).collect();
+    let dirs: Vec<String> = mounts
+        .iter()
+        .map(|mount| mount.dir.display().to_string())
+        .collect();
     let message = format!("{} contains several projects", path.display());
     Err(Error::invalid(message).with_hint(format!("choose one of {}", dirs.join(", "))))
 }
@@ -164,7 +201,10 @@ pub fn absolute(path: &Path) -> Result<PathBuf> {
 /// `Invalid` for a folder in a mount; errors from [`DriveTarget::resolve`].
 pub fn check_outside_mounts(dir: &Path) -> Result<()> {
     if DriveTarget::resolve(dir)?.source.is_some() {
-        let message = format!("{} is inside a Larder mount, which is already kept in sync", dir.display());
+        let message = format!(
+            "{} is inside a Larder mount, which is already kept in sync",
+            dir.display()
+        );
         return Err(Error::invalid(message));
     }
     Ok(())
@@ -178,9 +218,15 @@ pub fn resolve_in_same_drive(argument: &Path, other: &Path) -> Result<DrivePath>
     let first = DriveTarget::find(argument)?;
     let second = DriveTarget::find(other)?;
     if first.source != second.source {
-        let message = format!("{} and {} are not in the same drive", argument.display(), other.display());
+        let message = format!(
+            "{} and {} are not in the same drive",
+            argument.display(),
+            other.display()
+        );
         let example = argument.with_file_name(other.file_name().unwrap_or_default());
-        return Err(Error::invalid(message).with_hint(format!("use a path such as {}", example.display())));
+        return Err(
+            Error::invalid(message).with_hint(format!("use a path such as {}", example.display()))
+        );
     }
     Ok(second.path)
 }
@@ -192,7 +238,10 @@ pub fn resolve_in_same_drive(argument: &Path, other: &Path) -> Result<DrivePath>
 pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
     let target = DriveTarget::find(path)?;
     let Some(source) = target.source.clone() else {
-        return Err(Error::invalid(format!("{} is not in a mount of a server's project", path.display())));
+        return Err(Error::invalid(format!(
+            "{} is not in a mount of a server's project",
+            path.display()
+        )));
     };
     match ProjectUrl::read(&source)? {
         Some(_) => Ok((source, target)),
@@ -208,7 +257,11 @@ pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
     let published = publication::running();
     match mounted() {
         Err(error) if published.is_empty() => Err(error),
-        mounted => Ok(mounted.unwrap_or_default().into_iter().chain(published).collect()),
+        mounted => Ok(mounted
+            .unwrap_or_default()
+            .into_iter()
+            .chain(published)
+            .collect()),
     }
 }
 
@@ -218,7 +271,8 @@ pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
 /// `NotFound` if there are none; errors from reading the mount table.
 pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
     let mut mounts = all_mounts()?;
-    mounts.retain(|(data, _)| ProjectUrl::read(data).is_ok_and(|project_url| project_url.is_some()));
+    mounts
+        .retain(|(data, _)| ProjectUrl::read(data).is_ok_and(|project_url| project_url.is_some()));
     if mounts.is_empty() {
         return Err(Error::not_found("no project is mounted from a server"));
     }
@@ -228,8 +282,10 @@ pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
 /// Returns the data directory and mount point of every mount that this user can query, including mounts of
 /// local drives.
 pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
-    let mut mounts: Vec<_> =
-        mount_table::list()?.into_iter().map(|mount| (mount.source, mount.dir)).collect();
+    let mut mounts: Vec<_> = mount_table::list()?
+        .into_iter()
+        .map(|mount| (mount.source, mount.dir))
+        .collect();
     mounts.sort_unstable();
     mounts.dedup_by(|one, other| one.0 == other.0);
     mounts.retain(|(data, _)| ProjectUrl::read(data).is_ok());
@@ -238,8 +294,14 @@ pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
 
 /// Calls `action` for each drive, continuing after failures, and combines the errors.
 pub fn for_each_drive<T>(drives: Vec<T>, action: impl FnMut(T) -> Result<()>) -> Result<()> {
-    let errors: Vec<Error> = drives.into_iter().map(action).filter_map(Result::err).collect();
-    let Some(first) = errors.first() else { return Ok(()) };
+    let errors: Vec<Error> = drives
+        .into_iter()
+        .map(action)
+        .filter_map(Result::err)
+        .collect();
+    let Some(first) = errors.first() else {
+        return Ok(());
+    };
     let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
     let error = Error::new(first.kind(), messages.join("\n"));
     Err(match first.hint() {
@@ -256,8 +318,14 @@ pub fn only_remote() -> Result<PathBuf> {
     match &mounted()?[..] {
         [(data, _)] => Ok(data.clone()),
         several => {
-            let dirs: Vec<String> = several.iter().map(|(_, dir)| dir.display().to_string()).collect();
-            Err(Error::invalid(format!("several projects are mounted: choose one of {}", dirs.join(", "))))
+            let dirs: Vec<String> = several
+                .iter()
+                .map(|(_, dir)| dir.display().to_string())
+                .collect();
+            Err(Error::invalid(format!(
+                "several projects are mounted: choose one of {}",
+                dirs.join(", ")
+            )))
         }
     }
 }
@@ -285,8 +353,9 @@ pub fn server(url: Option<&str>) -> Result<RegisteredServer> {
         }
         several => {
             let message = format!("logged in to several servers: {}", several.join(", "));
-            Err(Error::invalid(message)
-                .with_hint("choose one with --server, or log out of the others with `larder logout URL`"))
+            Err(Error::invalid(message).with_hint(
+                "choose one with --server, or log out of the others with `larder logout URL`",
+            ))
         }
     }
 }
@@ -298,7 +367,9 @@ fn are_same_server(urls: &[String]) -> bool {
         ca.filter(|ca| ca.starts_with(FINGERPRINT_PREFIX))
     };
     let certificates: Vec<_> = urls.iter().map(certificate).collect();
-    certificates.iter().all(|certificate| certificate.is_some() && *certificate == certificates[0])
+    certificates
+        .iter()
+        .all(|certificate| certificate.is_some() && *certificate == certificates[0])
 }
 
 /// Returns the server at `url`, or else the server of the last login. If there are several logins, prints the
@@ -367,7 +438,8 @@ mod tests {
     fn dot_relative_paths_must_be_in_a_mount() {
         for relative in [".", "..", "./a", "a/../b"] {
             let absolute = Path::new("/home/anna");
-            let rejected = DriveTarget::in_mounts(&mount_table::parse(TABLE), Path::new(relative), absolute);
+            let rejected =
+                DriveTarget::in_mounts(&mount_table::parse(TABLE), Path::new(relative), absolute);
             let rejected = rejected.expect_err(relative).to_string();
             assert_eq!(rejected, "/home/anna is not in a Larder mount");
         }
@@ -380,11 +452,21 @@ mod tests {
         let changed = for_each_drive(drives.clone(), |drive| {
             visited.push(drive.clone());
             let error = Error::unavailable("it does not respond").with_hint("start it");
-            if drive.ends_with("b") { Ok(()) } else { Err(error.context(drive.display())) }
+            if drive.ends_with("b") {
+                Ok(())
+            } else {
+                Err(error.context(drive.display()))
+            }
         });
         assert_eq!(visited, drives);
         let error = changed.expect_err("two of them failed");
-        assert_eq!((error.kind(), error.hint()), (ErrorKind::Unavailable, Some("start it")));
-        assert_eq!(error.message(), "a: it does not respond\nc: it does not respond");
+        assert_eq!(
+            (error.kind(), error.hint()),
+            (ErrorKind::Unavailable, Some("start it"))
+        );
+        assert_eq!(
+            error.message(),
+            "a: it does not respond\nc: it does not respond"
+        );
     }
 }

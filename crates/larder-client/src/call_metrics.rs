@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Cursor, DrivePath, DurationHistogram, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry,
-    Result,
+    ChunkId, Cursor, DrivePath, DurationHistogram, KeepHosted, Name, NodeId, NodeWithXattrs,
+    OutboxEntry, Result,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome, RemoteProject,
-    RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
+    RemoteProject, RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -65,7 +65,10 @@ pub struct CountedOrigin {
 impl CountedOrigin {
     /// Wraps `origin`.
     pub fn new(origin: Arc<dyn Origin>) -> Self {
-        Self { origin, calls: Default::default() }
+        Self {
+            origin,
+            calls: Default::default(),
+        }
     }
 
     /// Returns the name and the counters of each kind of call.
@@ -77,7 +80,9 @@ impl CountedOrigin {
     fn record(&self, call: Call, start: Instant, failed: bool) {
         let counts = &self.calls[call as usize];
         counts.durations.record(start.elapsed());
-        counts.failed.fetch_add(u64::from(failed), Ordering::Relaxed);
+        counts
+            .failed
+            .fetch_add(u64::from(failed), Ordering::Relaxed);
     }
 
     fn count<T>(&self, call: Call, work: impl FnOnce(&dyn Origin) -> Result<T>) -> Result<T> {
@@ -114,14 +119,27 @@ impl Origin for CountedOrigin {
     ) -> Result<()> {
         let start = Instant::now();
         let result = self.origin.chunks(file, ids, cancel, on_chunk);
-        self.record(Call::Chunks, start, result.is_err() && !cancel.is_cancelled());
+        self.record(
+            Call::Chunks,
+            start,
+            result.is_err() && !cancel.is_cancelled(),
+        );
         result
     }
 
-    fn file_chunks(&self, wanted: &[FileChunk], cancel: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
+    fn file_chunks(
+        &self,
+        wanted: &[FileChunk],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
         let start = Instant::now();
         let result = self.origin.file_chunks(wanted, cancel, on_chunk);
-        self.record(Call::Chunks, start, result.is_err() && !cancel.is_cancelled());
+        self.record(
+            Call::Chunks,
+            start,
+            result.is_err() && !cancel.is_cancelled(),
+        );
         result
     }
 
@@ -162,7 +180,9 @@ impl Origin for CountedOrigin {
     }
 
     fn register_hosted(&self, files: &[HostedFile], keep: KeepHosted) -> Result<()> {
-        self.count(Call::RegisterHosted, |origin| origin.register_hosted(files, keep))
+        self.count(Call::RegisterHosted, |origin| {
+            origin.register_hosted(files, keep)
+        })
     }
 
     fn serve_hosted(
@@ -197,8 +217,15 @@ impl Origin for CountedOrigin {
         self.count(Call::Rules, |origin| origin.rules(device))
     }
 
-    fn set_rules(&self, device: Option<&str>, expected_version: u64, text: &str) -> Result<RulesRecord> {
-        self.count(Call::SetRules, |origin| origin.set_rules(device, expected_version, text))
+    fn set_rules(
+        &self,
+        device: Option<&str>,
+        expected_version: u64,
+        text: &str,
+    ) -> Result<RulesRecord> {
+        self.count(Call::SetRules, |origin| {
+            origin.set_rules(device, expected_version, text)
+        })
     }
 }
 
@@ -212,15 +239,28 @@ mod tests {
         let server = Server::new();
         let counted = CountedOrigin::new(server.clone());
         let name = Name::new("letter").expect("the name is valid");
-        counted.lookup(NodeId::ROOT, &name).expect("the server responds");
+        counted
+            .lookup(NodeId::ROOT, &name)
+            .expect("the server responds");
         server.is_unreachable.store(true, Ordering::Relaxed);
-        counted.lookup(NodeId::ROOT, &name).expect_err("the server is unreachable");
+        counted
+            .lookup(NodeId::ROOT, &name)
+            .expect_err("the server is unreachable");
         counted.project().expect("the server responds to this call");
         let count = |call_counts: &CallCounts| {
-            (call_counts.durations.counts().total(), call_counts.failed.load(Ordering::Relaxed))
+            (
+                call_counts.durations.counts().total(),
+                call_counts.failed.load(Ordering::Relaxed),
+            )
         };
-        let counts: Vec<_> = counted.calls().map(|(call, call_counts)| (call, count(call_counts))).collect();
-        let nonzero: Vec<_> = counts.into_iter().filter(|(_, (calls, _))| *calls > 0).collect();
+        let counts: Vec<_> = counted
+            .calls()
+            .map(|(call, call_counts)| (call, count(call_counts)))
+            .collect();
+        let nonzero: Vec<_> = counts
+            .into_iter()
+            .filter(|(_, (calls, _))| *calls > 0)
+            .collect();
         assert_eq!(nonzero, [("project", (1, 0)), ("find", (2, 1))]);
     }
 }

@@ -61,7 +61,14 @@ pub(crate) struct ChunkFetch<'a> {
 impl<'a> ChunkFetch<'a> {
     /// Describes a request to the server for chunks of one file.
     pub(crate) fn new(file: NodeId, ids: &'a [ChunkId], cancel: &'a Cancel) -> Self {
-        Self { file, ids, cancel, file_chunks: None, slices: None, peer_timeout: None }
+        Self {
+            file,
+            ids,
+            cancel,
+            file_chunks: None,
+            slices: None,
+            peer_timeout: None,
+        }
     }
 
     /// Returns the request body, and the number of frames in the response.
@@ -69,15 +76,23 @@ impl<'a> ChunkFetch<'a> {
         if let Some((body, frames)) = self.slices {
             (body.to_vec(), frames)
         } else if let Some(chunks) = self.file_chunks {
-            (chunks.iter().flat_map(FileChunk::encode).collect(), chunks.len())
+            (
+                chunks.iter().flat_map(FileChunk::encode).collect(),
+                chunks.len(),
+            )
         } else {
-            (self.ids.iter().flat_map(|id| id.0).collect(), self.ids.len())
+            (
+                self.ids.iter().flat_map(|id| id.0).collect(),
+                self.ids.len(),
+            )
         }
     }
 
     /// Completes when the request should be aborted.
     async fn cancelled(&self) {
-        let Some((timeout, revoked)) = self.peer_timeout else { return self.cancel.cancelled().await };
+        let Some((timeout, revoked)) = self.peer_timeout else {
+            return self.cancel.cancelled().await;
+        };
         tokio::select! {
             () = self.cancel.cancelled() => {}
             _ = tokio::time::timeout(timeout, revoked.cancelled()) => {}
@@ -104,9 +119,14 @@ struct ChunkConnection {
 
 impl ChunkConnection {
     fn new() -> Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
         let runtime = runtime.map_err(|e| Error::io("start a connection", e))?;
-        Ok(Self { runtime: Some(runtime), socket: None })
+        Ok(Self {
+            runtime: Some(runtime),
+            socket: None,
+        })
     }
 }
 
@@ -133,7 +153,10 @@ impl ChunkConnections {
     ) -> Result<()> {
         let idle = self.0.lock().pop();
         let mut chunk_connection = idle.map_or_else(ChunkConnection::new, Ok)?;
-        let reusable = IdleSockets { socket: chunk_connection.socket.take(), idle: self };
+        let reusable = IdleSockets {
+            socket: chunk_connection.socket.take(),
+            idle: self,
+        };
         let work = async {
             let response = tokio::select! {
                 response = connection.fetch(reusable, path, wanted, on_chunk) => response?,
@@ -143,8 +166,10 @@ impl ChunkConnections {
             };
             Ok(response.finish().await)
         };
-        let runtime =
-            chunk_connection.runtime.as_ref().expect("a connection has a runtime until it is dropped");
+        let runtime = chunk_connection
+            .runtime
+            .as_ref()
+            .expect("a connection has a runtime until it is dropped");
         let result = runtime.block_on(connection.unless_shut_down(work));
         let result = result.map(|socket| chunk_connection.socket = socket);
         self.release(chunk_connection);
@@ -199,11 +224,22 @@ impl ApiClient {
         let pacer = self.pacer(Flow::Down(Some(wanted.file)), wanted);
         let timeout = ResponseTimeout::for_chunks(self.chunk_timeouts);
         let is_persistent = is_persistent(&head);
-        let mut response = OpenResponse { connection: self, body, pacer, timeout, is_persistent };
+        let mut response = OpenResponse {
+            connection: self,
+            body,
+            pacer,
+            timeout,
+            is_persistent,
+        };
         if !head.status.is_success() || !has_media_type(&head.headers, BINARY) {
-            let problem =
-                if has_media_type(&head.headers, PROBLEM_JSON) { response.text().await.ok() } else { None };
-            return Err(self.server.rejection(&head, problem.as_deref(), &authorization));
+            let problem = if has_media_type(&head.headers, PROBLEM_JSON) {
+                response.text().await.ok()
+            } else {
+                None
+            };
+            return Err(self
+                .server
+                .rejection(&head, problem.as_deref(), &authorization));
         }
         self.record_received();
         for at in 0..frames {
@@ -212,12 +248,21 @@ impl ApiClient {
                 response.pacer = self.pacer(Flow::Down(Some(chunks[at].node)), wanted);
             }
             let header = response.read_exact(FrameHeader::BYTES).await?;
-            let header = FrameHeader::decode(header[..].try_into().expect("a whole header was read"));
+            let header =
+                FrameHeader::decode(header[..].try_into().expect("a whole header was read"));
             let length = header.payload_bytes();
-            if length > MAX_CHUNK_BYTES + wanted.slices.map_or(0, |_| DeterministicCipher::OVERHEAD_BYTES) {
+            if length
+                > MAX_CHUNK_BYTES
+                    + wanted
+                        .slices
+                        .map_or(0, |_| DeterministicCipher::OVERHEAD_BYTES)
+            {
                 return Err(self.server.invalid_response("a chunk that is too long"));
             }
-            on_chunk(at, unpack_frame(header, Bytes::from(response.read_exact(length).await?)))?;
+            on_chunk(
+                at,
+                unpack_frame(header, Bytes::from(response.read_exact(length).await?)),
+            )?;
         }
         Ok(response)
     }
@@ -227,7 +272,10 @@ impl ApiClient {
     }
 
     fn pacer(&self, flow: Flow, wanted: &ChunkFetch<'_>) -> ResponsePacer {
-        ResponsePacer { limiter: self.rate_limiter.stream(flow), urgency: Some(wanted.cancel.clone()) }
+        ResponsePacer {
+            limiter: self.rate_limiter.stream(flow),
+            urgency: Some(wanted.cancel.clone()),
+        }
     }
 
     /// Encodes the HTTP/1.1 request for chunks. Source: RFC 9112 § 3.
@@ -255,9 +303,12 @@ impl ApiClient {
     ) -> Result<(Socket, Parts)> {
         if let Some(mut socket) = reusable.socket {
             let result =
-                tokio::time::timeout(REUSED_CONNECTION_TIMEOUT, exchange(&mut socket, request)).await;
+                tokio::time::timeout(REUSED_CONNECTION_TIMEOUT, exchange(&mut socket, request))
+                    .await;
             match result {
-                Ok(Ok(head)) if head.status != StatusCode::REQUEST_TIMEOUT => return Ok((socket, head)),
+                Ok(Ok(head)) if head.status != StatusCode::REQUEST_TIMEOUT => {
+                    return Ok((socket, head));
+                }
                 // The server has closed this connection.
                 Ok(_) => {}
                 // The network has dropped this connection, and probably all the other idle ones, so close
@@ -270,9 +321,14 @@ impl ApiClient {
             }
         }
         let mut socket = self.open(uri).await?;
-        let head =
-            tokio::time::timeout(self.chunk_timeouts.response_timeout, exchange(&mut socket, request)).await;
-        let head = head.map_err(|_| self.server.timed_out())?.map_err(|e| self.server.unreachable(e))?;
+        let head = tokio::time::timeout(
+            self.chunk_timeouts.response_timeout,
+            exchange(&mut socket, request),
+        )
+        .await;
+        let head = head
+            .map_err(|_| self.server.timed_out())?
+            .map_err(|e| self.server.unreachable(e))?;
         Ok((socket, head))
     }
 
@@ -280,7 +336,9 @@ impl ApiClient {
     async fn open(&self, uri: &Uri) -> Result<Socket> {
         let open = self.http.connect(uri.clone());
         let wait = CONNECT_TIMEOUT.min(self.chunk_timeouts.response_timeout);
-        let stream = tokio::time::timeout(wait, open).await.map_err(|_| self.server.timed_out())?;
+        let stream = tokio::time::timeout(wait, open)
+            .await
+            .map_err(|_| self.server.timed_out())?;
         let stream = stream.map_err(|e| self.server.unreachable(e))?;
         Ok(BufReader::with_capacity(BUFFER_BYTES, stream))
     }
@@ -314,7 +372,10 @@ impl OpenResponse<'_> {
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             if self.read(&mut bytes, len).await? == 0 {
-                return Err(self.connection.server.unreachable("the response ended early"));
+                return Err(self
+                    .connection
+                    .server
+                    .unreachable("the response ended early"));
             }
         }
         Ok(bytes)
@@ -341,7 +402,9 @@ impl OpenResponse<'_> {
         let server = &self.connection.server;
         let allowed = self.pacer.acquire(len - buffer.len()).await;
         let read = self.timeout.wait(self.body.read(buffer, allowed)).await;
-        let read = read.ok_or_else(|| server.timed_out())?.map_err(|e| server.unreachable(e))?;
+        let read = read
+            .ok_or_else(|| server.timed_out())?
+            .map_err(|e| server.unreachable(e))?;
         self.connection.record_received();
         self.pacer.limiter.record_transferred(read);
         self.timeout.credit(read);

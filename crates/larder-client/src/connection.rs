@@ -102,7 +102,11 @@ impl ApiClient {
     ///
     /// # Errors
     /// `Invalid` for invalid certificates; errors from starting a thread.
-    pub fn new(server: &str, credentials: &Credentials<'_>, trusted: Vec<TrustAnchor>) -> Result<Self> {
+    pub fn new(
+        server: &str,
+        credentials: &Credentials<'_>,
+        trusted: Vec<TrustAnchor>,
+    ) -> Result<Self> {
         let verifier = Verifier::new(trusted)?;
         let http = HttpClient::new(verifier.clone(), OPTIONS)?;
         let shutdown = watch::Sender::new(false);
@@ -129,7 +133,12 @@ impl ApiClient {
     ///
     /// # Errors
     /// `Invalid` for an invalid certificate.
-    pub(crate) fn for_peer(&self, server: &str, fingerprint: [u8; 32], peer_token: &str) -> Result<Self> {
+    pub(crate) fn for_peer(
+        &self,
+        server: &str,
+        fingerprint: [u8; 32],
+        peer_token: &str,
+    ) -> Result<Self> {
         let verifier = Verifier::new(vec![TrustAnchor::Fingerprint(fingerprint)])?;
         let name = larder_device_proto::listener_name(&fingerprint);
         let http = HttpClient::new(verifier.clone(), OPTIONS)?.with_server_name(name);
@@ -186,7 +195,12 @@ impl ApiClient {
     /// # Errors
     /// The errors common to all [`Origin`](larder_device_proto::Origin) calls, and any error that the server
     /// returns.
-    pub fn json<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
+    pub fn json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<T> {
         self.json_with_options(method, path, body, CallOptions::default())
     }
 
@@ -200,7 +214,10 @@ impl ApiClient {
             Method::POST,
             path,
             body,
-            CallOptions { is_background: true, ..CallOptions::default() },
+            CallOptions {
+                is_background: true,
+                ..CallOptions::default()
+            },
         )
     }
 
@@ -211,8 +228,17 @@ impl ApiClient {
         body: Vec<u8>,
         options: CallOptions,
     ) -> Result<T> {
-        let headers = [(header::CONTENT_TYPE, JSON), (header::ACCEPT_ENCODING, ZSTD)];
-        self.request_json(ApiRequest { method, path, headers: &headers, body, options })
+        let headers = [
+            (header::CONTENT_TYPE, JSON),
+            (header::ACCEPT_ENCODING, ZSTD),
+        ];
+        self.request_json(ApiRequest {
+            method,
+            path,
+            headers: &headers,
+            body,
+            options,
+        })
     }
 
     /// Posts bytes with these header fields to `path`, and decodes the JSON response as
@@ -272,7 +298,10 @@ impl ApiClient {
     }
 
     /// Runs `work`, aborting it if the client shuts down or goes offline.
-    pub(crate) async fn unless_shut_down<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn unless_shut_down<T>(
+        &self,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let mut shutdown = self.shutdown.subscribe();
         let mut mode = self.network_mode.subscribe();
         tokio::select! {
@@ -302,29 +331,54 @@ impl ApiClient {
 
     /// Sends a request, replacing its headers with a `Content-Type` of the given media type. Returns an error
     /// unless the response has the same type.
-    pub(crate) async fn send(&self, request: ApiRequest<'_>, media_type: &str) -> Result<ResponseStream> {
+    pub(crate) async fn send(
+        &self,
+        request: ApiRequest<'_>,
+        media_type: &str,
+    ) -> Result<ResponseStream> {
         let options = request.options;
         let headers = [(header::CONTENT_TYPE, media_type)];
-        let head = self.send_raw(ApiRequest { headers: &headers, ..request }).await?;
+        let head = self
+            .send_raw(ApiRequest {
+                headers: &headers,
+                ..request
+            })
+            .await?;
         self.expect_type(head, media_type, options).await
     }
 
     /// Sends a request, and returns the response regardless of its status.
     pub(crate) async fn send_raw(&self, request: ApiRequest<'_>) -> Result<ResponseHead> {
-        let ApiRequest { method, path, headers, body, options } = request;
+        let ApiRequest {
+            method,
+            path,
+            headers,
+            body,
+            options,
+        } = request;
         if let Some(rejection) = self.network_mode.borrow().rejection(options.is_background) {
             return Err(rejection);
         }
-        let (body, upload_progress) =
-            PacedBody::new(body, !options.is_background, self.rate_limiter.stream(Flow::Up));
+        let (body, upload_progress) = PacedBody::new(
+            body,
+            !options.is_background,
+            self.rate_limiter.stream(Flow::Up),
+        );
         let authorization = self.server.authorization();
         let request = Request::builder().method(method).uri(self.server.url(path));
         let request = self.server.add_credentials(request, &authorization);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(name, *value));
-        let request = request.body(RequestBody::new(body)).map_err(|e| self.server.invalid_url(e))?;
+        let request = headers.iter().fold(request, |request, (name, value)| {
+            request.header(name, *value)
+        });
+        let request = request
+            .body(RequestBody::new(body))
+            .map_err(|e| self.server.invalid_url(e))?;
         let mut response = self.http.send(request);
         let mut last_progress = 0;
-        let timeout = options.deadline.unwrap_or(Duration::MAX).min(CONNECT_TIMEOUT + RESPONSE_TIMEOUT);
+        let timeout = options
+            .deadline
+            .unwrap_or(Duration::MAX)
+            .min(CONNECT_TIMEOUT + RESPONSE_TIMEOUT);
         let response = loop {
             match tokio::time::timeout(timeout, &mut response).await {
                 Ok(response) => break response.map_err(|e| self.server.unreachable(e))?,
@@ -335,8 +389,15 @@ impl ApiClient {
                 }
             }
         };
-        let pacer = ResponsePacer { limiter: self.rate_limiter.stream(Flow::Down(None)), urgency: None };
-        Ok(ResponseHead { response, pacer, authorization })
+        let pacer = ResponsePacer {
+            limiter: self.rate_limiter.stream(Flow::Down(None)),
+            urgency: None,
+        };
+        Ok(ResponseHead {
+            response,
+            pacer,
+            authorization,
+        })
     }
 
     /// Checks that a response succeeded and has the given media type.
@@ -346,9 +407,16 @@ impl ApiClient {
         media_type: &str,
         options: CallOptions,
     ) -> Result<ResponseStream> {
-        let ResponseHead { response, pacer, authorization } = head;
+        let ResponseHead {
+            response,
+            pacer,
+            authorization,
+        } = head;
         let (head, body) = response.into_parts();
-        let is_compressed = head.headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding == ZSTD);
+        let is_compressed = head
+            .headers
+            .get(header::CONTENT_ENCODING)
+            .is_some_and(|coding| coding == ZSTD);
         if head.status.is_success() && has_media_type(&head.headers, media_type) {
             self.record_received();
             let timeout = if options.is_long_lived {
@@ -356,7 +424,12 @@ impl ApiClient {
             } else {
                 ResponseTimeout::for_response(self.body_timeout)
             };
-            return Ok(ResponseStream { body, pacer, timeout, is_compressed });
+            return Ok(ResponseStream {
+                body,
+                pacer,
+                timeout,
+                is_compressed,
+            });
         }
         let response = ResponseStream {
             body,
@@ -369,7 +442,9 @@ impl ApiClient {
         } else {
             None
         };
-        Err(self.server.rejection(&head, problem.as_deref(), &authorization))
+        Err(self
+            .server
+            .rejection(&head, problem.as_deref(), &authorization))
     }
 
     /// Returns the whole body of a short response.
@@ -382,9 +457,16 @@ impl ApiClient {
         if !response.is_compressed {
             return Ok(body.freeze());
         }
-        let text = decompress(&body)
-            .map_err(|e| self.server.invalid_response("invalid compressed data").with_source(e))?;
-        if text.len() > MAX_JSON_BYTES { Err(self.too_long()) } else { Ok(text.into()) }
+        let text = decompress(&body).map_err(|e| {
+            self.server
+                .invalid_response("invalid compressed data")
+                .with_source(e)
+        })?;
+        if text.len() > MAX_JSON_BYTES {
+            Err(self.too_long())
+        } else {
+            Ok(text.into())
+        }
     }
 
     fn too_long(&self) -> Error {
@@ -413,25 +495,35 @@ fn decompress(compressed: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut decoder = zstd::Decoder::new(compressed)?;
     decoder.window_log_max(MAX_JSON_BYTES.ilog2())?;
     let mut text = Vec::new();
-    decoder.take(MAX_JSON_BYTES as u64 + 1).read_to_end(&mut text)?;
+    decoder
+        .take(MAX_JSON_BYTES as u64 + 1)
+        .read_to_end(&mut text)?;
     Ok(text)
 }
 
 fn offline_error() -> Error {
-    NetworkMode::Offline.rejection(false).expect("offline mode rejects every request")
+    NetworkMode::Offline
+        .rejection(false)
+        .expect("offline mode rejects every request")
 }
 
 /// Starts a thread that drives connections until `stop` becomes true, so that callers do not need a runtime
 /// of their own.
 fn spawn_runtime(mut stop: watch::Receiver<bool>) -> Result<(Handle, JoinHandle<()>)> {
     let spawn_error = |e| Error::io("start a thread", e);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(spawn_error)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(spawn_error)?;
     let handle = runtime.handle().clone();
     let run = move || {
         // An error means that the sender is gone.
         let _ = runtime.block_on(stop.wait_for(|stop| *stop));
     };
-    let thread = std::thread::Builder::new().name("larder-http".into()).spawn(run).map_err(spawn_error)?;
+    let thread = std::thread::Builder::new()
+        .name("larder-http".into())
+        .spawn(run)
+        .map_err(spawn_error)?;
     Ok((handle, thread))
 }
 

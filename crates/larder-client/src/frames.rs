@@ -41,7 +41,11 @@ mod tests {
             let (header, payload) = frame.split_first_chunk().expect("the frame has a header");
             assert!(payload.len() < 100);
             let chunk = unpack_frame(FrameHeader::decode(*header), payload.to_vec().into());
-            let expected = if len > MAX_CHUNK_BYTES { payload.len() } else { len };
+            let expected = if len > MAX_CHUNK_BYTES {
+                payload.len()
+            } else {
+                len
+            };
             assert_eq!(chunk.map(|chunk| chunk.len()), Some(expected));
         }
     }

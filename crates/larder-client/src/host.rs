@@ -9,7 +9,9 @@ use crate::rate_limits::{Flow, ResponsePacer};
 use crate::socket::{Received, Socket, SocketReader, SocketWriter};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_device_proto::{ChunkCall, ChunkReply, MAX_PEER_LIST_BYTES, SendingPause, WireHostState};
+use larder_device_proto::{
+    ChunkCall, ChunkReply, MAX_PEER_LIST_BYTES, SendingPause, WireHostState,
+};
 use larder_store::compression::compress;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -50,7 +52,11 @@ pub(crate) struct HostSession<'a> {
 
 impl HttpOrigin {
     /// Serves requests for chunks of published files until the connection closes.
-    pub(crate) fn serve_chunks(&self, read_chunk: ReadChunk<'_>, pause: CurrentPause<'_>) -> Result<()> {
+    pub(crate) fn serve_chunks(
+        &self,
+        read_chunk: ReadChunk<'_>,
+        pause: CurrentPause<'_>,
+    ) -> Result<()> {
         let session = HostSession {
             origin: self,
             path: "/holder",
@@ -79,8 +85,12 @@ impl HostSession<'_> {
         };
         socket.reader.max_silence = MAX_SILENCE;
         let calls = Calls::default();
-        let call_reader =
-            CallReader { origin: self.origin, on_message: self.on_message, wake: self.wake, calls: &calls };
+        let call_reader = CallReader {
+            origin: self.origin,
+            on_message: self.on_message,
+            wake: self.wake,
+            calls: &calls,
+        };
         tokio::select! {
             biased;
             result = call_reader.run(socket.reader) => result,
@@ -91,7 +101,10 @@ impl HostSession<'_> {
     /// Sends state changes, and the chunks for the oldest call.
     async fn send_loop(&mut self, mut socket: SocketWriter, calls: &Calls) -> Result<()> {
         let connection = self.origin.connection();
-        let mut pacer = ResponsePacer { limiter: connection.rate_limiter.stream(Flow::Up), urgency: None };
+        let mut pacer = ResponsePacer {
+            limiter: connection.rate_limiter.stream(Flow::Up),
+            urgency: None,
+        };
         let mut reported_pause = None;
         loop {
             let pause = (self.pause)();
@@ -123,13 +136,22 @@ impl HostSession<'_> {
     fn next_reply(&mut self, calls: &Calls) -> Option<Vec<u8>> {
         let mut calls = calls.lock();
         let (call, sent) = calls.front_mut()?;
-        let reply =
-            ChunkReply { number: call.number, index: *sent as u32, is_compressed: false, body: Bytes::new() };
+        let reply = ChunkReply {
+            number: call.number,
+            index: *sent as u32,
+            is_compressed: false,
+            body: Bytes::new(),
+        };
         // The chunk is read into the message, so that it need not be copied there.
         let mut message = reply.encode();
         (self.read_chunk)(call.node, &call.ids[*sent], &mut message);
         if let Some(body) = compress(&message[ChunkReply::HEADER_BYTES..]) {
-            message = ChunkReply { is_compressed: true, body: body.into(), ..reply }.encode();
+            message = ChunkReply {
+                is_compressed: true,
+                body: body.into(),
+                ..reply
+            }
+            .encode();
         }
         *sent += 1;
         if *sent == call.ids.len() {

@@ -35,17 +35,33 @@ impl ApiClient {
         body: Vec<u8>,
         wait: &mut dyn FnMut(TaskProgress) -> bool,
     ) -> Result<Value> {
-        let headers = [(header::CONTENT_TYPE, JSON), (HeaderName::from_static("prefer"), "respond-async")];
-        let request = ApiRequest { method, path, headers: &headers, body, ..ApiRequest::default() };
+        let headers = [
+            (header::CONTENT_TYPE, JSON),
+            (HeaderName::from_static("prefer"), "respond-async"),
+        ];
+        let request = ApiRequest {
+            method,
+            path,
+            headers: &headers,
+            body,
+            ..ApiRequest::default()
+        };
         let response: Value = self.request_json(request)?;
-        let Ok(mut job) = JobState::deserialize(&response) else { return Ok(response) };
+        let Ok(mut job) = JobState::deserialize(&response) else {
+            return Ok(response);
+        };
         let job_path = format!("/api/jobs/{}", encoded(&job.id));
         let status = loop {
             if let Some(status) = job.status {
                 break StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             }
             let (step, total) = (job.phase.unwrap_or_default(), job.total.unwrap_or(0));
-            if !wait(TaskProgress { step, done: job.done, total, bytes: false }) {
+            if !wait(TaskProgress {
+                step,
+                done: job.done,
+                total,
+                bytes: false,
+            }) {
                 self.json::<Value>(Method::POST, &format!("{job_path}/cancel"), Vec::new())?;
             }
             job = self.json(Method::GET, &job_path, Vec::new())?;
@@ -58,6 +74,10 @@ impl ApiClient {
         }
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
-        Err(self.server.rejection(&head, Some(response.to_string().as_bytes()), &self.server.authorization()))
+        Err(self.server.rejection(
+            &head,
+            Some(response.to_string().as_bytes()),
+            &self.server.authorization(),
+        ))
     }
 }

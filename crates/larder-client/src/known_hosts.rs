@@ -37,21 +37,36 @@ impl KnownHosts {
     ///
     /// Only one call queries the server at a time. While the server is unresponsive, the other calls do not
     /// wait, so that applications that query many files do not tie up all threads of a mount.
-    pub(crate) fn get(&self, connection: &ApiClient, project: &str, path: &DrivePath) -> Vec<String> {
+    pub(crate) fn get(
+        &self,
+        connection: &ApiClient,
+        project: &str,
+        path: &DrivePath,
+    ) -> Vec<String> {
         let url = url(project, path);
-        let lock_timeout =
-            if self.is_unresponsive.load(Ordering::Relaxed) { Duration::ZERO } else { LOCK_TIMEOUT };
-        let Some(mut last) = self.last.try_lock_for(lock_timeout) else { return Vec::new() };
+        let lock_timeout = if self.is_unresponsive.load(Ordering::Relaxed) {
+            Duration::ZERO
+        } else {
+            LOCK_TIMEOUT
+        };
+        let Some(mut last) = self.last.try_lock_for(lock_timeout) else {
+            return Vec::new();
+        };
         let cached = last.as_ref().filter(|cached| cached.url == url);
         if let Some(cached) = cached.filter(|cached| cached.fetched_at.elapsed() < CACHE_TTL) {
             return cached.names.clone();
         }
         let response = query_hosts(connection, &url);
-        self.is_unresponsive.store(response.is_none(), Ordering::Relaxed);
+        self.is_unresponsive
+            .store(response.is_none(), Ordering::Relaxed);
         let Some(names) = response else {
             return cached.map_or_else(Vec::new, |cached| cached.names.clone());
         };
-        *last = Some(CachedResponse { url, names: names.clone(), fetched_at: Instant::now() });
+        *last = Some(CachedResponse {
+            url,
+            names: names.clone(),
+            fetched_at: Instant::now(),
+        });
         names
     }
 }
@@ -69,7 +84,10 @@ fn url(project: &str, path: &DrivePath) -> String {
 
 fn query_hosts(connection: &ApiClient, url: &str) -> Option<Vec<String>> {
     let query = async {
-        let request = ApiRequest { path: url, ..ApiRequest::default() };
+        let request = ApiRequest {
+            path: url,
+            ..ApiRequest::default()
+        };
         let response = connection.send(request, JSON).await?;
         connection.collect(response).await
     };
@@ -77,8 +95,17 @@ fn query_hosts(connection: &ApiClient, url: &str) -> Option<Vec<String>> {
         let result = tokio::time::timeout(QUERY_TIMEOUT, query).await;
         result.unwrap_or_else(|_| Err(connection.server.timed_out()))
     };
-    let file: Value = serde_json::from_slice(&connection.block_on(query_with_timeout).ok()?).ok()?;
-    let names = file["held_by"].as_array()?.iter().filter_map(|device| device["name"].as_str());
+    let file: Value =
+        serde_json::from_slice(&connection.block_on(query_with_timeout).ok()?).ok()?;
+    let names = file["held_by"]
+        .as_array()?
+        .iter()
+        .filter_map(|device| device["name"].as_str());
     // A device that was removed has no name.
-    Some(names.filter(|name| !name.is_empty()).map(str::to_owned).collect())
+    Some(
+        names
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect(),
+    )
 }

@@ -55,7 +55,9 @@ mod socket;
 mod state_file;
 pub mod transfer;
 
-pub use account::{KnownProjects, NewCredentials, OwnProject, ProjectFollower, register_in_browser};
+pub use account::{
+    KnownProjects, NewCredentials, OwnProject, ProjectFollower, register_in_browser,
+};
 pub use call_metrics::{CallCounts, CountedOrigin};
 pub use connection::ApiClient;
 pub use larder_http::client::{TrustAnchor, TrustSource, UntrustedCertificate};

@@ -17,8 +17,11 @@ const EVENT_STREAM: &str = "text/event-stream";
 const MAX_MESSAGE_BYTES: usize = 8 << 10;
 /// The statuses returned by proxies that do not support WebSockets, and that reject the request instead of
 /// ignoring the upgrade.
-const NO_WEBSOCKET_STATUSES: [StatusCode; 3] =
-    [StatusCode::BAD_REQUEST, StatusCode::UPGRADE_REQUIRED, StatusCode::NOT_IMPLEMENTED];
+const NO_WEBSOCKET_STATUSES: [StatusCode; 3] = [
+    StatusCode::BAD_REQUEST,
+    StatusCode::UPGRADE_REQUIRED,
+    StatusCode::NOT_IMPLEMENTED,
+];
 
 /// An open notification stream. It is reused for successive waits, and messages that arrive in between stay
 /// buffered.
@@ -44,7 +47,10 @@ impl NotificationStream {
         rules_version: u64,
         use_sse: bool,
     ) -> Result<NotificationStream> {
-        let options = CallOptions { is_long_lived: true, ..CallOptions::default() };
+        let options = CallOptions {
+            is_long_lived: true,
+            ..CallOptions::default()
+        };
         let mut head = None;
         if !use_sse {
             match Socket::open(connection, path, &[], MAX_MESSAGE_BYTES).await? {
@@ -56,14 +62,23 @@ impl NotificationStream {
                     });
                 }
                 Err(rejection) => {
-                    head = Some(rejection)
-                        .filter(|rejection| !NO_WEBSOCKET_STATUSES.contains(&rejection.response.status()))
+                    head = Some(rejection).filter(|rejection| {
+                        !NO_WEBSOCKET_STATUSES.contains(&rejection.response.status())
+                    })
                 }
             }
         }
         let head = match head {
             Some(head) => head,
-            None => connection.send_raw(ApiRequest { path, options, ..ApiRequest::default() }).await?,
+            None => {
+                connection
+                    .send_raw(ApiRequest {
+                        path,
+                        options,
+                        ..ApiRequest::default()
+                    })
+                    .await?
+            }
         };
         let response = Box::new(connection.expect_type(head, EVENT_STREAM, options).await?);
         Ok(NotificationStream {
@@ -95,8 +110,11 @@ impl NotificationStream {
         report_requests: &watch::Sender<Option<u64>>,
     ) -> Result<WaitOutcome> {
         loop {
-            let WireNotification { notifications, rules, report } =
-                self.next_notification(connection).await?;
+            let WireNotification {
+                notifications,
+                rules,
+                report,
+            } = self.next_notification(connection).await?;
             if report.is_some() {
                 report_requests.send_replace(report);
             }
@@ -119,7 +137,9 @@ impl NotificationStream {
                     Received::Closed { .. } => break None,
                     // An unknown message comes from a newer release. Treat it as a change, and let the change
                     // feed supply the details.
-                    Received::Text(text) => break Some(serde_json::from_str(&text).unwrap_or_default()),
+                    Received::Text(text) => {
+                        break Some(serde_json::from_str(&text).unwrap_or_default());
+                    }
                     Received::Heartbeat | Received::Binary(_) => {}
                 }
             },
@@ -127,10 +147,14 @@ impl NotificationStream {
                 if let Some(notification) = events.parsed.pop_front() {
                     break Some(notification);
                 }
-                let Some(data) = connection.next_bytes(response).await? else { break None };
+                let Some(data) = connection.next_bytes(response).await? else {
+                    break None;
+                };
                 self.has_received = true;
                 if !events.feed(&data) {
-                    return Err(connection.server.invalid_response("an event that is too long"));
+                    return Err(connection
+                        .server
+                        .invalid_response("an event that is too long"));
                 }
             },
         };
@@ -174,7 +198,11 @@ impl EventParser {
             let rules = data.parse().ok().filter(|_| name == b"rules");
             let report = data.parse().ok().filter(|_| name == b"report");
             let notifications = (rules.is_none() && report.is_none()).then_some(data);
-            self.parsed.push_back(WireNotification { notifications, rules, report });
+            self.parsed.push_back(WireNotification {
+                notifications,
+                rules,
+                report,
+            });
         }
     }
 }
@@ -188,12 +216,21 @@ mod tests {
     fn report_request_is_not_a_change() {
         let mut events = EventParser::default();
         events.feed(b"event: report\ndata: 7\n\n");
-        assert_eq!(events.parsed, [WireNotification { report: Some(7), ..WireNotification::default() }]);
+        assert_eq!(
+            events.parsed,
+            [WireNotification {
+                report: Some(7),
+                ..WireNotification::default()
+            }]
+        );
     }
 
     #[test]
     fn parser_never_panics_or_depends_on_packet_boundaries() {
-        let streams = [": ping\n\nevent: news\ndata: AAAA\n\n", "event:rules\r\ndata: 7\r\n\r\ndata: x\n\n"];
+        let streams = [
+            ": ping\n\nevent: news\ndata: AAAA\n\n",
+            "event:rules\r\ndata: 7\r\n\r\ndata: x\n\n",
+        ];
         fuzz(&streams, |stream| {
             let [mut whole, mut bytewise] = [(); 2].map(|()| EventParser::default());
             whole.feed(stream);

@@ -9,13 +9,15 @@ use crate::server::has_media_type;
 use bytes::Bytes;
 use http::{Method, header};
 use larder_core::{
-    ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry, Result, percent,
+    ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry,
+    Result, percent,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome, RemoteChange,
-    RemoteProject, RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices, WireChange, WireChanges,
-    WireEntry, WirePage, WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireTreePage,
-    WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
+    RemoteChange, RemoteProject, RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices,
+    WireChange, WireChanges, WireEntry, WirePage, WireProject, WireResolvedPath, WireRulesUpdate,
+    WireSpace, WireTreePage, WireTreeRequest, encode_cursor, escape_bytes, parse_cursor,
+    parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_policy::NetworkMode;
@@ -68,7 +70,10 @@ impl HttpOrigin {
 
     /// Shortens how long a lookup or listing waits for an unresponsive server. The default is 30 s.
     pub fn with_deadline(self, deadline: Duration) -> Self {
-        Self { deadline: Some(deadline), ..self }
+        Self {
+            deadline: Some(deadline),
+            ..self
+        }
     }
 
     /// Returns a receiver for the server's status report requests, each of which carries the id of the
@@ -83,7 +88,8 @@ impl HttpOrigin {
     /// The errors common to all [`Origin`] calls; `NotFound` if the stream that requested the report has
     /// closed.
     pub fn report(&self, report: &DeviceReport) -> Result<DeviceCommands> {
-        self.connection.call(Method::PUT, "/api/devices/current/report", report)
+        self.connection
+            .call(Method::PUT, "/api/devices/current/report", report)
     }
 
     /// Reports the progress or the outcome of a transfer to this device.
@@ -91,7 +97,11 @@ impl HttpOrigin {
     /// # Errors
     /// The errors common to all [`Origin`] calls.
     pub fn report_transfer(&self, id: &str, change: &TransferChange) -> Result<TransferEntry> {
-        let path = format!("/api/projects/{}/transfers/{}", self.project, percent::encoded(id));
+        let path = format!(
+            "/api/projects/{}/transfers/{}",
+            self.project,
+            percent::encoded(id)
+        );
         self.connection.call(Method::PATCH, &path, change)
     }
 
@@ -119,7 +129,8 @@ impl HttpOrigin {
         let path = format!("/api/projects/{}", self.project);
         let project: Value = self.connection.json(Method::GET, &path, Vec::new())?;
         let id = project["id"].as_str().filter(|id| !id.is_empty());
-        id.map(str::to_owned).ok_or_else(|| self.invalid_response("a project without an id"))
+        id.map(str::to_owned)
+            .ok_or_else(|| self.invalid_response("a project without an id"))
     }
 
     /// Returns the server's 256-pixel thumbnail of the file at `path`, as a JPEG or PNG.
@@ -133,18 +144,32 @@ impl HttpOrigin {
             encoded.push(b'/');
             percent::encode(name.as_bytes(), &mut encoded);
         }
-        let url =
-            format!("/api/projects/{}/files{}?thumb=256", self.project, String::from_utf8_lossy(&encoded));
+        let url = format!(
+            "/api/projects/{}/files{}?thumb=256",
+            self.project,
+            String::from_utf8_lossy(&encoded)
+        );
         let etag = format!("\"{etag}\"");
         let headers = [(header::IF_MATCH, etag.as_str())];
-        let options = CallOptions { is_background: true, deadline: self.deadline, ..CallOptions::default() };
+        let options = CallOptions {
+            is_background: true,
+            deadline: self.deadline,
+            ..CallOptions::default()
+        };
         let client = &self.connection;
         client.block_on(async {
-            let request = ApiRequest { path: &url, headers: &headers, options, ..ApiRequest::default() };
+            let request = ApiRequest {
+                path: &url,
+                headers: &headers,
+                options,
+                ..ApiRequest::default()
+            };
             let head = client.send_raw(request).await?;
             let is_png = has_media_type(head.response.headers(), "image/png");
             let media_type = if is_png { "image/png" } else { "image/jpeg" };
-            client.collect(client.expect_type(head, media_type, options).await?).await
+            client
+                .collect(client.expect_type(head, media_type, options).await?)
+                .await
         })
     }
 
@@ -153,8 +178,16 @@ impl HttpOrigin {
         let path = self.path(&format!("/nodes/{file}/chunks/{id}"));
         let client = &self.connection;
         client.block_on(async {
-            let head = client.send_raw(ApiRequest { path: &path, ..ApiRequest::default() }).await?;
-            client.expect_type(head, BINARY, CallOptions::default()).await.map(drop)
+            let head = client
+                .send_raw(ApiRequest {
+                    path: &path,
+                    ..ApiRequest::default()
+                })
+                .await?;
+            client
+                .expect_type(head, BINARY, CallOptions::default())
+                .await
+                .map(drop)
         })
     }
 
@@ -172,7 +205,12 @@ impl HttpOrigin {
         self.path(&format!("/devices/{}/rules", device.unwrap_or("current")))
     }
 
-    pub(crate) fn json<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
+    pub(crate) fn json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<T> {
         self.connection.json(method, &self.path(path), body)
     }
 
@@ -188,9 +226,15 @@ impl HttpOrigin {
         let starts_after_cursor =
             after.is_none_or(|after| entries.first().is_none_or(|(first, _)| first > after));
         if !is_sorted || !starts_after_cursor || (page.more && entries.is_empty()) {
-            return Err(self.connection.server.invalid_response("an unsorted listing"));
+            return Err(self
+                .connection
+                .server
+                .invalid_response("an unsorted listing"));
         }
-        let next = entries.last().filter(|_| page.more).map(|(name, _)| name.clone());
+        let next = entries
+            .last()
+            .filter(|_| page.more)
+            .map(|(name, _)| name.clone());
         Ok(FolderPage { entries, next })
     }
 
@@ -199,8 +243,12 @@ impl HttpOrigin {
     }
 
     fn get_with_deadline<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let options = CallOptions { deadline: self.deadline, ..CallOptions::default() };
-        self.connection.json_with_options(Method::GET, &self.path(path), Vec::new(), options)
+        let options = CallOptions {
+            deadline: self.deadline,
+            ..CallOptions::default()
+        };
+        self.connection
+            .json_with_options(Method::GET, &self.path(path), Vec::new(), options)
     }
 }
 
@@ -215,33 +263,50 @@ impl Origin for HttpOrigin {
     }
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
-        let after_param = after.map_or_else(String::new, |name| format!("&after={}", encode_path(&[name])));
-        let page: WirePage =
-            self.get_with_deadline(&format!("/nodes/{folder}/entries?limit={limit}{after_param}"))?;
+        let after_param = after.map_or_else(String::new, |name| {
+            format!("&after={}", encode_path(&[name]))
+        });
+        let page: WirePage = self.get_with_deadline(&format!(
+            "/nodes/{folder}/entries?limit={limit}{after_param}"
+        ))?;
         self.decode_page(&page, after)
     }
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
-        let request = WireTreeRequest { folders: folders.iter().map(NodeId::to_string).collect() };
+        let request = WireTreeRequest {
+            folders: folders.iter().map(NodeId::to_string).collect(),
+        };
         let body = serde_json::to_vec(&request).expect("plain values always serialize");
         let response: WireTreePage = self.json(Method::POST, "/tree", body)?;
         if !(1..=folders.len()).contains(&response.done) {
             return Err(self.invalid_response("a wrong number of folders"));
         }
-        let mut tree = TreePage { done: response.done, ..TreePage::default() };
+        let mut tree = TreePage {
+            done: response.done,
+            ..TreePage::default()
+        };
         for id in &response.damaged {
             tree.damaged.push(NodeId(parse_number(id)?));
         }
         for folder in response.folders {
-            tree.folders.push((NodeId(parse_number(&folder.id)?), self.decode_page(&folder.page, None)?));
+            tree.folders.push((
+                NodeId(parse_number(&folder.id)?),
+                self.decode_page(&folder.page, None)?,
+            ));
         }
         Ok(tree)
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
-        let resolved: WireResolvedPath =
-            self.get_with_deadline(&format!("/nodes/{folder}/lookup?path={}", encode_path(&[name])))?;
-        resolved.entries.first().map(|entry| entry.node.decode()).transpose()
+        let resolved: WireResolvedPath = self.get_with_deadline(&format!(
+            "/nodes/{folder}/lookup?path={}",
+            encode_path(&[name])
+        ))?;
+        resolved
+            .entries
+            .first()
+            .map(|entry| entry.node.decode())
+            .transpose()
     }
 
     fn chunks(
@@ -253,8 +318,20 @@ impl Origin for HttpOrigin {
     ) -> Result<()> {
         let path = self.path(&format!("/nodes/{file}/chunks"));
         let wanted = ChunkFetch::new(file, ids, cancel);
-        let Self { peers, connection: server, chunk_connections: connections, .. } = self;
-        PeerFetch { peers, server, connections, path: &path, wanted }.run(on_chunk)
+        let Self {
+            peers,
+            connection: server,
+            chunk_connections: connections,
+            ..
+        } = self;
+        PeerFetch {
+            peers,
+            server,
+            connections,
+            path: &path,
+            wanted,
+        }
+        .run(on_chunk)
     }
 
     fn has_peers(&self) -> bool {
@@ -262,18 +339,55 @@ impl Origin for HttpOrigin {
     }
 
     fn slices(&self, slices: &WantedSlices<'_>, on_chunk: ChunkCallback<'_>) -> Result<()> {
-        let WantedSlices { node: file, missing: ids, cancel, .. } = *slices;
+        let WantedSlices {
+            node: file,
+            missing: ids,
+            cancel,
+            ..
+        } = *slices;
         let wanted = ChunkFetch::new(file, ids, cancel);
-        let Self { peers, connection: server, chunk_connections: connections, .. } = self;
-        FocusedSync::new(PeerFetch { peers, server, connections, path: "", wanted }, slices).run(on_chunk)
+        let Self {
+            peers,
+            connection: server,
+            chunk_connections: connections,
+            ..
+        } = self;
+        FocusedSync::new(
+            PeerFetch {
+                peers,
+                server,
+                connections,
+                path: "",
+                wanted,
+            },
+            slices,
+        )
+        .run(on_chunk)
     }
 
-    fn file_chunks(&self, chunks: &[FileChunk], cancel: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
+    fn file_chunks(
+        &self,
+        chunks: &[FileChunk],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
         let path = self.path("/chunks/read");
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
         let wanted = ChunkFetch::new(NodeId::ROOT, &ids, cancel);
-        let Self { peers, connection: server, chunk_connections: connections, .. } = self;
-        PeerFetch { peers, server, connections, path: &path, wanted }.run_for_files(chunks, on_chunk)
+        let Self {
+            peers,
+            connection: server,
+            chunk_connections: connections,
+            ..
+        } = self;
+        PeerFetch {
+            peers,
+            server,
+            connections,
+            path: &path,
+            wanted,
+        }
+        .run_for_files(chunks, on_chunk)
     }
 
     fn host_names(&self, path: &DrivePath) -> Vec<String> {
@@ -291,13 +405,25 @@ impl Origin for HttpOrigin {
     fn changes(&self, after: &Cursor, limit: usize) -> Result<FeedPage> {
         let from = encode_cursor(after);
         let changes: WireChanges = self.get(&format!("/changes?after={from}&limit={limit}"))?;
-        let decoded = changes.changes.iter().map(decode_change).collect::<Result<_>>()?;
+        let decoded = changes
+            .changes
+            .iter()
+            .map(decode_change)
+            .collect::<Result<_>>()?;
         let cursor = parse_cursor(&changes.cursor)?;
         if changes.more && cursor == *after {
-            return Err(self.connection.server.invalid_response("changes without a new cursor"));
+            return Err(self
+                .connection
+                .server
+                .invalid_response("changes without a new cursor"));
         }
         let space = changes.space.as_ref().map(WireSpace::decode).transpose()?;
-        Ok(FeedPage { changes: decoded, cursor, more: changes.more, space })
+        Ok(FeedPage {
+            changes: decoded,
+            cursor,
+            more: changes.more,
+            space,
+        })
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
@@ -346,23 +472,25 @@ impl Origin for HttpOrigin {
             .lock()
             .take()
             .filter(|notification_stream| notification_stream.is_reusable_for(rules_version));
-        let next_outcome = async |mut notification_stream: NotificationStream| match tokio::time::timeout(
-            timeout,
-            notification_stream.receive(&self.connection, &self.report_requests),
-        )
-        .await
-        {
-            Err(_) => Ok(WaitOutcome::default()),
-            Ok(Ok(outcome)) => {
-                *self.notification_stream.lock() = Some(notification_stream);
-                Ok(outcome)
-            }
-            Ok(Err(error)) => {
-                // If nothing ever arrived, a proxy may be blocking this transport, so try the other one next.
-                self.use_sse.fetch_xor(notification_stream.is_silent(), Ordering::Relaxed);
-                Err(error)
-            }
-        };
+        let next_outcome =
+            async |mut notification_stream: NotificationStream| match tokio::time::timeout(
+                timeout,
+                notification_stream.receive(&self.connection, &self.report_requests),
+            )
+            .await
+            {
+                Err(_) => Ok(WaitOutcome::default()),
+                Ok(Ok(outcome)) => {
+                    *self.notification_stream.lock() = Some(notification_stream);
+                    Ok(outcome)
+                }
+                Ok(Err(error)) => {
+                    // If nothing ever arrived, a proxy may be blocking this transport, so try the other one next.
+                    self.use_sse
+                        .fetch_xor(notification_stream.is_silent(), Ordering::Relaxed);
+                    Err(error)
+                }
+            };
         let listen = async {
             // The server closes streams that are idle for a long time. That does not mean it is unreachable,
             // so open a new stream.
@@ -374,20 +502,32 @@ impl Origin for HttpOrigin {
             let after = encode_cursor(after);
             let path = self.path(&format!("/news?after={after}&rules={rules_version}"));
             let use_sse = self.use_sse.load(Ordering::Relaxed);
-            next_outcome(NotificationStream::open(&self.connection, &path, rules_version, use_sse).await?)
-                .await
+            next_outcome(
+                NotificationStream::open(&self.connection, &path, rules_version, use_sse).await?,
+            )
+            .await
         };
         self.connection.block_on(listen)
     }
 
     fn rules(&self, device: Option<&str>) -> Result<RulesRecord> {
-        self.connection.json(Method::GET, &self.rules_path(device), Vec::new())
+        self.connection
+            .json(Method::GET, &self.rules_path(device), Vec::new())
     }
 
-    fn set_rules(&self, device: Option<&str>, expected_version: u64, text: &str) -> Result<RulesRecord> {
-        let update = WireRulesUpdate { text: text.to_owned(), version: expected_version };
+    fn set_rules(
+        &self,
+        device: Option<&str>,
+        expected_version: u64,
+        text: &str,
+    ) -> Result<RulesRecord> {
+        let update = WireRulesUpdate {
+            text: text.to_owned(),
+            version: expected_version,
+        };
         let body = serde_json::to_vec(&update).expect("plain values always serialize");
-        self.connection.json(Method::PUT, &self.rules_path(device), body)
+        self.connection
+            .json(Method::PUT, &self.rules_path(device), body)
     }
 }
 
@@ -396,7 +536,10 @@ pub(crate) fn decode_change(change: &WireChange) -> Result<RemoteChange> {
         WireChange::Name { parent, name, node } => RemoteChange::Name {
             parent: NodeId(parse_number(parent)?),
             name: parse_name(name)?,
-            node: node.as_ref().map(|node| node.decode().map(Box::new)).transpose()?,
+            node: node
+                .as_ref()
+                .map(|node| node.decode().map(Box::new))
+                .transpose()?,
         },
         WireChange::Node(node) => RemoteChange::Node(Box::new(node.decode()?)),
         WireChange::Gone(id) => RemoteChange::Gone(NodeId(parse_number(id)?)),
@@ -405,7 +548,9 @@ pub(crate) fn decode_change(change: &WireChange) -> Result<RemoteChange> {
 
 /// Joins names into a path, and encodes it for use in a query string.
 fn encode_path(names: &[&Name]) -> String {
-    let names: Vec<String> =
-        names.iter().map(|name| percent::encoded(&escape_bytes(name.as_bytes()))).collect();
+    let names: Vec<String> = names
+        .iter()
+        .map(|name| percent::encoded(&escape_bytes(name.as_bytes())))
+        .collect();
     names.join("/")
 }

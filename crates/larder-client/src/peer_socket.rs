@@ -45,8 +45,12 @@ impl PeerSocket {
         jitter: fn() -> u32,
     ) -> Result<Self> {
         origin.peers().expect_list();
-        let task =
-            Arc::new(SocketTask { origin: origin.clone(), served_chunks, jitter, stop: Cancel::new() });
+        let task = Arc::new(SocketTask {
+            origin: origin.clone(),
+            served_chunks,
+            jitter,
+            stop: Cancel::new(),
+        });
         Worker::spawn("larder-peers", &task, SocketTask::run).map(Self)
     }
 
@@ -86,13 +90,20 @@ impl SocketTask {
             let mut reconnect_delay = retry.next_delay((self.jitter)());
             if let Err(error) = result {
                 tracing::debug!(%error, "lost the peer discovery connection");
-                reconnect_delay =
-                    reconnect_delay.max(error.retry_after().unwrap_or_default().min(REJECTED_DELAY));
-                if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported) {
+                reconnect_delay = reconnect_delay
+                    .max(error.retry_after().unwrap_or_default().min(REJECTED_DELAY));
+                if matches!(
+                    error.kind(),
+                    ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported
+                ) {
                     // This device has lost access, the server does not support peers, or a proxy does not
                     // support WebSockets.
                     peers.update(connection, WirePeers::default());
-                    reconnect_delay = if retry.failures() > 1 { REJECTED_DELAY } else { reconnect_delay };
+                    reconnect_delay = if retry.failures() > 1 {
+                        REJECTED_DELAY
+                    } else {
+                        reconnect_delay
+                    };
                 }
             }
             peers.disconnect();
@@ -109,7 +120,9 @@ impl SocketTask {
             origin: &self.origin,
             path: "/peers",
             read_chunk: &mut |file, id: &ChunkId, buffer| {
-                served_chunks.iter().for_each(|served_chunks| served_chunks.find(file, id, buffer))
+                served_chunks
+                    .iter()
+                    .for_each(|served_chunks| served_chunks.find(file, id, buffer))
             },
             pause: &|| served_chunks.and_then(ServedChunks::pause),
             add_updates: &mut |state| {
@@ -131,14 +144,23 @@ impl SocketTask {
 
     /// Adds the Bloom filter to `state` if it has changed and is due. `last_sent_filter` holds the last
     /// filter sent, and the earliest time for the next.
-    fn add_bloom_filter(&self, state: &mut WireHostState, last_sent_filter: &mut Option<(Bytes, Instant)>) {
-        let Some(filter) = self.served_chunks.as_ref().and_then(|served_chunks| served_chunks.bloom_filter())
+    fn add_bloom_filter(
+        &self,
+        state: &mut WireHostState,
+        last_sent_filter: &mut Option<(Bytes, Instant)>,
+    ) {
+        let Some(filter) = self
+            .served_chunks
+            .as_ref()
+            .and_then(|served_chunks| served_chunks.bloom_filter())
         else {
             return;
         };
         let now = Instant::now();
         if !state.paused
-            && last_sent_filter.as_ref().is_none_or(|(last, next)| now >= *next && *last != filter)
+            && last_sent_filter
+                .as_ref()
+                .is_none_or(|(last, next)| now >= *next && *last != filter)
         {
             state.set_bloom_filter(&filter);
             let delay = Duration::from_secs(filter.len() as u64 / FILTER_BYTES_PER_S);
@@ -149,7 +171,9 @@ impl SocketTask {
     /// Relists the cached chunks after changes. Listing can take seconds, so it runs on a blocking thread
     /// while peer lists keep arriving.
     async fn relist_loop(&self) -> Infallible {
-        let Some(served_chunks) = &self.served_chunks else { return std::future::pending().await };
+        let Some(served_chunks) = &self.served_chunks else {
+            return std::future::pending().await;
+        };
         loop {
             if served_chunks.is_refresh_due(RELIST_IDLE_FACTOR) {
                 let served_chunks = served_chunks.clone();

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use http::Method;
 use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, OutboxEntry, RANGE_BITS, Result};
 use larder_device_proto::{
-    CHUNK_ID_BYTES, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES, MAX_PUSH_ENTRIES,
-    MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome, PushRejection, WireHostedFiles, WireIdRange,
-    WireOutboxEntry, WirePushResponse, WireRejection, parse_cursor,
+    CHUNK_ID_BYTES, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
+    MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome, PushRejection,
+    WireHostedFiles, WireIdRange, WireOutboxEntry, WirePushResponse, WireRejection, parse_cursor,
 };
 
 /// Media type of IDs and chunks.
@@ -18,13 +18,19 @@ const BINARY: &str = "application/octet-stream";
 
 impl HttpOrigin {
     pub(crate) fn query_missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        debug_assert!(ids.len() <= MAX_MISSING_QUERY_IDS, "the request exceeds the protocol limit");
+        debug_assert!(
+            ids.len() <= MAX_MISSING_QUERY_IDS,
+            "the request exceeds the protocol limit"
+        );
         let body: Vec<u8> = ids.iter().flat_map(|id| id.0).collect();
         let missing = self.post("/chunks/missing", body, ids.len() * CHUNK_ID_BYTES)?;
         let missing: Vec<ChunkId> =
             parse_ids(&missing).ok_or_else(|| self.invalid_response("an incomplete chunk id"))?;
         let mut requested = ids.iter();
-        if missing.iter().all(|id| requested.any(|requested| requested == id)) {
+        if missing
+            .iter()
+            .all(|id| requested.any(|requested| requested == id))
+        {
             Ok(missing)
         } else {
             Err(self.invalid_response("a chunk id that was not in the request"))
@@ -32,7 +38,8 @@ impl HttpOrigin {
     }
 
     pub(crate) fn check_server_space(&self, growth_bytes: u64) -> Result<()> {
-        self.post(&format!("/chunks?growth={growth_bytes}"), Vec::new(), 0).map(drop)
+        self.post(&format!("/chunks?growth={growth_bytes}"), Vec::new(), 0)
+            .map(drop)
     }
 
     pub(crate) fn upload_chunks(&self, bodies: &[Bytes]) -> Result<()> {
@@ -41,8 +48,14 @@ impl HttpOrigin {
         for body in bodies {
             push_frame(&mut frames, body);
         }
-        debug_assert!(bytes <= MAX_UPLOAD_BYTES + 4 * bodies.len(), "the request exceeds the protocol limit");
-        debug_assert!(bodies.len() <= MAX_UPLOAD_CHUNKS, "the request exceeds the protocol limit");
+        debug_assert!(
+            bytes <= MAX_UPLOAD_BYTES + 4 * bodies.len(),
+            "the request exceeds the protocol limit"
+        );
+        debug_assert!(
+            bodies.len() <= MAX_UPLOAD_CHUNKS,
+            "the request exceeds the protocol limit"
+        );
         let stored = self.post("/chunks", frames, bodies.len() * CHUNK_ID_BYTES)?;
         let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::from_body(body)).collect();
         if parse_ids(&stored).is_some_and(|stored| stored == ids) {
@@ -52,11 +65,19 @@ impl HttpOrigin {
         }
     }
 
-    pub(crate) fn register_hosted_files(&self, files: &[HostedFile], keep: KeepHosted) -> Result<()> {
-        debug_assert!(files.len() <= MAX_HOSTED_FILES, "the request exceeds the protocol limit");
-        let body =
-            serde_json::to_vec(&WireHostedFiles::new(files, keep)).expect("plain values serialize to JSON");
-        self.connection().post_json_in_background(&self.path("/held"), body)
+    pub(crate) fn register_hosted_files(
+        &self,
+        files: &[HostedFile],
+        keep: KeepHosted,
+    ) -> Result<()> {
+        debug_assert!(
+            files.len() <= MAX_HOSTED_FILES,
+            "the request exceeds the protocol limit"
+        );
+        let body = serde_json::to_vec(&WireHostedFiles::new(files, keep))
+            .expect("plain values serialize to JSON");
+        self.connection()
+            .post_json_in_background(&self.path("/held"), body)
     }
 
     /// Pushes entries. If `sources` is given, the entries may refer to device-hosted content.
@@ -65,10 +86,14 @@ impl HttpOrigin {
         entries: &[OutboxEntry],
         sources: Option<&[NodeId]>,
     ) -> Result<PushOutcome> {
-        debug_assert!(entries.len() <= MAX_PUSH_ENTRIES, "the request exceeds the protocol limit");
+        debug_assert!(
+            entries.len() <= MAX_PUSH_ENTRIES,
+            "the request exceeds the protocol limit"
+        );
         let (body, included) = encode_push_body(entries, sources);
-        let pushed: WirePushResponse =
-            self.connection().post_json_in_background(&self.path("/commits"), body)?;
+        let pushed: WirePushResponse = self
+            .connection()
+            .post_json_in_background(&self.path("/commits"), body)?;
         let is_consistent = match pushed.rejected {
             Some(_) => pushed.done < included,
             None => pushed.done == included,
@@ -77,9 +102,18 @@ impl HttpOrigin {
             return Err(self.invalid_response("a wrong number of entries"));
         }
         let rejected = pushed.rejected.map(rejected).transpose()?;
-        let changes = pushed.changes.iter().map(decode_change).collect::<Result<_>>()?;
+        let changes = pushed
+            .changes
+            .iter()
+            .map(decode_change)
+            .collect::<Result<_>>()?;
         let cursor = pushed.cursor.as_deref().map(parse_cursor).transpose()?;
-        Ok(PushOutcome { applied: pushed.done, rejected, changes, cursor })
+        Ok(PushOutcome {
+            applied: pushed.done,
+            rejected,
+            changes,
+            cursor,
+        })
     }
 
     pub(crate) fn request_id_range(&self) -> Result<u32> {
@@ -94,9 +128,17 @@ impl HttpOrigin {
     fn post(&self, path: &str, body: Vec<u8>, limit: usize) -> Result<Vec<u8>> {
         let path = self.path(path);
         self.connection().block_on(async {
-            let options = CallOptions { is_background: true, ..CallOptions::default() };
-            let request =
-                ApiRequest { method: Method::POST, path: &path, body, options, ..ApiRequest::default() };
+            let options = CallOptions {
+                is_background: true,
+                ..CallOptions::default()
+            };
+            let request = ApiRequest {
+                method: Method::POST,
+                path: &path,
+                body,
+                options,
+                ..ApiRequest::default()
+            };
             let mut response = self.connection().send(request, BINARY).await?;
             let mut bytes = Vec::new();
             while let Some(data) = self.connection().next_bytes(&mut response).await? {
@@ -114,12 +156,17 @@ impl HttpOrigin {
 /// request body and the number of entries included.
 fn encode_push_body(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec<u8>, usize) {
     let held = sources.is_some();
-    let sources: Vec<String> = sources.unwrap_or_default().iter().map(NodeId::to_string).collect();
+    let sources: Vec<String> = sources
+        .unwrap_or_default()
+        .iter()
+        .map(NodeId::to_string)
+        .collect();
     let sources = serde_json::to_string(&sources).expect("plain values always serialize");
     let mut body = format!(r#"{{"held":{held},"sources":{sources},"entries":["#).into_bytes();
     let mut included = 0;
     for entry in entries {
-        let entry = serde_json::to_vec(&WireOutboxEntry::new(entry)).expect("plain values always serialize");
+        let entry = serde_json::to_vec(&WireOutboxEntry::new(entry))
+            .expect("plain values always serialize");
         if included > 0 {
             // The 3 extra bytes are the comma before the entry and the closing `]}`.
             if body.len() + entry.len() + 3 > MAX_PUSH_BYTES {
@@ -136,7 +183,8 @@ fn encode_push_body(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec
 
 fn parse_ids(bytes: &[u8]) -> Option<Vec<ChunkId>> {
     let (ids, rest) = bytes.as_chunks::<CHUNK_ID_BYTES>();
-    rest.is_empty().then(|| ids.iter().copied().map(ChunkId).collect())
+    rest.is_empty()
+        .then(|| ids.iter().copied().map(ChunkId).collect())
 }
 
 fn rejected(wire: WireRejection) -> Result<PushRejection> {
@@ -145,7 +193,11 @@ fn rejected(wire: WireRejection) -> Result<PushRejection> {
         return Ok(PushRejection::Failed(Error::new(kind, wire.what)));
     }
     let id = |text: &String| blake3::Hash::from_hex(text).map(|hash| ChunkId(*hash.as_bytes()));
-    let missing = wire.lacks.iter().map(id).collect::<std::result::Result<_, _>>();
+    let missing = wire
+        .lacks
+        .iter()
+        .map(id)
+        .collect::<std::result::Result<_, _>>();
     missing
         .map(PushRejection::MissingChunks)
         .map_err(|e| Error::corrupt("the server sent an invalid chunk id").with_source(e))
@@ -160,17 +212,30 @@ mod tests {
     fn entries(count: usize, steps: usize, bytes: usize) -> Vec<OutboxEntry> {
         let name = b"user.a".to_vec();
         let value = Some(vec![7; bytes]);
-        let steps = vec![OutboxStep::Xattr { node: NodeId::ROOT, name, value }; steps];
+        let steps = vec![
+            OutboxStep::Xattr {
+                node: NodeId::ROOT,
+                name,
+                value
+            };
+            steps
+        ];
         (0..count)
-            .map(|op| OutboxEntry { op_id: OpId(op as u128), steps: steps.clone(), times: Vec::new() })
+            .map(|op| OutboxEntry {
+                op_id: OpId(op as u128),
+                steps: steps.clone(),
+                times: Vec::new(),
+            })
             .collect()
     }
 
     #[test]
     fn push_requests_stay_within_the_size_limit() {
-        for (count, steps, bytes) in
-            [(MAX_PUSH_ENTRIES, 1, 1), (MAX_PUSH_ENTRIES, 1, 60_000), (3, 60, 60_000)]
-        {
+        for (count, steps, bytes) in [
+            (MAX_PUSH_ENTRIES, 1, 1),
+            (MAX_PUSH_ENTRIES, 1, 60_000),
+            (3, 60, 60_000),
+        ] {
             let entries = entries(count, steps, bytes);
             let mut remaining = &entries[..];
             while !remaining.is_empty() {
@@ -180,16 +245,32 @@ mod tests {
                         && (included == 1 || body.len() <= MAX_PUSH_BYTES)
                 );
                 let again = || encode_push_body(&remaining[..included], None).0;
-                assert!(included == remaining.len() || again() == body, "as many as fit");
-                let decoded: serde_json::Value = serde_json::from_slice(&body).expect("the JSON is valid");
-                let decoded = decoded["entries"].as_array().expect("there is a list").clone();
-                let round_tripped = decoded.into_iter().map(serde_json::from_value::<WireOutboxEntry>);
-                let round_tripped =
-                    round_tripped.map(|entry| entry.expect("it is readable").decode().expect("it is valid"));
+                assert!(
+                    included == remaining.len() || again() == body,
+                    "as many as fit"
+                );
+                let decoded: serde_json::Value =
+                    serde_json::from_slice(&body).expect("the JSON is valid");
+                let decoded = decoded["entries"]
+                    .as_array()
+                    .expect("there is a list")
+                    .clone();
+                let round_tripped = decoded
+                    .into_iter()
+                    .map(serde_json::from_value::<WireOutboxEntry>);
+                let round_tripped = round_tripped.map(|entry| {
+                    entry
+                        .expect("it is readable")
+                        .decode()
+                        .expect("it is valid")
+                });
                 assert!(round_tripped.eq(remaining[..included].iter().cloned()));
                 remaining = &remaining[included..];
             }
         }
-        assert_eq!(encode_push_body(&entries(MAX_PUSH_ENTRIES, 1, 60_000), None).1, 52);
+        assert_eq!(
+            encode_push_body(&entries(MAX_PUSH_ENTRIES, 1, 60_000), None).1,
+            52
+        );
     }
 }

@@ -43,7 +43,12 @@ pub trait StreamLimiter: Send {
     /// Returns how many of the `wanted` bytes may be transferred now, at least one. If `wanted` is 0, becomes
     /// ready once the limit covers all bytes transferred so far. `urgent` is true if an application is
     /// waiting for the bytes.
-    fn poll_allowed(&mut self, context: &mut Context<'_>, urgent: bool, wanted: usize) -> Poll<usize>;
+    fn poll_allowed(
+        &mut self,
+        context: &mut Context<'_>,
+        urgent: bool,
+        wanted: usize,
+    ) -> Poll<usize>;
 
     /// Records that bytes have been transferred.
     fn record_transferred(&mut self, bytes: usize);
@@ -87,9 +92,12 @@ impl ResponsePacer {
         loop {
             let not_yet_urgent = self.urgency.as_ref().filter(|urgency| !urgency.is_urgent());
             let allowed = std::future::poll_fn(|context| {
-                self.limiter.poll_allowed(context, not_yet_urgent.is_none(), wanted)
+                self.limiter
+                    .poll_allowed(context, not_yet_urgent.is_none(), wanted)
             });
-            let Some(urgency) = not_yet_urgent else { return allowed.await };
+            let Some(urgency) = not_yet_urgent else {
+                return allowed.await;
+            };
             tokio::select! {
                 allowed = allowed => return allowed,
                 // From now on the stream has priority.
@@ -132,7 +140,15 @@ impl PacedBody {
         limiter: Box<dyn StreamLimiter>,
     ) -> (Self, Arc<SendProgress>) {
         let progress = Arc::new(SendProgress::default());
-        (Self { remaining: Bytes::from(body), is_urgent, limiter, progress: progress.clone() }, progress)
+        (
+            Self {
+                remaining: Bytes::from(body),
+                is_urgent,
+                limiter,
+                progress: progress.clone(),
+            },
+            progress,
+        )
     }
 }
 
@@ -154,7 +170,9 @@ impl Body for PacedBody {
         this.progress.is_throttled.store(false, Ordering::Relaxed);
         let data = this.remaining.split_to(allowed.clamp(1, wanted));
         this.limiter.record_transferred(data.len());
-        this.progress.sent_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+        this.progress
+            .sent_bytes
+            .fetch_add(data.len() as u64, Ordering::Relaxed);
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
@@ -174,13 +192,16 @@ mod tests {
 
     #[test]
     fn body_reports_progress_while_being_sent() {
-        let (mut body, progress) = PacedBody::new(vec![0; MAX_FRAME_BYTES + 1], true, Box::new(Unlimited));
+        let (mut body, progress) =
+            PacedBody::new(vec![0; MAX_FRAME_BYTES + 1], true, Box::new(Unlimited));
         let mut context = Context::from_waker(Waker::noop());
         let mut last_sent_bytes = 0;
         for length in [MAX_FRAME_BYTES, 1] {
             assert!(!progress.is_progressing(&mut last_sent_bytes));
             let frame = Pin::new(&mut body).poll_frame(&mut context);
-            let Poll::Ready(Some(Ok(frame))) = frame else { panic!("the body has more bytes") };
+            let Poll::Ready(Some(Ok(frame))) = frame else {
+                panic!("the body has more bytes")
+            };
             assert_eq!(frame.into_data().map(|data| data.len()).ok(), Some(length));
             assert!(progress.is_progressing(&mut last_sent_bytes));
         }

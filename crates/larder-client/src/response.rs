@@ -42,11 +42,17 @@ fn parse(text: &[u8]) -> Option<Parts> {
         return None;
     }
     let mut response = Response::new(());
-    *response.version_mut() = if parsed.version? == 1 { Version::HTTP_11 } else { Version::HTTP_10 };
+    *response.version_mut() = if parsed.version? == 1 {
+        Version::HTTP_11
+    } else {
+        Version::HTTP_10
+    };
     *response.status_mut() = StatusCode::from_u16(parsed.code?).ok()?;
     for field in parsed.headers.iter() {
         let name = HeaderName::from_bytes(field.name.as_bytes()).ok()?;
-        response.headers_mut().append(name, HeaderValue::from_bytes(field.value).ok()?);
+        response
+            .headers_mut()
+            .append(name, HeaderValue::from_bytes(field.value).ok()?);
     }
     Some(response.into_parts().0)
 }
@@ -82,13 +88,25 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
             if !coding.eq_ignore_ascii_case("chunked") {
                 return Err(ErrorKind::InvalidData.into());
             }
-            return Ok(Self { socket, framing: Framing::FirstChunk, remaining: 0 });
+            return Ok(Self {
+                socket,
+                framing: Framing::FirstChunk,
+                remaining: 0,
+            });
         }
         let Some(length) = value(header::CONTENT_LENGTH) else {
-            return Ok(Self { socket, framing: Framing::UntilClose, remaining: u64::MAX });
+            return Ok(Self {
+                socket,
+                framing: Framing::UntilClose,
+                remaining: u64::MAX,
+            });
         };
         let remaining: u64 = length.parse().map_err(|_| ErrorKind::InvalidData)?;
-        Ok(Self { socket, framing: Framing::Length, remaining })
+        Ok(Self {
+            socket,
+            framing: Framing::Length,
+            remaining,
+        })
     }
 
     /// Appends the next bytes to `buffer`: at least one and at most `max`, which must not be 0. Returns their
@@ -100,7 +118,10 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
         if self.is_finished().await? {
             return Ok(0);
         }
-        let read = (&mut self.socket).take(self.remaining.min(max as u64)).read_buf(buffer).await?;
+        let read = (&mut self.socket)
+            .take(self.remaining.min(max as u64))
+            .read_buf(buffer)
+            .await?;
         match (read, self.framing) {
             (0, Framing::UntilClose) => self.remaining = 0,
             (0, _) => return Err(ErrorKind::UnexpectedEof.into()),
@@ -144,8 +165,15 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
     /// Reads a line, including its line break.
     async fn line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
-        (&mut self.socket).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await?;
-        if line.ends_with(b"\n") { Ok(line) } else { Err(ErrorKind::UnexpectedEof.into()) }
+        (&mut self.socket)
+            .take(MAX_LINE_BYTES)
+            .read_until(b'\n', &mut line)
+            .await?;
+        if line.ends_with(b"\n") {
+            Ok(line)
+        } else {
+            Err(ErrorKind::UnexpectedEof.into())
+        }
     }
 }
 
@@ -158,7 +186,9 @@ mod tests {
     /// Reads a response from a socket that delivers `step` bytes at a time. Returns its status and its body,
     /// and whether another response may follow.
     fn read(response: impl AsRef<[u8]>, step: usize) -> io::Result<(u16, Vec<u8>, bool)> {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("the runtime starts");
         runtime.block_on(async {
             let mut socket = BufReader::with_capacity(step, response.as_ref());
             let head = read_head(&mut socket).await?;
@@ -174,13 +204,18 @@ mod tests {
     fn reads_bodies_with_any_framing() {
         let chunked = "7\r\nhello, \r\n05;x=y\r\nworld\r\n0\r\nTrailer: 1\r\n\r\n";
         for step in [1, 3, 8192] {
-            let response = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n{chunked}");
+            let response =
+                format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n{chunked}");
             assert_eq!(
                 read(&response, step).expect("the response is valid"),
                 (200, "hello, world".into(), true)
             );
-            let response = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 404 Gone\r\ncontent-length:  3\r\n\r\nabcd";
-            assert_eq!(read(response, step).expect("the response is valid"), (404, "abc".into(), true));
+            let response =
+                "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 404 Gone\r\ncontent-length:  3\r\n\r\nabcd";
+            assert_eq!(
+                read(response, step).expect("the response is valid"),
+                (404, "abc".into(), true)
+            );
             let response = "HTTP/1.0 200\r\nServer: a: b\r\n\r\nto the end";
             assert_eq!(
                 read(response, step).expect("the response is valid"),
@@ -191,16 +226,32 @@ mod tests {
 
     #[test]
     fn malformed_responses_are_errors() {
-        let chunked = |body: &str| format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{body}");
+        let chunked =
+            |body: &str| format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{body}");
         for (text, kind) in [
             ("SSH-2.0-OpenSSH\r\n\r\n".to_owned(), ErrorKind::InvalidData),
             ("HTTP/1.1 2\r\n\r\n".to_owned(), ErrorKind::InvalidData),
-            ("HTTP/1.1 200 OK\r\nno colon\r\n\r\n".to_owned(), ErrorKind::InvalidData),
-            ("HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n".to_owned(), ErrorKind::InvalidData),
-            ("HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n".to_owned(), ErrorKind::InvalidData),
+            (
+                "HTTP/1.1 200 OK\r\nno colon\r\n\r\n".to_owned(),
+                ErrorKind::InvalidData,
+            ),
+            (
+                "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n".to_owned(),
+                ErrorKind::InvalidData,
+            ),
+            (
+                "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n".to_owned(),
+                ErrorKind::InvalidData,
+            ),
             ("HTTP/1.1 200 OK\r\n".to_owned(), ErrorKind::UnexpectedEof),
-            (format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "x".repeat(70_000)), ErrorKind::UnexpectedEof),
-            ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nabc".to_owned(), ErrorKind::UnexpectedEof),
+            (
+                format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "x".repeat(70_000)),
+                ErrorKind::UnexpectedEof,
+            ),
+            (
+                "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nabc".to_owned(),
+                ErrorKind::UnexpectedEof,
+            ),
             (chunked("x\r\n"), ErrorKind::InvalidData),
             (chunked("\r\n\r\n"), ErrorKind::InvalidData),
             (chunked("+1\r\na\r\n0\r\n\r\n"), ErrorKind::InvalidData),
@@ -219,6 +270,8 @@ mod tests {
             "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 404 Gone\r\ncontent-length: 3\r\n\r\nabcd",
             "HTTP/1.0 200\r\nServer: a: b\r\n\r\nto the end",
         ];
-        fuzz(&responses, |response| assert_eq!(read(response, 1).ok(), read(response, 8192).ok()));
+        fuzz(&responses, |response| {
+            assert_eq!(read(response, 1).ok(), read(response, 8192).ok())
+        });
     }
 }

@@ -7,7 +7,8 @@ use http::{HeaderName, Method, header};
 use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_rest_proto::{
-    ListPage, NewDownload, NewRunReport, NextRun, Project, RequestedDownload, TransferChange, TransferEntry,
+    ListPage, NewDownload, NewRunReport, NextRun, Project, RequestedDownload, TransferChange,
+    TransferEntry,
 };
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -27,19 +28,37 @@ impl ApiClient {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T> {
-        self.json(method, path, serde_json::to_vec(request).expect("plain values serialize to JSON"))
+        self.json(
+            method,
+            path,
+            serde_json::to_vec(request).expect("plain values serialize to JSON"),
+        )
     }
 
     /// Returns a page of the projects that the user can see.
     pub fn projects(&self, cursor: Option<&str>) -> Result<ListPage<Project>> {
-        let cursor = cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
-        self.json(Method::GET, &format!("/api/projects?limit={PAGE_SIZE}{cursor}"), Vec::new())
+        let cursor = cursor
+            .map(|cursor| format!("&cursor={cursor}"))
+            .unwrap_or_default();
+        self.json(
+            Method::GET,
+            &format!("/api/projects?limit={PAGE_SIZE}{cursor}"),
+            Vec::new(),
+        )
     }
 
     /// Requests a file download. If an earlier command on this device was interrupted, the server returns
     /// that command's transfer.
-    pub(crate) fn request_file(&self, project: &str, request: &NewDownload) -> Result<RequestedDownload> {
-        self.call(Method::POST, &format!("/api/projects/{}/files/download", encoded(project)), request)
+    pub(crate) fn request_file(
+        &self,
+        project: &str,
+        request: &NewDownload,
+    ) -> Result<RequestedDownload> {
+        self.call(
+            Method::POST,
+            &format!("/api/projects/{}/files/download", encoded(project)),
+            request,
+        )
     }
 
     pub(crate) fn change_transfer(
@@ -48,7 +67,11 @@ impl ApiClient {
         id: &str,
         change: &TransferChange,
     ) -> Result<TransferEntry> {
-        let path = format!("/api/projects/{}/transfers/{}", encoded(project), encoded(id));
+        let path = format!(
+            "/api/projects/{}/transfers/{}",
+            encoded(project),
+            encoded(id)
+        );
         self.call(Method::PATCH, &path, change)
     }
 
@@ -57,7 +80,11 @@ impl ApiClient {
     }
 
     pub(crate) fn report_run(&self, schedule: &str, report: &NewRunReport) -> Result<IgnoredAny> {
-        self.call(Method::POST, &format!("/api/schedules/{schedule}/reports"), report)
+        self.call(
+            Method::POST,
+            &format!("/api/schedules/{schedule}/reports"),
+            report,
+        )
     }
 
     /// Logs in with the given JSON-encoded credentials and returns the session, so that the user only types
@@ -70,18 +97,30 @@ impl ApiClient {
         let options = CallOptions::default();
         let path = "/api/auth/login";
         self.block_on(async {
-            let request = ApiRequest { method: Method::POST, path, headers: &headers, body: login, options };
+            let request = ApiRequest {
+                method: Method::POST,
+                path,
+                headers: &headers,
+                body: login,
+                options,
+            };
             let head = self.send_raw(request).await?;
             let set_cookie = head
                 .response
                 .headers()
                 .get(header::SET_COOKIE)
                 .and_then(|set_cookie| set_cookie.to_str().ok());
-            let cookie = set_cookie.and_then(|set_cookie| set_cookie.split(';').next()).map(str::to_owned);
+            let cookie = set_cookie
+                .and_then(|set_cookie| set_cookie.split(';').next())
+                .map(str::to_owned);
             let response = self.expect_type(head, JSON, options).await?;
-            let response: Value = serde_json::from_slice(&self.collect(response).await?).unwrap_or_default();
+            let response: Value =
+                serde_json::from_slice(&self.collect(response).await?).unwrap_or_default();
             let session = cookie.zip(response["csrf_token"].as_str());
-            let session = session.map(|(cookie, token)| Session { cookie, csrf_token: token.to_owned() });
+            let session = session.map(|(cookie, token)| Session {
+                cookie,
+                csrf_token: token.to_owned(),
+            });
             session.ok_or_else(|| self.server.invalid_response("no session"))
         })
     }

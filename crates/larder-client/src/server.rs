@@ -70,21 +70,32 @@ impl RemoteServer {
         let base_url = base_url.trim_end_matches('/').to_owned();
         let (authorization, rejected_message) = match credentials {
             Credentials::Token(token) => {
-                let rejected_message =
-                    format!("{base_url} rejected this device's token: run `larder login {base_url}`");
+                let rejected_message = format!(
+                    "{base_url} rejected this device's token: run `larder login {base_url}`"
+                );
                 (format!("Bearer {token}"), rejected_message)
             }
             Credentials::Password(user, password) => {
                 let pair = STANDARD.encode(format!("{user}:{password}"));
-                (format!("Basic {pair}"), format!("{base_url} rejected user {user} or the password"))
+                (
+                    format!("Basic {pair}"),
+                    format!("{base_url} rejected user {user} or the password"),
+                )
             }
-            Credentials::Session(_) => (String::new(), format!("{base_url}: the login has expired")),
-            Credentials::Browser => ("Bearer ".to_owned(), format!("{base_url} rejected the login")),
+            Credentials::Session(_) => {
+                (String::new(), format!("{base_url}: the login has expired"))
+            }
+            Credentials::Browser => (
+                "Bearer ".to_owned(),
+                format!("{base_url} rejected the login"),
+            ),
             Credentials::Guest => (String::new(), format!("{base_url} rejected this guest")),
         };
         let foreign_error_kind = match credentials {
             Credentials::Token(_) | Credentials::Guest => ErrorKind::Unavailable,
-            Credentials::Password(..) | Credentials::Session(_) | Credentials::Browser => ErrorKind::Invalid,
+            Credentials::Password(..) | Credentials::Session(_) | Credentials::Browser => {
+                ErrorKind::Invalid
+            }
         };
         let session = match credentials {
             Credentials::Session(session) => Some((*session).clone()),
@@ -108,17 +119,23 @@ impl RemoteServer {
     }
 
     /// Adds the credentials to a request. `authorization` is the value of the Authorization header.
-    pub(crate) fn add_credentials(&self, request: request::Builder, authorization: &str) -> request::Builder {
+    pub(crate) fn add_credentials(
+        &self,
+        request: request::Builder,
+        authorization: &str,
+    ) -> request::Builder {
         let request = match &self.session {
-            Some(Session { cookie, csrf_token }) => {
-                request.header(header::COOKIE, cookie).header(CSRF_HEADER, csrf_token)
-            }
+            Some(Session { cookie, csrf_token }) => request
+                .header(header::COOKIE, cookie)
+                .header(CSRF_HEADER, csrf_token),
             None if authorization.is_empty() => request,
             None => request.header(header::AUTHORIZATION, authorization),
         };
         self.second_factor_code
             .iter()
-            .fold(request, |request, second_factor_code| request.header(CODE_HEADER, second_factor_code))
+            .fold(request, |request, second_factor_code| {
+                request.header(CODE_HEADER, second_factor_code)
+            })
     }
 
     /// Sets the callback that supplies a new token if the server rejects the current one.
@@ -128,7 +145,11 @@ impl RemoteServer {
 
     /// Returns the URL for a call. `path` is relative to `/api/v1/` unless it starts with a slash.
     pub(crate) fn url(&self, path: &str) -> String {
-        let prefix = if path.starts_with('/') { "" } else { "/api/v1/" };
+        let prefix = if path.starts_with('/') {
+            ""
+        } else {
+            "/api/v1/"
+        };
         format!("{}{prefix}{path}", self.base_url)
     }
 
@@ -139,20 +160,34 @@ impl RemoteServer {
 
     /// Converts an error response into an error. `problem` is its body if that has the type [`PROBLEM_JSON`];
     /// `sent_authorization` is the Authorization header of the request.
-    pub(crate) fn rejection(&self, head: &Parts, problem: Option<&[u8]>, sent_authorization: &str) -> Error {
+    pub(crate) fn rejection(
+        &self,
+        head: &Parts,
+        problem: Option<&[u8]>,
+        sent_authorization: &str,
+    ) -> Error {
         if let Some(address) = self.base_url.strip_prefix("http://")
             && let Some(location) = head.headers.get(header::LOCATION)
-            && location.as_bytes().starts_with(format!("https://{address}/").as_bytes())
+            && location
+                .as_bytes()
+                .starts_with(format!("https://{address}/").as_bytes())
         {
             return self.requires_tls();
         }
-        let value = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+        let value = head
+            .headers
+            .get(header::RETRY_AFTER)
+            .and_then(|value| value.to_str().ok());
         // Only the seconds form of `Retry-After` is supported. The date form would need a clock that agrees
         // with the server's.
-        let retry_after = value.and_then(|seconds| seconds.trim().parse().ok()).map(Duration::from_secs);
+        let retry_after = value
+            .and_then(|seconds| seconds.trim().parse().ok())
+            .map(Duration::from_secs);
         let problem = problem.and_then(|bytes| serde_json::from_slice::<WireProblem>(bytes).ok());
         let Some(problem) = problem else {
-            return self.foreign_response(head.status).with_retry_after(retry_after);
+            return self
+                .foreign_response(head.status)
+                .with_retry_after(retry_after);
         };
         let code = ErrorCode::from_name(&problem.code);
         let kind = match head.status {
@@ -168,7 +203,9 @@ impl RemoteServer {
                     None => rejected,
                 };
             }
-            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
+                ErrorKind::Unavailable
+            }
             _ => ErrorKind::from_name(&problem.kind).unwrap_or(ErrorKind::Unavailable),
         };
         let mut error = Error::new(kind, format!("{}: {}", self.base_url, problem.detail))
@@ -177,7 +214,11 @@ impl RemoteServer {
         if let Some(params) = problem.params {
             error = error.with_params(params);
         }
-        let error = if problem.elsewhere { error.hosted_elsewhere() } else { error };
+        let error = if problem.elsewhere {
+            error.hosted_elsewhere()
+        } else {
+            error
+        };
         match problem.hint {
             Some(hint) => error.with_hint(hint),
             None => error,
@@ -194,7 +235,10 @@ impl RemoteServer {
             .map(|token| format!("Bearer {token}"));
         if let Some(renewed) = renewed.filter(|renewed| renewed != sent_authorization) {
             *self.authorization.write() = renewed;
-            return Error::unavailable(format!("{}: the login was renewed, try again", self.base_url));
+            return Error::unavailable(format!(
+                "{}: the login was renewed, try again",
+                self.base_url
+            ));
         }
         Error::denied(self.rejected_message.clone())
     }
@@ -202,7 +246,10 @@ impl RemoteServer {
     /// Returns the error for a response from something other than a Larder server, such as a proxy or a
     /// captive portal.
     fn foreign_response(&self, status: StatusCode) -> Error {
-        let message = format!("{}: the response is not from a Larder server: {status}", self.base_url);
+        let message = format!(
+            "{}: the response is not from a Larder server: {status}",
+            self.base_url
+        );
         let is_busy = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
         if is_busy || self.foreign_error_kind == ErrorKind::Unavailable {
             return Error::unavailable(message);
@@ -222,15 +269,21 @@ impl RemoteServer {
         Error::unavailable(format!("{} is not responding", self.base_url))
     }
 
-    pub(crate) fn unreachable(&self, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    pub(crate) fn unreachable(
+        &self,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Error {
         let source = source.into();
         if let Some(untrusted_certificate) = UntrustedCertificate::from_transport_error(&*source) {
             return self.untrusted_certificate(untrusted_certificate);
         }
         if is_not_tls(&*source) {
             let hint = "use http:// in its URL, or start it with `larder up --listen 0.0.0.0`";
-            return Error::new(self.foreign_error_kind, format!("{} does not use TLS", self.base_url))
-                .with_hint(hint);
+            return Error::new(
+                self.foreign_error_kind,
+                format!("{} does not use TLS", self.base_url),
+            )
+            .with_hint(hint);
         }
         if is_not_http(&*source) && self.base_url.starts_with("http://") {
             return self.requires_tls();
@@ -242,8 +295,11 @@ impl RemoteServer {
 
     /// Returns the error for an `http://` URL of a server that only accepts TLS.
     fn requires_tls(&self) -> Error {
-        Error::new(self.foreign_error_kind, format!("{} does not use plain HTTP", self.base_url))
-            .with_hint("use https:// in its URL")
+        Error::new(
+            self.foreign_error_kind,
+            format!("{} does not use plain HTTP", self.base_url),
+        )
+        .with_hint("use https:// in its URL")
     }
 
     /// Returns the error for a certificate that is not trusted.
@@ -255,7 +311,9 @@ impl RemoteServer {
              --fingerprint sha256:{hash} {base_url}`; otherwise a different server is responding"
         );
         let message = format!("{base_url}: certificate is not trusted");
-        Error::denied(message).with_source(certificate.clone()).with_hint(hint)
+        Error::denied(message)
+            .with_source(certificate.clone())
+            .with_hint(hint)
     }
 
     pub(crate) fn invalid_response(&self, message: &str) -> Error {
@@ -269,7 +327,13 @@ impl RemoteServer {
 
 /// Returns true if a message has this media type.
 pub(crate) fn has_media_type(headers: &HeaderMap, media_type: &str) -> bool {
-    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let essence = value.unwrap_or_default().split(';').next().unwrap_or_default();
+    let value = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let essence = value
+        .unwrap_or_default()
+        .split(';')
+        .next()
+        .unwrap_or_default();
     essence.trim().eq_ignore_ascii_case(media_type)
 }

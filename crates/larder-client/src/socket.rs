@@ -55,13 +55,25 @@ impl Socket {
             (header::SEC_WEBSOCKET_KEY, key.as_str()),
         ];
         let headers = [&upgrade[..], headers].concat();
-        let head = client.send_raw(ApiRequest { path, headers: &headers, ..ApiRequest::default() }).await?;
+        let head = client
+            .send_raw(ApiRequest {
+                path,
+                headers: &headers,
+                ..ApiRequest::default()
+            })
+            .await?;
         if head.response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(Err(head));
         }
-        let accept = head.response.headers().get(header::SEC_WEBSOCKET_ACCEPT).map(HeaderValue::as_bytes);
+        let accept = head
+            .response
+            .headers()
+            .get(header::SEC_WEBSOCKET_ACCEPT)
+            .map(HeaderValue::as_bytes);
         if accept != Some(derive_accept_key(key.as_bytes()).as_bytes()) {
-            return Err(client.server.invalid_response("a WebSocket response with a wrong key"));
+            return Err(client
+                .server
+                .invalid_response("a WebSocket response with a wrong key"));
         }
         let upgraded = larder_http::client::upgrade(head.response)
             .await
@@ -73,13 +85,22 @@ impl Socket {
         let stream = Stream::from_raw_socket(upgraded, Role::Client, Some(config)).await;
         client.record_received();
         let (sink, stream) = stream.split();
-        let reader = SocketReader { stream, max_silence: RESPONSE_TIMEOUT };
-        Ok(Ok(Self { reader, writer: SocketWriter(sink) }))
+        let reader = SocketReader {
+            stream,
+            max_silence: RESPONSE_TIMEOUT,
+        };
+        Ok(Ok(Self {
+            reader,
+            writer: SocketWriter(sink),
+        }))
     }
 
     /// Returns the error for a response that did not upgrade to a WebSocket.
     pub(crate) async fn rejection(client: &ApiClient, head: ResponseHead) -> Error {
-        let rejected = client.expect_type(head, "", CallOptions::default()).await.err();
+        let rejected = client
+            .expect_type(head, "", CallOptions::default())
+            .await
+            .err();
         rejected.unwrap_or_else(|| client.server.invalid_response("no WebSocket"))
     }
 }
@@ -101,9 +122,9 @@ impl SocketReader {
         Ok(match message {
             Some(Message::Text(text)) => Received::Text(text),
             Some(Message::Binary(bytes)) => Received::Binary(bytes),
-            Some(Message::Close(Some(frame))) => {
-                Received::Closed { is_denied: frame.code == CloseCode::Policy }
-            }
+            Some(Message::Close(Some(frame))) => Received::Closed {
+                is_denied: frame.code == CloseCode::Policy,
+            },
             None | Some(Message::Close(None)) => Received::Closed { is_denied: false },
             Some(_) => Received::Heartbeat,
         })
@@ -115,7 +136,14 @@ pub(crate) struct SocketWriter(SplitSink<Stream, Message>);
 
 impl SocketWriter {
     /// Sends a `String` as text, or a `Vec<u8>` as bytes.
-    pub(crate) async fn send(&mut self, client: &ApiClient, message: impl Into<Message>) -> Result<()> {
-        self.0.send(message.into()).await.map_err(|error| client.server.unreachable(error))
+    pub(crate) async fn send(
+        &mut self,
+        client: &ApiClient,
+        message: impl Into<Message>,
+    ) -> Result<()> {
+        self.0
+            .send(message.into())
+            .await
+            .map_err(|error| client.server.unreachable(error))
     }
 }

@@ -11,5 +11,7 @@ use serde::Serialize;
 /// Disk errors, after which the old file is unchanged.
 pub fn save_json(folder: &Disk, name: &str, value: &impl Serialize) -> Result<()> {
     let bytes = serde_json::to_vec_pretty(value).expect("plain values serialize to JSON");
-    folder.replace(name, &bytes).map_err(|error| error.context(folder.root().display()))
+    folder
+        .replace(name, &bytes)
+        .map_err(|error| error.context(folder.root().display()))
 }

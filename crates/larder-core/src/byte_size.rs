@@ -29,9 +29,12 @@ mod tests {
 
     #[test]
     fn formats_with_binary_units() {
-        for (bytes, expected) in
-            [(17, "17 B"), (1536, "1.5 KiB"), (3 << 30, "3.0 GiB"), (1 << 60, "1024.0 PiB")]
-        {
+        for (bytes, expected) in [
+            (17, "17 B"),
+            (1536, "1.5 KiB"),
+            (3 << 30, "3.0 GiB"),
+            (1 << 60, "1024.0 PiB"),
+        ] {
             assert_eq!(ByteSize(bytes).to_string(), expected);
         }
     }

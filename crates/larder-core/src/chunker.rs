@@ -76,7 +76,10 @@ impl Chunker {
     }
 
     fn split(&mut self) -> (ChunkId, Bytes) {
-        let body = self.pending.split_to(first_chunk_len(&self.pending)).freeze();
+        let body = self
+            .pending
+            .split_to(first_chunk_len(&self.pending))
+            .freeze();
         (ChunkId::from_body(&body), body)
     }
 }
@@ -112,17 +115,21 @@ mod tests {
 
     #[test]
     fn boundaries_match_golden_vectors() {
-        let lengths: Vec<usize> =
-            chunks(&noise(4 << 20), 1 << 20).iter().map(|(_, body)| body.len()).collect();
+        let lengths: Vec<usize> = chunks(&noise(4 << 20), 1 << 20)
+            .iter()
+            .map(|(_, body)| body.len())
+            .collect();
         assert_eq!(lengths, GOLDEN);
-        let zeros: Vec<usize> =
-            chunks(&vec![0; 3 << 20], 1 << 20).iter().map(|(_, body)| body.len()).collect();
+        let zeros: Vec<usize> = chunks(&vec![0; 3 << 20], 1 << 20)
+            .iter()
+            .map(|(_, body)| body.len())
+            .collect();
         assert_eq!(zeros, [MAX_BYTES; 3]);
     }
 
     const GOLDEN: [usize; 17] = [
-        263_641, 459_576, 320_113, 418_623, 98_103, 172_460, 443_813, 175_474, 255_295, 133_096, 283_577,
-        276_396, 76_725, 318_851, 100_302, 303_247, 95_012,
+        263_641, 459_576, 320_113, 418_623, 98_103, 172_460, 443_813, 175_474, 255_295, 133_096,
+        283_577, 276_396, 76_725, 318_851, 100_302, 303_247, 95_012,
     ];
 
     #[test]
@@ -132,7 +139,13 @@ mod tests {
         for write_len in [4096, 65_537, 1 << 20] {
             assert_eq!(chunks(&bytes, write_len), whole, "writes of {write_len}");
         }
-        assert_eq!(whole.iter().flat_map(|(_, body)| body.iter().copied()).collect::<Vec<u8>>(), bytes);
+        assert_eq!(
+            whole
+                .iter()
+                .flat_map(|(_, body)| body.iter().copied())
+                .collect::<Vec<u8>>(),
+            bytes
+        );
     }
 
     #[test]
@@ -140,7 +153,10 @@ mod tests {
         let mut bytes = noise(8 << 20);
         let before: Vec<ChunkId> = chunks(&bytes, 1 << 20).iter().map(|(id, _)| *id).collect();
         bytes[4 << 20] ^= 1;
-        let new = chunks(&bytes, 1 << 20).iter().filter(|(id, _)| !before.contains(id)).count();
+        let new = chunks(&bytes, 1 << 20)
+            .iter()
+            .filter(|(id, _)| !before.contains(id))
+            .count();
         assert!((1..=3).contains(&new), "{new} new chunks");
     }
 }

@@ -35,7 +35,9 @@ impl QueuedEntry {
 
     /// Returns true if the entry does more than unlink names, so a server that is out of space may reject it.
     pub fn needs_space(&self) -> bool {
-        self.steps.iter().any(|step| !matches!(step, OutboxStep::Unlink { .. }))
+        self.steps
+            .iter()
+            .any(|step| !matches!(step, OutboxStep::Unlink { .. }))
     }
 
     /// Returns the net number of bytes the entry allocates, or `None` if it overwrites content of unknown
@@ -46,12 +48,19 @@ impl QueuedEntry {
         for step in &self.steps {
             let (new, old) = match step {
                 OutboxStep::Create { node, .. } => (node.node.manifest_root(), None),
-                OutboxStep::Content { was: Some(was), head: root, .. } => (Some(root), Some(was)),
+                OutboxStep::Content {
+                    was: Some(was),
+                    head: root,
+                    ..
+                } => (Some(root), Some(was)),
                 // A content change without a precondition usually restores the server's own content after a
                 // conflict, which adds no data.
                 OutboxStep::Content { was: None, .. } => return None,
                 OutboxStep::Unlink { was: Some(was), .. }
-                | OutboxStep::Rename { over: Some((_, Some(was))), .. } => (None, Some(was)),
+                | OutboxStep::Rename {
+                    over: Some((_, Some(was))),
+                    ..
+                } => (None, Some(was)),
                 _ => (None, None),
             };
             new_bytes = new_bytes.saturating_add(new.map_or(0, |root| root.allocated_bytes));
@@ -97,16 +106,30 @@ mod tests {
 
     #[test]
     fn growth_is_known_only_if_the_old_size_is() {
-        let root = |allocated_bytes| ManifestRoot { allocated_bytes, ..ManifestRoot::default() };
+        let root = |allocated_bytes| ManifestRoot {
+            allocated_bytes,
+            ..ManifestRoot::default()
+        };
         let write = |was: Option<u64>, bytes| OutboxStep::Content {
             node: NodeId::ROOT,
             was: was.map(root),
             head: root(bytes),
             mtime: Timestamp(1),
         };
-        let growth = |steps| QueuedEntry { number: 0, op_id: OpId(0), steps }.growth_bytes();
+        let growth = |steps| {
+            QueuedEntry {
+                number: 0,
+                op_id: OpId(0),
+                steps,
+            }
+            .growth_bytes()
+        };
         assert_eq!(growth(vec![write(Some(3), 10)]), Some(7));
         assert_eq!(growth(vec![write(Some(10), 3)]), Some(0));
-        assert_eq!(growth(vec![write(Some(3), 10), write(None, 3)]), None, "the server's content wins");
+        assert_eq!(
+            growth(vec![write(Some(3), 10), write(None, 3)]),
+            None,
+            "the server's content wins"
+        );
     }
 }

@@ -126,9 +126,9 @@ impl ErrorKind {
             ErrorKind::Unavailable | ErrorKind::OutOfMemory | ErrorKind::RateLimited => {
                 Some("try again later")
             }
-            ErrorKind::NoSpace => {
-                Some("free up disk space; `larder deleted --purge` permanently removes deleted files")
-            }
+            ErrorKind::NoSpace => Some(
+                "free up disk space; `larder deleted --purge` permanently removes deleted files",
+            ),
             ErrorKind::QuotaExceeded => Some("delete files, or ask for a larger quota"),
             ErrorKind::Conflict | ErrorKind::Locked => {
                 Some("check what else changed or locked it, then try again")
@@ -139,7 +139,10 @@ impl ErrorKind {
 
     /// Returns true if a write was rejected because of a space, quota or file size limit.
     pub fn is_full(self) -> bool {
-        matches!(self, ErrorKind::NoSpace | ErrorKind::QuotaExceeded | ErrorKind::TooLarge)
+        matches!(
+            self,
+            ErrorKind::NoSpace | ErrorKind::QuotaExceeded | ErrorKind::TooLarge
+        )
     }
 }
 
@@ -235,7 +238,10 @@ impl Error {
     }
 
     /// Sets the underlying error.
-    pub fn with_source(mut self, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+    pub fn with_source(
+        mut self,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Self {
         self.source = Some(source.into());
         self
     }
@@ -316,7 +322,10 @@ impl Error {
             E::Unsupported => ErrorKind::Unsupported,
             _ => ErrorKind::Unavailable,
         };
-        Self { errno: source.raw_os_error(), ..Self::new(kind, message).with_source(source) }
+        Self {
+            errno: source.raw_os_error(),
+            ..Self::new(kind, message).with_source(source)
+        }
     }
 
     /// Returns the errno, if this error was converted from a failed system call by [`Error::io`].
@@ -338,7 +347,9 @@ impl Error {
     /// omitted if the message already suggests a command in backquotes.
     pub fn hint(&self) -> Option<&str> {
         let mentions_command = self.message.contains('`');
-        self.hint.as_deref().or_else(|| self.kind.hint().filter(|_| !mentions_command))
+        self.hint
+            .as_deref()
+            .or_else(|| self.kind.hint().filter(|_| !mentions_command))
     }
 }
 
@@ -423,30 +434,50 @@ mod tests {
     #[test]
     fn default_hint_depends_on_the_kind() {
         let hint = |error: Error| error.hint().expect("the error has a hint").to_owned();
-        assert!(hint(Error::internal("x")).contains("log") && !hint(Error::internal("x")).contains("scrub"));
+        assert!(
+            hint(Error::internal("x")).contains("log")
+                && !hint(Error::internal("x")).contains("scrub")
+        );
         assert!(hint(Error::corrupt("x")).contains("larder admin scrub"));
     }
 
     #[test]
     fn specific_hint_overrides_the_default() {
-        assert_eq!(Error::unavailable("x").with_hint("start it").hint(), Some("start it"));
+        assert_eq!(
+            Error::unavailable("x").with_hint("start it").hint(),
+            Some("start it")
+        );
         assert_eq!(Error::unavailable("x").hint(), Some("try again later"));
-        assert_eq!(Error::unavailable("paused: run `larder resume`").hint(), None);
+        assert_eq!(
+            Error::unavailable("paused: run `larder resume`").hint(),
+            None
+        );
     }
 
     #[test]
     fn each_cause_is_printed_once() {
         let inner = Error::unavailable("host cannot be reached").with_source("no route");
         let error = Error::unavailable("nothing was changed").with_source(inner);
-        assert_eq!(error.to_string(), "nothing was changed: host cannot be reached: no route");
+        assert_eq!(
+            error.to_string(),
+            "nothing was changed: host cannot be reached: no route"
+        );
     }
 
     #[test]
     fn message_includes_context_and_sources() {
         let io = std::io::Error::from_raw_os_error(28);
         let error = Error::io("write segments/00000001", io);
-        assert_eq!((error.kind(), error.errno()), (ErrorKind::NoSpace, Some(28)));
+        assert_eq!(
+            (error.kind(), error.errno()),
+            (ErrorKind::NoSpace, Some(28))
+        );
         let error = error.context("/data");
-        assert!(error.to_string().starts_with("/data: write segments/00000001: No space left"), "{error}");
+        assert!(
+            error
+                .to_string()
+                .starts_with("/data: write segments/00000001: No space left"),
+            "{error}"
+        );
     }
 }

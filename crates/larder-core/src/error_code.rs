@@ -115,7 +115,9 @@ impl ErrorCode {
     ///
     /// # Errors
     /// Fails if the value is neither a string nor null.
-    pub fn deserialize_known<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
+    pub fn deserialize_known<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Self>, D::Error> {
         let name = Option::<String>::deserialize(deserializer)?;
         Ok(name.as_deref().and_then(Self::from_name))
     }
@@ -146,12 +148,18 @@ pub struct ErrorParams {
 impl ErrorParams {
     /// Returns the parameters of an error about a name.
     pub fn name(name: impl Into<String>) -> Self {
-        Self { name: Some(name.into()), ..Self::default() }
+        Self {
+            name: Some(name.into()),
+            ..Self::default()
+        }
     }
 
     /// Returns the parameters of an error about an upper limit.
     pub fn max(max: u64) -> Self {
-        Self { max: Some(max), ..Self::default() }
+        Self {
+            max: Some(max),
+            ..Self::default()
+        }
     }
 }
 
@@ -177,7 +185,12 @@ mod tests {
 
     #[test]
     fn a_specific_code_does_not_change_the_kind() {
-        let error = Error::denied("x").with_code(ErrorCode::LinkFull).context("inbox");
-        assert_eq!((error.kind(), error.code()), (ErrorKind::Denied, ErrorCode::LinkFull));
+        let error = Error::denied("x")
+            .with_code(ErrorCode::LinkFull)
+            .context("inbox");
+        assert_eq!(
+            (error.kind(), error.code()),
+            (ErrorKind::Denied, ErrorCode::LinkFull)
+        );
     }
 }

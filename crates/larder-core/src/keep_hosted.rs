@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 /// What a server does with chunks that it fetches from their host device.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum KeepHosted {
     /// Pass the chunks to the reader without storing them.

@@ -80,7 +80,10 @@ impl From<Arc<Manifest>> for LazyManifest {
         let size_bytes = manifest.size_bytes();
         let entry_count = manifest.extents().len();
         Self {
-            parts: vec![ManifestPart { start: 0, content: PartContent::Loaded(manifest) }],
+            parts: vec![ManifestPart {
+                start: 0,
+                content: PartContent::Loaded(manifest),
+            }],
             size_bytes,
             entry_count,
         }
@@ -95,8 +98,11 @@ impl LazyManifest {
     /// [`manifest::MAX_DEPTH`] levels.
     pub fn new(root: &ManifestRoot) -> Result<Self> {
         root.check()?;
-        let mut lazy =
-            Self { parts: Vec::new(), size_bytes: root.size_bytes, entry_count: root.extents.len() };
+        let mut lazy = Self {
+            parts: Vec::new(),
+            size_bytes: root.size_bytes,
+            entry_count: root.extents.len(),
+        };
         append_parts(&root.extents, root.depth, 0, &mut lazy.parts);
         Ok(lazy)
     }
@@ -187,34 +193,60 @@ impl LazyManifest {
 
     /// Returns the entries in file order, starting with the one that contains byte `offset`.
     pub fn locate(&self, offset: u64) -> impl Iterator<Item = ManifestEntry> + '_ {
-        self.parts[self.index_at(offset)..].iter().flat_map(move |part| {
-            let start = part.start;
-            let (loaded, page) = match &part.content {
-                PartContent::Loaded(manifest) => (Some(manifest.locate(offset.saturating_sub(start))), None),
-                PartContent::Page(page, _) => {
-                    (None, Some(ManifestEntry::Page(LocatedExtent { start, extent: *page })))
-                }
-            };
-            let to_entry = move |located: LocatedExtent| {
-                ManifestEntry::Extent(LocatedExtent { start: start + located.start, ..located })
-            };
-            loaded.into_iter().flatten().map(to_entry).chain(page)
-        })
+        self.parts[self.index_at(offset)..]
+            .iter()
+            .flat_map(move |part| {
+                let start = part.start;
+                let (loaded, page) = match &part.content {
+                    PartContent::Loaded(manifest) => {
+                        (Some(manifest.locate(offset.saturating_sub(start))), None)
+                    }
+                    PartContent::Page(page, _) => (
+                        None,
+                        Some(ManifestEntry::Page(LocatedExtent {
+                            start,
+                            extent: *page,
+                        })),
+                    ),
+                };
+                let to_entry = move |located: LocatedExtent| {
+                    ManifestEntry::Extent(LocatedExtent {
+                        start: start + located.start,
+                        ..located
+                    })
+                };
+                loaded.into_iter().flatten().map(to_entry).chain(page)
+            })
     }
 
     /// Returns the complete manifest, or `None` if there are unread pages.
     pub fn manifest(&self) -> Option<Arc<Manifest>> {
-        if let [ManifestPart { content: PartContent::Loaded(manifest), .. }] = &self.parts[..] {
+        if let [
+            ManifestPart {
+                content: PartContent::Loaded(manifest),
+                ..
+            },
+        ] = &self.parts[..]
+        {
             return Some(manifest.clone());
         }
-        if self.parts.iter().any(|part| matches!(part.content, PartContent::Page(..))) {
+        if self
+            .parts
+            .iter()
+            .any(|part| matches!(part.content, PartContent::Page(..)))
+        {
             return None;
         }
         let mut combined = Manifest::default();
         combined.reserve(self.entry_count);
         for part in &self.parts {
-            let PartContent::Loaded(manifest) = &part.content else { return None };
-            manifest.extents().iter().for_each(|extent| combined.push(extent.id, extent.len_bytes));
+            let PartContent::Loaded(manifest) = &part.content else {
+                return None;
+            };
+            manifest
+                .extents()
+                .iter()
+                .for_each(|extent| combined.push(extent.id, extent.len_bytes));
         }
         Some(Arc::new(combined))
     }
@@ -222,7 +254,8 @@ impl LazyManifest {
     /// Returns the index of the part that contains byte `offset`, or the number of parts if `offset` is not
     /// below the size of the file.
     fn index_at(&self, offset: u64) -> usize {
-        self.parts.partition_point(|part| part.start + part.content.len_bytes() <= offset)
+        self.parts
+            .partition_point(|part| part.start + part.content.len_bytes() <= offset)
     }
 }
 
@@ -237,7 +270,10 @@ fn append_parts(extents: &[Extent], depth: u8, mut start: u64, parts: &mut Vec<M
         return;
     }
     for page in extents {
-        parts.push(ManifestPart { start, content: PartContent::Page(*page, depth) });
+        parts.push(ManifestPart {
+            start,
+            content: PartContent::Page(*page, depth),
+        });
         start += page.len_bytes;
     }
 }
@@ -263,8 +299,13 @@ mod tests {
         }
         assert_eq!((read, lazy.manifest()), (2, None));
         let found = lazy.locate(500_005).next();
-        assert_eq!(found, manifest.locate(500_005).next().map(ManifestEntry::Extent));
-        assert!(matches!(lazy.locate(0).next(), Some(ManifestEntry::Page(page)) if page.start == 0));
+        assert_eq!(
+            found,
+            manifest.locate(500_005).next().map(ManifestEntry::Extent)
+        );
+        assert!(
+            matches!(lazy.locate(0).next(), Some(ManifestEntry::Page(page)) if page.start == 0)
+        );
         assert_eq!(lazy.locate(700_000).next(), None);
     }
 
@@ -276,10 +317,17 @@ mod tests {
             let mut lazy = LazyManifest::new(&root).expect("the root is valid");
             let all = 0..u64::MAX;
             while !lazy.unread_pages(&all, 1).is_empty() {
-                lazy.expand_pages(&all, |id| Ok(Some(pages[id].clone()))).expect("pages are valid");
+                lazy.expand_pages(&all, |id| Ok(Some(pages[id].clone())))
+                    .expect("pages are valid");
             }
             let located: Vec<ManifestEntry> = lazy.locate(0).collect();
-            assert_eq!(located, manifest.locate(0).map(ManifestEntry::Extent).collect::<Vec<_>>());
+            assert_eq!(
+                located,
+                manifest
+                    .locate(0)
+                    .map(ManifestEntry::Extent)
+                    .collect::<Vec<_>>()
+            );
             assert_eq!(lazy.manifest().as_deref(), Some(&manifest));
         }
     }
@@ -288,9 +336,19 @@ mod tests {
     fn inconsistent_root_is_corrupt() {
         let (mut root, ..) = file(3);
         root.size_bytes += 1;
-        assert_eq!(LazyManifest::new(&root).expect_err("one byte too many").kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            LazyManifest::new(&root)
+                .expect_err("one byte too many")
+                .kind(),
+            ErrorKind::Corrupt
+        );
         root.depth = MAX_DEPTH + 1;
-        assert_eq!(LazyManifest::new(&root).expect_err("the tree is too deep").kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            LazyManifest::new(&root)
+                .expect_err("the tree is too deep")
+                .kind(),
+            ErrorKind::Corrupt
+        );
     }
 
     #[test]
@@ -298,13 +356,18 @@ mod tests {
         let (root, _, pages) = file(3000);
         let mut lazy = LazyManifest::new(&root).expect("the root is valid");
         let all = 0..u64::MAX;
-        let [first, second, third] = lazy.unread_pages(&all, 64)[..] else { panic!("expected three pages") };
+        let [first, second, third] = lazy.unread_pages(&all, 64)[..] else {
+            panic!("expected three pages")
+        };
         lazy.expand_pages(&all, |id| Ok((*id == second).then(|| pages[id].clone())))
             .expect("pages are valid");
         assert_eq!(lazy.unread_pages(&all, 64), [first, third]);
         assert_eq!(lazy.entry_count(), 3 + PAGE_EXTENTS);
         assert_eq!(lazy.entry_count_after_expanding(&all), 3 + 3 * PAGE_EXTENTS);
-        assert_eq!(lazy.entry_count_after_expanding(&(10_240..20_480)), lazy.entry_count());
+        assert_eq!(
+            lazy.entry_count_after_expanding(&(10_240..20_480)),
+            lazy.entry_count()
+        );
         assert_eq!(lazy.unread_pages(&(10_240..20_480), 64), []);
     }
 
@@ -314,7 +377,12 @@ mod tests {
         let mut lazy = LazyManifest::new(&root).expect("the root is valid");
         let all = 0..u64::MAX;
         let short = |id: &ChunkId| Ok(Some(pages[id].slice(40..)));
-        assert_eq!(lazy.expand_pages(&all, short).expect_err("too short").kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            lazy.expand_pages(&all, short)
+                .expect_err("too short")
+                .kind(),
+            ErrorKind::Corrupt
+        );
         assert_eq!(lazy.unread_pages(&all, 64).len(), 3);
     }
 
@@ -327,18 +395,33 @@ mod tests {
         let (leaf, leaf_body) = page(ChunkId([7; 32]), 1);
         let (inner, inner_body) = page(leaf, PAGE_EXTENTS as u64);
         let size_bytes = (PAGE_EXTENTS * PAGE_EXTENTS) as u64;
-        let extents = vec![Extent { id: inner, len_bytes: size_bytes }];
-        let root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 2, extents };
+        let extents = vec![Extent {
+            id: inner,
+            len_bytes: size_bytes,
+        }];
+        let root = ManifestRoot {
+            size_bytes,
+            allocated_bytes: size_bytes,
+            depth: 2,
+            extents,
+        };
         let mut lazy = LazyManifest::new(&root).expect("the root is valid");
         let all = 0..u64::MAX;
         let mut read = 0;
         let mut get = |id: &ChunkId| {
             read += 1;
-            Ok(Some(if *id == leaf { leaf_body.clone() } else { inner_body.clone() }))
+            Ok(Some(if *id == leaf {
+                leaf_body.clone()
+            } else {
+                inner_body.clone()
+            }))
         };
-        lazy.expand_pages_within(4 * PAGE_EXTENTS, &all, &mut get).expect("page is valid");
+        lazy.expand_pages_within(4 * PAGE_EXTENTS, &all, &mut get)
+            .expect("page is valid");
         assert_eq!(lazy.unread_pages(&all, 64), [leaf], "page is listed once");
-        let error = lazy.expand_pages_within(4 * PAGE_EXTENTS, &all, &mut get).expect_err("too many extents");
+        let error = lazy
+            .expand_pages_within(4 * PAGE_EXTENTS, &all, &mut get)
+            .expect_err("too many extents");
         assert_eq!((error.kind(), read), (ErrorKind::Unsupported, 1 + 3));
     }
 }

@@ -33,8 +33,13 @@
 #![warn(unreachable_pub)]
 
 // Every other crate depends on this one, so this is the first error that a build on such a system shows.
-#[cfg(not(all(target_pointer_width = "64", any(target_arch = "x86_64", target_arch = "aarch64"))))]
-compile_error!("Larder needs a 64-bit system: x86-64 or ARM64. On a Raspberry Pi, install the 64-bit OS.");
+#[cfg(not(all(
+    target_pointer_width = "64",
+    any(target_arch = "x86_64", target_arch = "aarch64")
+)))]
+compile_error!(
+    "Larder needs a 64-bit system: x86-64 or ARM64. On a Raspberry Pi, install the 64-bit OS."
+);
 
 mod account_check;
 pub mod byte_size;
@@ -76,7 +81,9 @@ pub use manifest::{Extent, LocatedExtent, Manifest, ManifestRoot};
 pub use manifest_builder::{MAX_FILE_BYTES, ManifestBuilder};
 pub use manifest_cursor::ManifestCursor;
 pub use name::{DrivePath, Name};
-pub use node::{Attrs, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, Node, NodeContent, NodeKind, NodeWithXattrs};
+pub use node::{
+    Attrs, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, Node, NodeContent, NodeKind, NodeWithXattrs,
+};
 pub use page_walk::PageWalk;
 pub use ref_counts::RefCounts;
 pub use role::Role;

@@ -58,7 +58,10 @@ impl ManifestRoot {
     /// `Corrupt` if either check fails.
     pub fn check(&self) -> Result<()> {
         if self.depth > MAX_DEPTH {
-            return Err(Error::corrupt(format!("manifest has too many levels: {}", self.depth)));
+            return Err(Error::corrupt(format!(
+                "manifest has too many levels: {}",
+                self.depth
+            )));
         }
         check_total(&self.extents, self.size_bytes)
     }
@@ -76,7 +79,9 @@ impl ManifestRoot {
         bytes.extend_from_slice(&self.size_bytes.to_le_bytes());
         bytes.push(self.depth);
         encode_into(&mut bytes, &self.extents);
-        blake3::hash(&bytes).as_bytes()[..16].try_into().expect("the range has 16 bytes")
+        blake3::hash(&bytes).as_bytes()[..16]
+            .try_into()
+            .expect("the range has 16 bytes")
     }
 
     /// Returns the BLAKE3 hash of the whole content if it is known without reading the file. This is the case
@@ -91,9 +96,15 @@ impl ManifestRoot {
 
     /// Moves the extents into pages until at most [`MAX_ROOT_EXTENTS`] are left. Each page is passed to
     /// `put`.
-    pub(crate) fn into_paged(mut self, mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<Self> {
+    pub(crate) fn into_paged(
+        mut self,
+        mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>,
+    ) -> Result<Self> {
         while self.extents.len() > MAX_ROOT_EXTENTS {
-            let pages = self.extents.chunks(PAGE_EXTENTS).map(|page| store_page(page, &mut put));
+            let pages = self
+                .extents
+                .chunks(PAGE_EXTENTS)
+                .map(|page| store_page(page, &mut put));
             self.extents = pages.collect::<Result<_>>()?;
             self.depth += 1;
         }
@@ -122,7 +133,9 @@ impl Manifest {
     pub(crate) fn from_extents(extents: &[Extent]) -> Self {
         let mut manifest = Self::default();
         manifest.reserve(extents.len());
-        extents.iter().for_each(|extent| manifest.push(extent.id, extent.len_bytes));
+        extents
+            .iter()
+            .for_each(|extent| manifest.push(extent.id, extent.len_bytes));
         manifest
     }
 
@@ -174,10 +187,16 @@ impl Manifest {
     /// Any error from `put`; `Unsupported` if there are more than [`MAX_EXTENTS`] extents.
     pub fn to_root(&self, put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<ManifestRoot> {
         if self.extents.len() > MAX_EXTENTS {
-            return Err(Error::unsupported(format!("file has more than {MAX_EXTENTS} chunks and holes")));
+            return Err(Error::unsupported(format!(
+                "file has more than {MAX_EXTENTS} chunks and holes"
+            )));
         }
-        let allocated_bytes =
-            self.extents.iter().filter(|e| e.id != ChunkId::HOLE).map(|e| e.len_bytes).sum();
+        let allocated_bytes = self
+            .extents
+            .iter()
+            .filter(|e| e.id != ChunkId::HOLE)
+            .map(|e| e.len_bytes)
+            .sum();
         ManifestRoot {
             size_bytes: self.size_bytes(),
             allocated_bytes,
@@ -201,7 +220,10 @@ pub(crate) fn store_page(
     let body = encode(page);
     let id = ChunkId::from_body(&body);
     put(id, &body)?;
-    Ok(Extent { id, len_bytes: page.iter().map(|extent| extent.len_bytes).sum() })
+    Ok(Extent {
+        id,
+        len_bytes: page.iter().map(|extent| extent.len_bytes).sum(),
+    })
 }
 
 /// Decodes a page and appends its extents to `into`.
@@ -211,7 +233,10 @@ pub(crate) fn store_page(
 pub fn decode(page: &[u8], into: &mut Vec<Extent>) -> Result<()> {
     let (extents, rest) = page.as_chunks::<EXTENT_BYTES>();
     if extents.is_empty() || !rest.is_empty() || extents.len() > PAGE_EXTENTS {
-        return Err(Error::corrupt(format!("manifest page has an invalid length: {} bytes", page.len())));
+        return Err(Error::corrupt(format!(
+            "manifest page has an invalid length: {} bytes",
+            page.len()
+        )));
     }
     into.extend(extents.iter().map(|bytes| Extent {
         id: ChunkId(bytes[..32].try_into().expect("the range has 32 bytes")),
@@ -247,12 +272,15 @@ fn encode_into(page: &mut Vec<u8>, extents: &[Extent]) {
 
 /// Returns `Corrupt` unless every extent is at least 1 byte long and their lengths add up to `len_bytes`.
 fn check_total(extents: &[Extent], len_bytes: u64) -> Result<()> {
-    let sum =
-        extents.iter().try_fold(0u64, |sum, e| sum.checked_add(e.len_bytes).filter(|_| e.len_bytes > 0));
+    let sum = extents.iter().try_fold(0u64, |sum, e| {
+        sum.checked_add(e.len_bytes).filter(|_| e.len_bytes > 0)
+    });
     if sum == Some(len_bytes) {
         return Ok(());
     }
-    Err(Error::corrupt(format!("manifest covers {sum:?} bytes, expected {len_bytes}")))
+    Err(Error::corrupt(format!(
+        "manifest covers {sum:?} bytes, expected {len_bytes}"
+    )))
 }
 
 #[cfg(test)]
@@ -286,23 +314,38 @@ pub(crate) mod tests {
     fn locate_finds_the_extent_containing_an_offset() {
         let manifest = manifest_with_extents(10);
         let at = |offset| manifest.locate(offset).next().map(|l| l.start);
-        assert_eq!((at(0), at(99), at(100), at(201)), (Some(0), Some(0), Some(100), Some(201)));
+        assert_eq!(
+            (at(0), at(99), at(100), at(201)),
+            (Some(0), Some(0), Some(100), Some(201))
+        );
         assert_eq!(at(manifest.size_bytes()), None);
     }
 
     #[test]
     fn unwritten_ranges_count_as_allocated() {
         let mut manifest = Manifest::default();
-        for (id, len_bytes) in [(ChunkId::HOLE, 1), (ChunkId::UNWRITTEN, 2), (ChunkId::UNWRITTEN, 3)] {
+        for (id, len_bytes) in [
+            (ChunkId::HOLE, 1),
+            (ChunkId::UNWRITTEN, 2),
+            (ChunkId::UNWRITTEN, 3),
+        ] {
             manifest.push(id, len_bytes);
         }
-        let root = manifest.to_root(|_, _| Ok(())).expect("a short manifest has no pages");
-        assert_eq!((root.size_bytes, root.allocated_bytes, root.extents.len()), (6, 5, 2));
+        let root = manifest
+            .to_root(|_, _| Ok(()))
+            .expect("a short manifest has no pages");
+        assert_eq!(
+            (root.size_bytes, root.allocated_bytes, root.extents.len()),
+            (6, 5, 2)
+        );
     }
 
     #[test]
     fn page_layout_is_stable() {
-        let extent = Extent { id: ChunkId([7; 32]), len_bytes: 0x0102 };
+        let extent = Extent {
+            id: ChunkId([7; 32]),
+            len_bytes: 0x0102,
+        };
         let page = encode(&[extent]);
         assert_eq!(page[..32], [7; 32]);
         assert_eq!(page[32..], [2, 1, 0, 0, 0, 0, 0, 0]);

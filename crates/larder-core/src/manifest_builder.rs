@@ -2,7 +2,9 @@
 //! identical to the root from [`Manifest::to_root`](crate::Manifest::to_root), because contents are compared
 //! by their manifest roots.
 
-use crate::manifest::{Extent, MAX_EXTENTS, MAX_ROOT_EXTENTS, ManifestRoot, PAGE_EXTENTS, store_page};
+use crate::manifest::{
+    Extent, MAX_EXTENTS, MAX_ROOT_EXTENTS, ManifestRoot, PAGE_EXTENTS, store_page,
+};
 use crate::{ChunkId, Error, Result};
 
 /// The maximum size of a file in bytes, which is the largest value of the signed type `off_t`. Source:
@@ -33,9 +35,12 @@ impl ManifestBuilder {
         len_bytes: u64,
         put: impl FnMut(ChunkId, &[u8]) -> Result<()>,
     ) -> Result<()> {
-        let size = self.size_bytes.checked_add(len_bytes).filter(|size| *size <= MAX_FILE_BYTES);
-        self.size_bytes =
-            size.ok_or_else(|| Error::invalid(format!("file is larger than {MAX_FILE_BYTES} bytes")))?;
+        let size = self
+            .size_bytes
+            .checked_add(len_bytes)
+            .filter(|size| *size <= MAX_FILE_BYTES);
+        self.size_bytes = size
+            .ok_or_else(|| Error::invalid(format!("file is larger than {MAX_FILE_BYTES} bytes")))?;
         if id != ChunkId::HOLE {
             self.allocated_bytes += len_bytes;
         }
@@ -51,23 +56,39 @@ impl ManifestBuilder {
             self.flush_page(put)?;
         }
         if self.pages.len() * PAGE_EXTENTS + self.pending.len() >= MAX_EXTENTS {
-            return Err(Error::unsupported(format!("file has more than {MAX_EXTENTS} chunks and holes")));
+            return Err(Error::unsupported(format!(
+                "file has more than {MAX_EXTENTS} chunks and holes"
+            )));
         }
         self.pending.push(Extent { id, len_bytes });
         Ok(())
     }
 
     /// Stores the remaining pages with `put` and returns the manifest root.
-    pub fn finish(mut self, mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<ManifestRoot> {
+    pub fn finish(
+        mut self,
+        mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>,
+    ) -> Result<ManifestRoot> {
         let size_bytes = self.size_bytes;
         let allocated_bytes = self.allocated_bytes;
         if self.pages.is_empty() && self.pending.len() <= MAX_ROOT_EXTENTS {
-            return Ok(ManifestRoot { size_bytes, allocated_bytes, depth: 0, extents: self.pending });
+            return Ok(ManifestRoot {
+                size_bytes,
+                allocated_bytes,
+                depth: 0,
+                extents: self.pending,
+            });
         }
         if !self.pending.is_empty() {
             self.flush_page(&mut put)?;
         }
-        ManifestRoot { size_bytes, allocated_bytes, depth: 1, extents: self.pages }.into_paged(put)
+        ManifestRoot {
+            size_bytes,
+            allocated_bytes,
+            depth: 1,
+            extents: self.pages,
+        }
+        .into_paged(put)
     }
 
     fn flush_page(&mut self, put: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<()> {
@@ -119,10 +140,16 @@ mod tests {
     #[test]
     fn rejects_files_above_the_maximum_size() {
         let mut builder = ManifestBuilder::default();
-        builder.push(ChunkId::HOLE, MAX_FILE_BYTES, |_, _| Ok(())).expect("file has the maximum size");
-        let error = builder.push(ChunkId::from_body(b"x"), 1, |_, _| Ok(())).expect_err("one byte too many");
+        builder
+            .push(ChunkId::HOLE, MAX_FILE_BYTES, |_, _| Ok(()))
+            .expect("file has the maximum size");
+        let error = builder
+            .push(ChunkId::from_body(b"x"), 1, |_, _| Ok(()))
+            .expect_err("one byte too many");
         assert_eq!(error.kind(), ErrorKind::Invalid);
-        let error = builder.push(ChunkId::HOLE, u64::MAX, |_, _| Ok(())).expect_err("size overflows");
+        let error = builder
+            .push(ChunkId::HOLE, u64::MAX, |_, _| Ok(()))
+            .expect_err("size overflows");
         assert_eq!(error.kind(), ErrorKind::Invalid);
     }
 }

@@ -50,11 +50,16 @@ struct Level {
 
 impl Level {
     fn new(start: u64, extents: &[manifest::Extent]) -> Self {
-        Self { start, manifest: Manifest::from_extents(extents) }
+        Self {
+            start,
+            manifest: Manifest::from_extents(extents),
+        }
     }
 
     fn contains(&self, offset: u64) -> bool {
-        offset.checked_sub(self.start).is_some_and(|relative| relative < self.manifest.size_bytes())
+        offset
+            .checked_sub(self.start)
+            .is_some_and(|relative| relative < self.manifest.size_bytes())
     }
 }
 
@@ -67,7 +72,11 @@ impl ManifestCursor {
     pub fn new(root: &ManifestRoot) -> Result<Self> {
         root.check()?;
         let levels = vec![Level::new(0, &root.extents)];
-        Ok(Self { size_bytes: root.size_bytes, depth: root.depth, levels })
+        Ok(Self {
+            size_bytes: root.size_bytes,
+            depth: root.depth,
+            levels,
+        })
     }
 
     /// Returns the size of the file in bytes.
@@ -86,19 +95,32 @@ impl ManifestCursor {
         offset: u64,
         mut read: impl FnMut(&ChunkId) -> Result<Option<Bytes>>,
     ) -> Result<Option<ManifestEntry>> {
-        while self.levels.len() > 1 && !self.levels.last().is_some_and(|level| level.contains(offset)) {
+        while self.levels.len() > 1
+            && !self
+                .levels
+                .last()
+                .is_some_and(|level| level.contains(offset))
+        {
             self.levels.pop();
         }
         loop {
-            let Some(level) = self.levels.last() else { return Ok(None) };
-            let Some(mut located) = level.manifest.locate(offset.saturating_sub(level.start)).next() else {
+            let Some(level) = self.levels.last() else {
+                return Ok(None);
+            };
+            let Some(mut located) = level
+                .manifest
+                .locate(offset.saturating_sub(level.start))
+                .next()
+            else {
                 return Ok(None);
             };
             located.start += level.start;
             if self.levels.len() > usize::from(self.depth) {
                 return Ok(Some(ManifestEntry::Extent(located)));
             }
-            let Some(page) = read(&located.extent.id)? else { return Ok(Some(ManifestEntry::Page(located))) };
+            let Some(page) = read(&located.extent.id)? else {
+                return Ok(Some(ManifestEntry::Page(located)));
+            };
             let extents = manifest::decode_page(&page, located.extent.len_bytes)?;
             self.levels.push(Level::new(located.start, &extents));
         }
@@ -126,12 +148,25 @@ mod tests {
                 })
                 .expect("pages are valid")
             {
-                assert_eq!(Some(found), manifest.locate(at).next().map(ManifestEntry::Extent));
+                assert_eq!(
+                    Some(found),
+                    manifest.locate(at).next().map(ManifestEntry::Extent)
+                );
                 at = found.located().start + found.located().extent.len_bytes;
             }
-            assert_eq!((at, read), (manifest.size_bytes(), pages.len()), "{chunks} chunks");
-            for at in [manifest.size_bytes() / 2, 0, manifest.size_bytes().saturating_sub(1)] {
-                let found = cursor.locate(at, |id| Ok(Some(pages[id].clone()))).expect("pages are valid");
+            assert_eq!(
+                (at, read),
+                (manifest.size_bytes(), pages.len()),
+                "{chunks} chunks"
+            );
+            for at in [
+                manifest.size_bytes() / 2,
+                0,
+                manifest.size_bytes().saturating_sub(1),
+            ] {
+                let found = cursor
+                    .locate(at, |id| Ok(Some(pages[id].clone())))
+                    .expect("pages are valid");
                 assert_eq!(
                     found,
                     manifest.locate(at).next().map(ManifestEntry::Extent),
@@ -145,46 +180,75 @@ mod tests {
     fn reports_missing_pages_and_rejects_corrupt_ones() {
         let (root, _, pages) = file(70_000);
         let mut cursor = ManifestCursor::new(&root).expect("the root is valid");
-        let missing = cursor.locate(5, |_| Ok(None)).expect("a missing page is allowed");
-        assert!(matches!(missing, Some(ManifestEntry::Page(page)) if page.extent == root.extents[0]));
-        let wrong = cursor.locate(5, |id| Ok(Some(pages[id].slice(40..)))).expect_err("too short");
+        let missing = cursor
+            .locate(5, |_| Ok(None))
+            .expect("a missing page is allowed");
+        assert!(
+            matches!(missing, Some(ManifestEntry::Page(page)) if page.extent == root.extents[0])
+        );
+        let wrong = cursor
+            .locate(5, |id| Ok(Some(pages[id].slice(40..))))
+            .expect_err("too short");
         assert_eq!(wrong.kind(), ErrorKind::Corrupt);
-        assert!(cursor.locate(5, |id| Ok(Some(pages[id].clone()))).expect("page is valid").is_some());
+        assert!(
+            cursor
+                .locate(5, |id| Ok(Some(pages[id].clone())))
+                .expect("page is valid")
+                .is_some()
+        );
     }
 
     #[test]
     fn cursor_and_lazy_manifest_agree_on_fuzzed_pages() {
-        let extents = [(ChunkId([7; 32]), 1), (ChunkId::HOLE, 1 << 40), (ChunkId::UNWRITTEN, 5)]
-            .map(|(id, len_bytes)| Extent { id, len_bytes });
-        let huge = Extent { id: ChunkId([7; 32]), len_bytes: u64::MAX };
-        fuzz(&[manifest::encode(&extents), manifest::encode(&[huge])], |page| {
-            let mut extents = Vec::new();
-            if manifest::decode(page, &mut extents).is_err() {
-                return;
-            }
-            assert_eq!(manifest::encode(&extents), page);
-            // The root declares the page's actual length, so only the page itself can be invalid.
-            let size_bytes = extents.iter().fold(0, |sum: u64, extent| sum.wrapping_add(extent.len_bytes));
-            let page_extent = Extent { id: ChunkId::from_body(page), len_bytes: size_bytes };
-            let read = |_: &ChunkId| Ok(Some(Bytes::copy_from_slice(page)));
-            // At depth 2, the page's extents are read as pages, which all have the same content.
-            for depth in [1, 2] {
-                let root = ManifestRoot {
-                    size_bytes,
-                    allocated_bytes: size_bytes,
-                    depth,
-                    extents: vec![page_extent],
-                };
-                let Ok(mut lazy) = LazyManifest::new(&root) else { return };
-                if (0..depth).any(|_| lazy.expand_pages(&(0..u64::MAX), read).is_err()) {
+        let extents = [
+            (ChunkId([7; 32]), 1),
+            (ChunkId::HOLE, 1 << 40),
+            (ChunkId::UNWRITTEN, 5),
+        ]
+        .map(|(id, len_bytes)| Extent { id, len_bytes });
+        let huge = Extent {
+            id: ChunkId([7; 32]),
+            len_bytes: u64::MAX,
+        };
+        fuzz(
+            &[manifest::encode(&extents), manifest::encode(&[huge])],
+            |page| {
+                let mut extents = Vec::new();
+                if manifest::decode(page, &mut extents).is_err() {
                     return;
                 }
-                let mut cursor = ManifestCursor::new(&root).expect("the other reader accepts it");
-                for entry in lazy.locate(0) {
-                    let found = cursor.locate(entry.located().start, read);
-                    assert_eq!(found.expect("the other reader accepts it"), Some(entry));
+                assert_eq!(manifest::encode(&extents), page);
+                // The root declares the page's actual length, so only the page itself can be invalid.
+                let size_bytes = extents
+                    .iter()
+                    .fold(0, |sum: u64, extent| sum.wrapping_add(extent.len_bytes));
+                let page_extent = Extent {
+                    id: ChunkId::from_body(page),
+                    len_bytes: size_bytes,
+                };
+                let read = |_: &ChunkId| Ok(Some(Bytes::copy_from_slice(page)));
+                // At depth 2, the page's extents are read as pages, which all have the same content.
+                for depth in [1, 2] {
+                    let root = ManifestRoot {
+                        size_bytes,
+                        allocated_bytes: size_bytes,
+                        depth,
+                        extents: vec![page_extent],
+                    };
+                    let Ok(mut lazy) = LazyManifest::new(&root) else {
+                        return;
+                    };
+                    if (0..depth).any(|_| lazy.expand_pages(&(0..u64::MAX), read).is_err()) {
+                        return;
+                    }
+                    let mut cursor =
+                        ManifestCursor::new(&root).expect("the other reader accepts it");
+                    for entry in lazy.locate(0) {
+                        let found = cursor.locate(entry.located().start, read);
+                        assert_eq!(found.expect("the other reader accepts it"), Some(entry));
+                    }
                 }
-            }
-        });
+            },
+        );
     }
 }

@@ -35,11 +35,16 @@ impl Name {
             b"" => "is empty",
             b"." | b".." => "is reserved",
             _ if bytes.len() > MAX_NAME_BYTES => return Err(too_long()),
-            _ if !bytes.iter().any(|byte| matches!(byte, b'/' | 0)) => return Ok(Name(bytes.into())),
+            _ if !bytes.iter().any(|byte| matches!(byte, b'/' | 0)) => {
+                return Ok(Name(bytes.into()));
+            }
             _ if bytes.contains(&b'/') => "contains a slash",
             _ => "contains a NUL byte",
         };
-        Err(Error::invalid(format!("name {:?} {reason}", String::from_utf8_lossy(bytes))))
+        Err(Error::invalid(format!(
+            "name {:?} {reason}",
+            String::from_utf8_lossy(bytes)
+        )))
     }
 
     /// Converts `text` to a name, truncating the stem if the name is too long. Other systems limit names to
@@ -81,7 +86,9 @@ impl Name {
         let dot = dot.filter(|at| *at > 0 && bytes.len() - at <= MAX_EXTENSION_BYTES);
         let (stem, extension) = bytes.split_at(dot.unwrap_or(bytes.len()));
         let text = std::str::from_utf8(bytes).ok();
-        let mut len = stem.len().min(MAX_NAME_BYTES.saturating_sub(infix.len() + extension.len()));
+        let mut len = stem
+            .len()
+            .min(MAX_NAME_BYTES.saturating_sub(infix.len() + extension.len()));
         // Cutting a character in half would make the name invalid UTF-8.
         while text.is_some_and(|text| !text.is_char_boundary(len)) {
             len -= 1;
@@ -91,7 +98,10 @@ impl Name {
 }
 
 fn too_long() -> Error {
-    Error::new(ErrorKind::NameTooLong, format!("name is longer than {MAX_NAME_BYTES} bytes"))
+    Error::new(
+        ErrorKind::NameTooLong,
+        format!("name is longer than {MAX_NAME_BYTES} bytes"),
+    )
 }
 
 impl fmt::Display for Name {
@@ -169,7 +179,9 @@ impl DrivePath {
             .map(Name::new)
             .collect::<Result<_>>()?;
         if names.len() > MAX_PATH_DEPTH {
-            return Err(Error::invalid(format!("path has more than {MAX_PATH_DEPTH} components")));
+            return Err(Error::invalid(format!(
+                "path has more than {MAX_PATH_DEPTH} components"
+            )));
         }
         Ok(DrivePath(names))
     }
@@ -184,7 +196,11 @@ impl DrivePath {
 
     /// Returns the lossless text encoding of the path, without a leading slash.
     pub fn to_text(&self) -> String {
-        self.0.iter().map(Name::to_text).collect::<Vec<_>>().join("/")
+        self.0
+            .iter()
+            .map(Name::to_text)
+            .collect::<Vec<_>>()
+            .join("/")
     }
 
     /// Returns the components of the path, starting at the root.
@@ -250,11 +266,17 @@ mod tests {
             ("a.txt", "a (2).txt".to_owned()),
             ("a.tar.gz", "a.tar (2).gz".to_owned()),
             (".profile", ".profile (2)".to_owned()),
-            ("a. This is a sentence", "a. This is a sentence (2)".to_owned()),
+            (
+                "a. This is a sentence",
+                "a. This is a sentence (2)".to_owned(),
+            ),
             (long.as_str(), format!("{} (2)", "ü".repeat(125))),
         ] {
             let name = Name::new(name).expect("the name is valid");
-            assert_eq!(name.with_label("2").expect("the name is valid").to_string(), labeled);
+            assert_eq!(
+                name.with_label("2").expect("the name is valid").to_string(),
+                labeled
+            );
         }
     }
 
@@ -264,8 +286,19 @@ mod tests {
         let expected = format!("{}写.jpeg", "写真".repeat(41));
         let name = Name::truncated(&format!("{characters}.jpeg")).expect("the name is valid");
         assert_eq!(name.to_string(), expected);
-        assert_eq!(Name::truncated(&characters).expect("the name is valid").as_bytes().len(), 255);
-        assert_eq!(Name::truncated("a.txt").expect("the name is valid").to_string(), "a.txt");
+        assert_eq!(
+            Name::truncated(&characters)
+                .expect("the name is valid")
+                .as_bytes()
+                .len(),
+            255
+        );
+        assert_eq!(
+            Name::truncated("a.txt")
+                .expect("the name is valid")
+                .to_string(),
+            "a.txt"
+        );
         for bad in ["", "..", "a\0"] {
             assert!(Name::truncated(bad).is_err(), "{bad:?}");
         }
@@ -274,7 +307,12 @@ mod tests {
     #[test]
     fn paths_with_dot_dot_are_rejected() {
         assert!(DrivePath::parse("a/../b").is_err());
-        assert_eq!(DrivePath::parse("//a///b/").expect("the path is valid").to_string(), "/a/b");
+        assert_eq!(
+            DrivePath::parse("//a///b/")
+                .expect("the path is valid")
+                .to_string(),
+            "/a/b"
+        );
         assert!(DrivePath::parse("").expect("the path is valid").is_root());
     }
 

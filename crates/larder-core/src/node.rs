@@ -99,7 +99,10 @@ impl Node {
     /// after a purge has deleted it or some of its contents.
     #[must_use]
     pub fn with_purge_marker(self) -> Self {
-        Self { btime: Timestamp(self.btime.0.saturating_add(1)), ..self }
+        Self {
+            btime: Timestamp(self.btime.0.saturating_add(1)),
+            ..self
+        }
     }
 
     /// Returns true if a purge has deleted the node or some of its contents since the state `before`. If so,
@@ -142,7 +145,11 @@ pub struct NodeWithXattrs {
 impl NodeWithXattrs {
     /// Describes a node whose extended attributes are all readable.
     pub fn new(node: Node, xattrs: Vec<(Vec<u8>, Vec<u8>)>) -> Self {
-        Self { node, xattrs, damaged: Vec::new() }
+        Self {
+            node,
+            xattrs,
+            damaged: Vec::new(),
+        }
     }
 }
 

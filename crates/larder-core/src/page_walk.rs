@@ -73,7 +73,9 @@ impl PageWalk {
             if !self.seen.insert((page.id, level)) {
                 continue;
             }
-            let Some(body) = read(&page.id)? else { continue };
+            let Some(body) = read(&page.id)? else {
+                continue;
+            };
             let extents = manifest::decode_page(&body, page.len_bytes)?;
             should_continue = visit(&extents, level - 1)?;
             self.push_unvisited(&extents, level - 1, &mut stack);
@@ -84,8 +86,15 @@ impl PageWalk {
     /// Pushes the unvisited pages among `extents` onto `stack`.
     fn push_unvisited(&self, extents: &[Extent], level: u8, stack: &mut Vec<(Extent, u8)>) {
         if level > 0 {
-            let is_unvisited = |page: &&Extent| !page.id.is_hole() && !self.seen.contains(&(page.id, level));
-            stack.extend(extents.iter().rev().filter(is_unvisited).map(|page| (*page, level)));
+            let is_unvisited =
+                |page: &&Extent| !page.id.is_hole() && !self.seen.contains(&(page.id, level));
+            stack.extend(
+                extents
+                    .iter()
+                    .rev()
+                    .filter(is_unvisited)
+                    .map(|page| (*page, level)),
+            );
         }
     }
 }
@@ -110,7 +119,8 @@ mod tests {
             }
             Ok(true)
         };
-        walk.visit(root, read, visit).expect("the manifest is valid");
+        walk.visit(root, read, visit)
+            .expect("the manifest is valid");
         chunks
     }
 
@@ -118,7 +128,11 @@ mod tests {
     fn all_extents_are_listed_in_order() {
         for chunks in [0, 1, 64, 65, 1025, 70_000] {
             let (root, manifest, mut pages) = file(chunks);
-            assert_eq!(walk_chunks(&mut PageWalk::default(), &root, &pages), manifest.extents(), "{chunks}");
+            assert_eq!(
+                walk_chunks(&mut PageWalk::default(), &root, &pages),
+                manifest.extents(),
+                "{chunks}"
+            );
             if let Some(first) = root.extents.first().filter(|_| root.depth == 1) {
                 let rest = &manifest.extents()[PAGE_EXTENTS.min(chunks as usize)..];
                 let mut walk = PageWalk::default();
@@ -133,17 +147,29 @@ mod tests {
     #[test]
     fn a_repeated_page_is_read_once() {
         let mut pages = Pages::new();
-        let mut repeated = Extent { id: ChunkId([7; 32]), len_bytes: 1 };
+        let mut repeated = Extent {
+            id: ChunkId([7; 32]),
+            len_bytes: 1,
+        };
         for _ in 0..3 {
             let body = Bytes::from(encode(&[repeated; PAGE_EXTENTS]));
-            repeated =
-                Extent { id: ChunkId::from_body(&body), len_bytes: repeated.len_bytes * PAGE_EXTENTS as u64 };
+            repeated = Extent {
+                id: ChunkId::from_body(&body),
+                len_bytes: repeated.len_bytes * PAGE_EXTENTS as u64,
+            };
             pages.insert(repeated.id, body);
         }
         let size_bytes = repeated.len_bytes * 2;
-        let root =
-            ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 3, extents: vec![repeated; 2] };
-        assert_eq!(walk_chunks(&mut PageWalk::default(), &root, &pages).len(), PAGE_EXTENTS);
+        let root = ManifestRoot {
+            size_bytes,
+            allocated_bytes: size_bytes,
+            depth: 3,
+            extents: vec![repeated; 2],
+        };
+        assert_eq!(
+            walk_chunks(&mut PageWalk::default(), &root, &pages).len(),
+            PAGE_EXTENTS
+        );
     }
 
     #[test]
@@ -159,7 +185,10 @@ mod tests {
             };
             PageWalk::default().visit(&root, read, |_, _| Ok(true))
         });
-        assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
+        assert_eq!(
+            result.map_err(|error| error.kind()),
+            Err(ErrorKind::Unavailable)
+        );
         assert_eq!(read, 1);
     }
 }

@@ -128,7 +128,12 @@ impl OutboxStep {
             OutboxStep::Link { node, at }
             | OutboxStep::Unlink { at, node, .. }
             | OutboxStep::Undelete { node, to: at } => (vec![at], vec![*node]),
-            OutboxStep::Rename { node, from, to, over } => {
+            OutboxStep::Rename {
+                node,
+                from,
+                to,
+                over,
+            } => {
                 let nodes = [Some(*node), over.as_ref().map(|over| over.0)];
                 (vec![from, to], nodes.into_iter().flatten().collect())
             }
@@ -137,7 +142,10 @@ impl OutboxStep {
         nodes.extend(names.iter().map(|location| location.0));
         nodes.sort_unstable();
         nodes.dedup();
-        Touched { names: names.into_iter().cloned().collect(), nodes }
+        Touched {
+            names: names.into_iter().cloned().collect(),
+            nodes,
+        }
     }
 
     /// Returns the node whose content or attributes the step sets.
@@ -154,8 +162,13 @@ impl OutboxStep {
     /// Returns the file whose last name the step removes.
     pub fn removed_file(&self) -> Option<NodeId> {
         match self {
-            OutboxStep::Unlink { node, was: Some(_), .. } => Some(*node),
-            OutboxStep::Rename { over: Some((node, Some(_))), .. } => Some(*node),
+            OutboxStep::Unlink {
+                node, was: Some(_), ..
+            } => Some(*node),
+            OutboxStep::Rename {
+                over: Some((node, Some(_))),
+                ..
+            } => Some(*node),
             _ => None,
         }
     }
@@ -163,9 +176,11 @@ impl OutboxStep {
     /// Sets the expected content of the file whose last name the step removes; `None` accepts any.
     pub fn set_expected_removed_content(&mut self, content: Option<ManifestRoot>) {
         match self {
-            OutboxStep::Unlink { was, .. } | OutboxStep::Rename { over: Some((_, was)), .. } => {
-                *was = content
-            }
+            OutboxStep::Unlink { was, .. }
+            | OutboxStep::Rename {
+                over: Some((_, was)),
+                ..
+            } => *was = content,
             _ => {}
         }
     }
@@ -173,7 +188,9 @@ impl OutboxStep {
     /// Returns mutable references to the locations in the step.
     pub fn locations_mut(&mut self) -> Vec<&mut Location> {
         match self {
-            OutboxStep::Content { .. } | OutboxStep::Attrs { .. } | OutboxStep::Xattr { .. } => vec![],
+            OutboxStep::Content { .. } | OutboxStep::Attrs { .. } | OutboxStep::Xattr { .. } => {
+                vec![]
+            }
             OutboxStep::Create { at, .. }
             | OutboxStep::Link { at, .. }
             | OutboxStep::Unlink { at, .. }
@@ -186,7 +203,9 @@ impl OutboxStep {
     /// Returns true if the step creates a node that was renamed on the device after its creation. The
     /// embedded node still has the original name.
     pub fn is_renamed_creation(&self) -> bool {
-        let OutboxStep::Create { at, node } = self else { return false };
+        let OutboxStep::Create { at, node } = self else {
+            return false;
+        };
         (node.node.parent, node.node.name.as_ref()) != (at.0, Some(&at.1))
     }
 
@@ -194,7 +213,10 @@ impl OutboxStep {
     pub fn manifest_root(&self) -> Option<&ManifestRoot> {
         match self {
             OutboxStep::Create { node, .. } => node.node.manifest_root(),
-            OutboxStep::Content { head: manifest_root, .. } => Some(manifest_root),
+            OutboxStep::Content {
+                head: manifest_root,
+                ..
+            } => Some(manifest_root),
             _ => None,
         }
     }
@@ -206,7 +228,10 @@ impl OutboxStep {
                 NodeContent::File(manifest_root) => Some(manifest_root),
                 _ => None,
             },
-            OutboxStep::Content { head: manifest_root, .. } => Some(manifest_root),
+            OutboxStep::Content {
+                head: manifest_root,
+                ..
+            } => Some(manifest_root),
             _ => None,
         }
     }
@@ -216,13 +241,28 @@ impl OutboxStep {
     pub fn coalesce(&mut self, later: &OutboxStep) -> bool {
         match (self, later) {
             (
-                OutboxStep::Content { head: manifest_root, mtime, .. },
-                OutboxStep::Content { head: new_root, mtime: new_mtime, .. },
+                OutboxStep::Content {
+                    head: manifest_root,
+                    mtime,
+                    ..
+                },
+                OutboxStep::Content {
+                    head: new_root,
+                    mtime: new_mtime,
+                    ..
+                },
             ) => {
                 (*manifest_root, *mtime) = (new_root.clone(), *new_mtime);
                 true
             }
-            (OutboxStep::Create { node, .. }, OutboxStep::Content { head: manifest_root, mtime, .. }) => {
+            (
+                OutboxStep::Create { node, .. },
+                OutboxStep::Content {
+                    head: manifest_root,
+                    mtime,
+                    ..
+                },
+            ) => {
                 node.node.content = NodeContent::File(manifest_root.clone());
                 node.node.mtime = *mtime;
                 true
@@ -238,11 +278,13 @@ impl OutboxStep {
             (OutboxStep::Create { node, .. }, OutboxStep::Xattr { name, value, .. }) => {
                 let others = node.xattrs.iter().filter(|(existing, _)| existing != name);
                 let bytes: usize = others.map(|(name, value)| name.len() + value.len()).sum();
-                if bytes + name.len() + value.as_ref().map_or(0, Vec::len) > MAX_CREATE_XATTRS_BYTES {
+                if bytes + name.len() + value.as_ref().map_or(0, Vec::len) > MAX_CREATE_XATTRS_BYTES
+                {
                     return false;
                 }
                 node.xattrs.retain(|(existing, _)| existing != name);
-                node.xattrs.extend(value.clone().map(|value| (name.clone(), value)));
+                node.xattrs
+                    .extend(value.clone().map(|value| (name.clone(), value)));
                 true
             }
             _ => false,

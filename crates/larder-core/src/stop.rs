@@ -68,7 +68,10 @@ impl Stop {
     /// cancellation, each [`check`] inside `finish` calls `may_finish`, which may block in order to pause the
     /// work.
     pub fn with_finish(may_finish: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self(Arc::new(StopState { may_finish: Some(Box::new(may_finish)), ..StopState::default() }))
+        Self(Arc::new(StopState {
+            may_finish: Some(Box::new(may_finish)),
+            ..StopState::default()
+        }))
     }
 
     /// Cancels the work. Its next [`check`] fails, and any [`Stop::pause`] returns. The flag cannot be reset.
@@ -80,8 +83,16 @@ impl Stop {
 
     /// Waits for `duration`, or until the flag is set. Returns false if it is set.
     pub fn pause(&self, duration: Duration) -> bool {
-        let pause_lock = self.0.pause_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(self.0.wakeup.wait_timeout_while(pause_lock, duration, |()| !self.is_set()));
+        let pause_lock = self
+            .0
+            .pause_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        drop(
+            self.0
+                .wakeup
+                .wait_timeout_while(pause_lock, duration, |()| !self.is_set()),
+        );
         !self.is_set()
     }
 
@@ -92,16 +103,29 @@ impl Stop {
 
     /// Returns the progress of the work.
     pub fn progress(&self) -> Progress {
-        *self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        *self
+            .0
+            .progress
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `work` on this thread. Until it returns, [`check`] reads this flag.
     pub fn scope<T>(&self, work: impl FnOnce() -> T) -> T {
-        run_in_context(WorkContext { stop: self.clone(), is_finishing: false }, work)
+        run_in_context(
+            WorkContext {
+                stop: self.clone(),
+                is_finishing: false,
+            },
+            work,
+        )
     }
 
     fn may_finish(&self) -> bool {
-        self.0.may_finish.as_ref().is_none_or(|may_finish| may_finish())
+        self.0
+            .may_finish
+            .as_ref()
+            .is_none_or(|may_finish| may_finish())
     }
 }
 
@@ -126,7 +150,13 @@ impl Drop for RestoreOnDrop {
 /// for.
 pub fn finish<T>(work: impl FnOnce() -> T) -> T {
     match CURRENT.with_borrow(Option::clone) {
-        Some(WorkContext { stop, .. }) => run_in_context(WorkContext { stop, is_finishing: true }, work),
+        Some(WorkContext { stop, .. }) => run_in_context(
+            WorkContext {
+                stop,
+                is_finishing: true,
+            },
+            work,
+        ),
         None => work(),
     }
 }
@@ -136,8 +166,16 @@ pub fn finish<T>(work: impl FnOnce() -> T) -> T {
 /// # Errors
 /// `Unavailable` if the flag is set, unless the work is allowed to [`finish`].
 pub fn check() -> Result<()> {
-    let is_cancelled = CURRENT.with_borrow(|current| current.as_ref().is_some_and(WorkContext::is_cancelled));
-    if is_cancelled { Err(Error::new(ErrorKind::Unavailable, "the operation was canceled")) } else { Ok(()) }
+    let is_cancelled =
+        CURRENT.with_borrow(|current| current.as_ref().is_some_and(WorkContext::is_cancelled));
+    if is_cancelled {
+        Err(Error::new(
+            ErrorKind::Unavailable,
+            "the operation was canceled",
+        ))
+    } else {
+        Ok(())
+    }
 }
 
 /// Reports progress: this thread's work is starting on another file or folder.
@@ -152,13 +190,26 @@ pub fn step() -> Result<()> {
 /// Reports progress: this thread's work is starting the phase `name`, which takes `total` calls to [`step`], or
 /// an unknown number if `total` is 0.
 pub fn start_phase(name: &'static str, total: usize) {
-    update_progress(|progress| *progress = Progress { phase: Some(name), done: 0, total: total as u64 });
+    update_progress(|progress| {
+        *progress = Progress {
+            phase: Some(name),
+            done: 0,
+            total: total as u64,
+        }
+    });
 }
 
 fn update_progress(update: impl FnOnce(&mut Progress)) {
     CURRENT.with_borrow(|current| {
         if let Some(work) = current {
-            update(&mut work.stop.0.progress.lock().unwrap_or_else(PoisonError::into_inner));
+            update(
+                &mut work
+                    .stop
+                    .0
+                    .progress
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner),
+            );
         }
     });
 }
@@ -189,7 +240,10 @@ mod tests {
         stop.set();
         let finishes = || stop.scope(|| finish(check)).is_ok();
         assert!(finishes());
-        assert!(stop.scope(check).is_err(), "only work inside `finish` continues");
+        assert!(
+            stop.scope(check).is_err(),
+            "only work inside `finish` continues"
+        );
         MAY_FINISH.store(false, Ordering::Relaxed);
         assert!(!finishes());
     }
@@ -202,7 +256,10 @@ mod tests {
             scope.spawn(|| stop.set());
             assert!(!stop.pause(Duration::MAX));
         });
-        assert!(!stop.pause(Duration::MAX), "later pauses return immediately");
+        assert!(
+            !stop.pause(Duration::MAX),
+            "later pauses return immediately"
+        );
     }
 
     #[test]

@@ -12,7 +12,9 @@ pub const HOUR_NS: i64 = 60 * MINUTE_NS;
 pub const DAY_NS: i64 = 24 * HOUR_NS;
 
 /// A point in time in nanoseconds since 1970-01-01T00:00:00Z. An `i64` covers the years 1677 to 2262.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Timestamp(pub i64);
 
 impl Timestamp {

@@ -8,12 +8,19 @@ use std::path::PathBuf;
 pub fn server() -> Actor {
     let (uid, gid) = ids();
     let device = Some(SERVER_MACHINE.to_owned());
-    Actor { is_owner: true, device, ..Actor::new(Frontend::Api, uid, gid, "larder") }
+    Actor {
+        is_owner: true,
+        device,
+        ..Actor::new(Frontend::Api, uid, gid, "larder")
+    }
 }
 
 /// Returns this process's uid and gid. Files created over WebDAV are owned by them.
 pub fn ids() -> (u32, u32) {
-    (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
+    (
+        rustix::process::getuid().as_raw(),
+        rustix::process::getgid().as_raw(),
+    )
 }
 
 /// Returns the name of the local user with this uid, or the uid as a string if it has no name.
@@ -33,14 +40,19 @@ fn find_account(is_wanted: impl Fn(&str, &str) -> bool) -> Option<[String; 3]> {
     passwd.lines().find_map(|line| {
         // Source: passwd(5).
         let fields: Vec<&str> = line.split(':').collect();
-        let [name, _, id, _, _, home, _] = fields[..] else { return None };
+        let [name, _, id, _, _, home, _] = fields[..] else {
+            return None;
+        };
         is_wanted(name, id).then(|| [name, id, home].map(str::to_owned))
     })
 }
 
 /// Returns this machine's host name, as reported by uname(2).
 pub fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 #[cfg(test)]
@@ -49,7 +61,13 @@ mod tests {
 
     #[test]
     fn looks_up_user_names_and_home_directories() {
-        assert_eq!((user_name(0).as_str(), home_directory("root")), ("root", Some("/root".into())));
-        assert_eq!((user_name(u32::MAX).as_str(), home_directory("no such user")), ("4294967295", None));
+        assert_eq!(
+            (user_name(0).as_str(), home_directory("root")),
+            ("root", Some("/root".into()))
+        );
+        assert_eq!(
+            (user_name(u32::MAX).as_str(), home_directory("no such user")),
+            ("4294967295", None)
+        );
     }
 }

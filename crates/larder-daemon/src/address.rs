@@ -19,9 +19,17 @@ pub struct ServerAddress {
 impl ServerAddress {
     /// Describes a server that is bound to `listen`, and that uses TLS if it has a `certificate`.
     pub(crate) fn new(listen: SocketAddr, certificate: Option<&CertificateSource>) -> Self {
-        let scheme = if certificate.is_some() { "https" } else { "http" };
+        let scheme = if certificate.is_some() {
+            "https"
+        } else {
+            "http"
+        };
         let needs_host_name = !matches!(certificate, None | Some(CertificateSource::SelfSigned));
-        Self { listen, scheme, needs_host_name }
+        Self {
+            listen,
+            scheme,
+            needs_host_name,
+        }
     }
 
     /// Returns the URL for commands on this machine, which works without a network or DNS.
@@ -37,7 +45,12 @@ impl ServerAddress {
     /// call, because it can change while the server runs.
     pub(crate) fn network_url(self) -> Option<String> {
         if self.needs_host_name && self.listen.ip().is_unspecified() {
-            return Some(format!("{}://{}:{}", self.scheme, host_name(), self.listen.port()));
+            return Some(format!(
+                "{}://{}:{}",
+                self.scheme,
+                host_name(),
+                self.listen.port()
+            ));
         }
         network_ip(self.listen).map(|ip| self.url_at(ip))
     }
@@ -48,7 +61,11 @@ impl ServerAddress {
     }
 
     fn url_at(self, ip: IpAddr) -> String {
-        format!("{}://{}", self.scheme, SocketAddr::new(ip, self.listen.port()))
+        format!(
+            "{}://{}",
+            self.scheme,
+            SocketAddr::new(ip, self.listen.port())
+        )
     }
 }
 
@@ -78,7 +95,10 @@ mod tests {
     use super::*;
 
     fn address(listen: &str) -> ServerAddress {
-        ServerAddress::new(listen.parse().expect(listen), Some(&CertificateSource::SelfSigned))
+        ServerAddress::new(
+            listen.parse().expect(listen),
+            Some(&CertificateSource::SelfSigned),
+        )
     }
 
     #[test]
@@ -91,8 +111,17 @@ mod tests {
     #[test]
     fn network_url_is_for_other_machines() {
         assert_eq!(address("127.0.0.1:80").network_url(), None);
-        assert_eq!(address("[fd00::1]:80").network_url().as_deref(), Some("https://[fd00::1]:80"));
-        let named = ServerAddress { needs_host_name: true, ..address("0.0.0.0:80") };
-        assert_eq!(named.network_url(), Some(format!("https://{}:80", host_name())));
+        assert_eq!(
+            address("[fd00::1]:80").network_url().as_deref(),
+            Some("https://[fd00::1]:80")
+        );
+        let named = ServerAddress {
+            needs_host_name: true,
+            ..address("0.0.0.0:80")
+        };
+        assert_eq!(
+            named.network_url(),
+            Some(format!("https://{}:80", host_name()))
+        );
     }
 }

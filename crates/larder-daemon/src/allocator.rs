@@ -30,10 +30,15 @@ pub fn configure() {
         libc::mallopt(libc::M_ARENA_MAX, MAX_ARENAS);
     }
     // The process still works if the thread cannot be spawned. It just holds on to more memory.
-    let _ = std::thread::Builder::new().name("malloc-trim".into()).spawn(trim_periodically);
+    let _ = std::thread::Builder::new()
+        .name("malloc-trim".into())
+        .spawn(trim_periodically);
 }
 
-#[expect(clippy::disallowed_methods, reason = "a periodic task that runs until the process exits")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a periodic task that runs until the process exits"
+)]
 fn trim_periodically() {
     let mut last_trim = cpu_time();
     loop {

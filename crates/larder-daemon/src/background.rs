@@ -17,7 +17,10 @@ use std::process::{Command, ExitCode, Stdio};
 const CHILD_ENV_VAR: &str = "LARDER_DAEMON_CHILD";
 
 /// Returns true if this process is the background child.
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 pub fn is_child() -> bool {
     std::env::var_os(CHILD_ENV_VAR).as_deref() == Some(OsStr::new("1"))
 }
@@ -42,7 +45,12 @@ pub fn start() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let status = child.wait().map_err(io_error)?;
-    Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
+    Ok(ExitCode::from(
+        status
+            .code()
+            .and_then(|code| u8::try_from(code).ok())
+            .unwrap_or(1),
+    ))
 }
 
 /// Returns true if `line` is the final line that a process prints once it is ready, in text or JSON form. The
@@ -62,8 +70,16 @@ pub fn detach() {
 /// this in the child once it is ready.
 pub fn detach_from_parent(log: &Path) -> Result<()> {
     let io_error = |e| Error::io(format!("log {}", log.display()), e);
-    let file = File::options().create(true).append(true).open(log).map_err(io_error)?;
-    let null = File::options().read(true).write(true).open("/dev/null").map_err(io_error)?;
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .open(log)
+        .map_err(io_error)?;
+    let null = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/null")
+        .map_err(io_error)?;
     rustix::stdio::dup2_stderr(file.as_fd()).map_err(|e| io_error(e.into()))?;
     rustix::stdio::dup2_stdout(null.as_fd()).map_err(|e| io_error(e.into()))
 }

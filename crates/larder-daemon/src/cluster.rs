@@ -59,9 +59,20 @@ pub fn run(plan: DaemonPlan, backup: BackupConfig, database: PostgresUrl) -> Res
     // Look this up now: after an upgrade, the kernel no longer has a path for the running binary.
     let binary = std::env::current_exe().map_err(|e| Error::io("locating the larder binary", e))?;
     prepare_directory(&plan.store.data)?;
-    let instance_lock = Arc::new(InstanceLock::acquire(&plan.store.data, &log_deps(&plan.store)?.boot_id)?);
-    let earliest_takeover = Instant::now() + if is_former_primary() { YIELD_TIME } else { Duration::ZERO };
-    let backup = BackupConfig { is_shared: true, ..backup };
+    let instance_lock = Arc::new(InstanceLock::acquire(
+        &plan.store.data,
+        &log_deps(&plan.store)?.boot_id,
+    )?);
+    let earliest_takeover = Instant::now()
+        + if is_former_primary() {
+            YIELD_TIME
+        } else {
+            Duration::ZERO
+        };
+    let backup = BackupConfig {
+        is_shared: true,
+        ..backup
+    };
     let standby = StandbyPlan {
         store: plan.store.clone(),
         backup,
@@ -73,20 +84,31 @@ pub fn run(plan: DaemonPlan, backup: BackupConfig, database: PostgresUrl) -> Res
     let exit_reason = runtime.block_on(run_standby_then_primary(plan, standby));
     // Threads may still be blocked on the database or the bucket.
     runtime.shutdown_background();
-    let ExitReason::LostPrimary(reason) = exit_reason? else { return Ok(()) };
+    let ExitReason::LostPrimary(reason) = exit_reason? else {
+        return Ok(());
+    };
     tracing::warn!(reason, "no longer the primary");
     let mut arguments = std::env::args_os();
     let mut command = Command::new(binary);
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments).env(FORMER_PRIMARY_ENV_VAR, "1");
+    command
+        .arg0(arguments.next().unwrap_or_default())
+        .args(arguments)
+        .env(FORMER_PRIMARY_ENV_VAR, "1");
     Err(Error::io("restarting", command.exec()))
 }
 
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 fn is_former_primary() -> bool {
     std::env::var_os(FORMER_PRIMARY_ENV_VAR).is_some()
 }
 
-async fn run_standby_then_primary(mut plan: DaemonPlan, standby: StandbyPlan) -> Result<ExitReason> {
+async fn run_standby_then_primary(
+    mut plan: DaemonPlan,
+    standby: StandbyPlan,
+) -> Result<ExitReason> {
     let mut signals = Signals::listen()?;
     let instance_lock = standby.instance_lock.clone();
     announce_standby(&plan, &standby)?;
@@ -103,7 +125,11 @@ async fn run_standby_then_primary(mut plan: DaemonPlan, standby: StandbyPlan) ->
         }
     };
     plan.store.backup = promoted.unwrap_or_else(|_| Err(Error::internal("the standby crashed")))?;
-    let Some(primary_lease) = plan.store.backup.as_ref().and_then(|backup| backup.primary_lease.clone())
+    let Some(primary_lease) = plan
+        .store
+        .backup
+        .as_ref()
+        .and_then(|backup| backup.primary_lease.clone())
     else {
         return Ok(ExitReason::Signal);
     };
@@ -116,8 +142,16 @@ async fn run_standby_then_primary(mut plan: DaemonPlan, standby: StandbyPlan) ->
         tracing::warn!(%error, "failed to release the drive");
     }
     // Check for a pending signal, which the re-executed process would never see.
-    let has_signal = timeout(Duration::ZERO, signals.wait_for_stop()).await.is_ok();
-    exit_reason.map(|exit_reason| if has_signal { ExitReason::Signal } else { exit_reason })
+    let has_signal = timeout(Duration::ZERO, signals.wait_for_stop())
+        .await
+        .is_ok();
+    exit_reason.map(|exit_reason| {
+        if has_signal {
+            ExitReason::Signal
+        } else {
+            exit_reason
+        }
+    })
 }
 
 /// Announces that the standby has started, and reports configuration errors that would otherwise only surface
@@ -125,7 +159,10 @@ async fn run_standby_then_primary(mut plan: DaemonPlan, standby: StandbyPlan) ->
 fn announce_standby(plan: &DaemonPlan, standby: &StandbyPlan) -> Result<()> {
     plan.check_certificate()?;
     // Not fatal: a floating IP address may be assigned later, and the primary may be running on this machine.
-    if let Some(Err(error)) = plan.http.as_ref().map(|http| http_server::reserve(http.listen))
+    if let Some(Err(error)) = plan
+        .http
+        .as_ref()
+        .map(|http| http_server::reserve(http.listen))
         && error.kind() != ErrorKind::Conflict
     {
         tracing::warn!(%error, "this server cannot listen yet");
@@ -135,7 +172,10 @@ fn announce_standby(plan: &DaemonPlan, standby: &StandbyPlan) -> Result<()> {
     let line = if plan.json {
         serde_json::json!({ "standby": true, "pid": std::process::id() }).to_string()
     } else {
-        format!("Standby  for {}; the port opens when this server becomes the primary", standby.database)
+        format!(
+            "Standby  for {}; the port opens when this server becomes the primary",
+            standby.database
+        )
     };
     // The reader may close the pipe early.
     let _ = writeln!(std::io::stdout(), "{line}");
@@ -166,7 +206,9 @@ async fn run_as_primary(
         reason = &mut replaced => return Ok(ExitReason::LostPrimary(reason)),
     };
     let daemon = match started {
-        Err(error) if error.is_transient() => return Ok(ExitReason::LostPrimary(error.to_string())),
+        Err(error) if error.is_transient() => {
+            return Ok(ExitReason::LostPrimary(error.to_string()));
+        }
         started => started?,
     };
     standby::report_state(instance_lock, &format!("primary (epoch {epoch})"));

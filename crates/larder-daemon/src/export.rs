@@ -8,14 +8,14 @@ use crate::config::StoreSettings;
 use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
 use crate::drive::open_drive::log_deps;
 use larder_core::{
-    ChunkId, Error, ManifestCursor, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, ProjectNumber,
-    Result, SECOND_NS, Timestamp, existing,
+    ChunkId, Error, ManifestCursor, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind,
+    ProjectNumber, Result, SECOND_NS, Timestamp, existing,
 };
 use larder_drive::maintenance::TaskProgress;
 use larder_services::{HOME, ProjectRecord};
 use larder_store::catalog::{
-    CatalogOverview, CatalogRecords, PAGE_SIZE, RawTable, RecordCursor, RecordRange, RecordScan, RecordTable,
-    VersionedRecord, paginate,
+    CatalogOverview, CatalogRecords, PAGE_SIZE, RawTable, RecordCursor, RecordRange, RecordScan,
+    RecordTable, VersionedRecord, paginate,
 };
 use larder_store::log::LogStore;
 use larder_store::{Catalog, ChunkStore, KvCatalog, ProjectKv, Projects};
@@ -83,16 +83,21 @@ pub fn export(
         return Err(error.with_hint("run the export as the directory's owner, or with sudo"));
     }
     if !contains_drive(&settings.data) {
-        return Err(Error::not_found(format!("no drive found in {}", settings.data.display())));
+        return Err(Error::not_found(format!(
+            "no drive found in {}",
+            settings.data.display()
+        )));
     }
     if fs::read_dir(target).is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(
-            Error::exists(format!("{} is not empty", target.display())).with_hint("name a new folder")
-        );
+        return Err(Error::exists(format!("{} is not empty", target.display()))
+            .with_hint("name a new folder"));
     }
     // The export contains the files of all users.
     create_private(target)?;
-    progress(&TaskProgress { step: "Reading the log".into(), ..TaskProgress::default() });
+    progress(&TaskProgress {
+        step: "Reading the log".into(),
+        ..TaskProgress::default()
+    });
     let scratch = target.join(SCRATCH_FOLDER);
     let open = || LogStore::open_read_only(&settings.data, &scratch, &log_deps(settings)?);
     let exported = crate::startup::with_progress("Reading the log", open).and_then(|store| {
@@ -100,7 +105,10 @@ pub fn export(
         store.close().and(exported)
     });
     let removed = fs::remove_dir_all(&scratch);
-    let report = ExportReport { is_device: settings.data.join(ORIGIN_FILE).exists(), ..exported? };
+    let report = ExportReport {
+        is_device: settings.data.join(ORIGIN_FILE).exists(),
+        ..exported?
+    };
     removed.map_err(|e| Error::io(format!("remove {}", scratch.display()), e))?;
     let synced = File::open(target).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
     synced.map_err(|e| Error::io(format!("sync {}", target.display()), e))?;
@@ -113,7 +121,10 @@ fn export_projects(
     progress: &dyn Fn(&TaskProgress),
 ) -> Result<ExportReport> {
     let is_log_incomplete = store.check_complete().is_err();
-    let mut report = ExportReport { is_log_incomplete, ..ExportReport::default() };
+    let mut report = ExportReport {
+        is_log_incomplete,
+        ..ExportReport::default()
+    };
     let home = Arc::new(KvCatalog::open_for_salvage(store.kv()));
     let projects = Projects::open(home.clone(), store.clone(), store.leases().clone())?;
     for (number, name) in project_names(&home, &mut report)? {
@@ -135,23 +146,35 @@ fn export_projects(
 }
 
 /// Returns the projects to export, including those that have lost their record.
-fn project_names(home: &KvCatalog, report: &mut ExportReport) -> Result<BTreeMap<ProjectNumber, String>> {
+fn project_names(
+    home: &KvCatalog,
+    report: &mut ExportReport,
+) -> Result<BTreeMap<ProjectNumber, String>> {
     let mut names = BTreeMap::from([(ProjectNumber::HOME, HOME.to_owned())]);
     for (number, _) in home.other_projects()? {
         names.insert(number, format!("project ({number})"));
     }
-    let scan = RecordScan { table: RecordTable::Projects, index: None, range: RecordRange::All };
+    let scan = RecordScan {
+        table: RecordTable::Projects,
+        index: None,
+        range: RecordRange::All,
+    };
     let records = paginate(|last: Option<&(RecordCursor, VersionedRecord)>| {
         home.versioned_records_page(&scan, last.map(|(cursor, _)| cursor), PAGE_SIZE)
     });
     for record in records {
-        let Ok(project) = serde_json::from_slice::<ProjectRecord>(&record?.1.value) else { continue };
+        let Ok(project) = serde_json::from_slice::<ProjectRecord>(&record?.1.value) else {
+            continue;
+        };
         names.remove(&project.number);
         if project.purge_at.is_some() || project.is_hidden() {
             continue;
         }
         if let Some(folder) = project.shown_folder {
-            report.skipped.push(Skipped { path: project.name, reason: format!("the files are in {folder}") });
+            report.skipped.push(Skipped {
+                path: project.name,
+                reason: format!("the files are in {folder}"),
+            });
         } else {
             names.insert(project.number, project.name);
         }
@@ -179,8 +202,15 @@ impl ProjectExport<'_> {
     fn skip_on_error(&mut self, written: Result<()>, path: &Path) -> Result<()> {
         match written {
             Err(error) if !error.kind().is_full() => {
-                let path = path.strip_prefix(self.target).unwrap_or(path).display().to_string();
-                self.report.skipped.push(Skipped { path, reason: error.to_string() });
+                let path = path
+                    .strip_prefix(self.target)
+                    .unwrap_or(path)
+                    .display()
+                    .to_string();
+                self.report.skipped.push(Skipped {
+                    path,
+                    reason: error.to_string(),
+                });
                 Ok(())
             }
             written => written,
@@ -200,7 +230,8 @@ impl ProjectExport<'_> {
 
     /// Writes a node and everything below it to `path`.
     fn write_node(&mut self, id: NodeId, path: &Path) -> Result<()> {
-        let node = existing(self.catalog.node(id))?.ok_or_else(|| Error::corrupt("the metadata is lost"))?;
+        let node = existing(self.catalog.node(id))?
+            .ok_or_else(|| Error::corrupt("the metadata is lost"))?;
         if !is_current(&node) {
             return Ok(());
         }
@@ -210,10 +241,16 @@ impl ProjectExport<'_> {
             NodeContent::Target(target) => {
                 std::os::unix::fs::symlink(OsStr::from_bytes(target), path).map_err(write_error)?;
             }
-            _ if !node.is_folder() => return Err(Error::unsupported("special files are not exported")),
+            _ if !node.is_folder() => {
+                return Err(Error::unsupported("special files are not exported"));
+            }
             _ if is_first_name => self.write_folder(id, path)?,
             // A lost rename can even leave a folder inside itself.
-            _ => return Err(Error::corrupt("the folder was already exported under another name")),
+            _ => {
+                return Err(Error::corrupt(
+                    "the folder was already exported under another name",
+                ));
+            }
         }
         self.report.files += u64::from(!node.is_folder());
         set_attributes(&node, path);
@@ -245,7 +282,8 @@ impl ProjectExport<'_> {
                 && let Some(path) = self.orphan_path(id)?
             {
                 let path = free_path(folder.join(path), id.0);
-                let created = fs::create_dir_all(path.parent().unwrap_or(folder)).map_err(write_error);
+                let created =
+                    fs::create_dir_all(path.parent().unwrap_or(folder)).map_err(write_error);
                 let written = created.and_then(|()| self.write_node(id, &path));
                 self.report.rescued += u64::from(written.is_ok());
                 self.skip_on_error(written, &path)?;
@@ -271,12 +309,22 @@ impl ProjectExport<'_> {
             names.push(node.name.map_or_else(|| Name::new(id.to_string()), Ok)?);
             id = node.parent;
         }
-        Ok(Some(names.iter().rev().map(|name| OsStr::from_bytes(name.as_bytes())).collect()))
+        Ok(Some(
+            names
+                .iter()
+                .rev()
+                .map(|name| OsStr::from_bytes(name.as_bytes()))
+                .collect(),
+        ))
     }
 
     fn write_file(&mut self, node: &Node, root: &ManifestRoot, path: &Path) -> Result<()> {
         // A file system without hard links gets another copy.
-        if self.links.get(&node.id).is_some_and(|first| fs::hard_link(first, path).is_ok()) {
+        if self
+            .links
+            .get(&node.id)
+            .is_some_and(|first| fs::hard_link(first, path).is_ok())
+        {
             return Ok(());
         }
         let file = File::create_new(path).map_err(write_error)?;
@@ -293,17 +341,30 @@ impl ProjectExport<'_> {
     }
 
     fn write_content(&self, root: &ManifestRoot, file: &File, path: &Path) -> Result<()> {
-        let is_hosted = self.catalog.record(RawTable::Hosted, &root.digest())?.is_some();
+        let is_hosted = self
+            .catalog
+            .record(RawTable::Hosted, &root.digest())?
+            .is_some();
         let read = |id: &ChunkId| {
             let chunk = self.store.get(id);
             // A device can claim to host any chunk, including one that belongs to another project.
             if is_hosted && (chunk.is_err() || !(self.possesses)(id)?) {
-                return Err(Error::not_found("the content is on the device that published it"));
+                return Err(Error::not_found(
+                    "the content is on the device that published it",
+                ));
             }
             chunk.map_err(|_| Error::corrupt("the content is damaged, missing or offloaded"))
         };
-        let step = format!("Exporting {}", path.file_name().unwrap_or_default().to_string_lossy());
-        let mut progress = TaskProgress { step, done: 0, total: root.size_bytes, bytes: true };
+        let step = format!(
+            "Exporting {}",
+            path.file_name().unwrap_or_default().to_string_lossy()
+        );
+        let mut progress = TaskProgress {
+            step,
+            done: 0,
+            total: root.size_bytes,
+            bytes: true,
+        };
         let mut cursor = ManifestCursor::new(root)?;
         while let Some(entry) = cursor.locate(progress.done, |page| read(page).map(Some))? {
             let len = entry.located().extent.len_bytes;
@@ -312,7 +373,8 @@ impl ProjectExport<'_> {
                 if chunk.len() as u64 != len {
                     return Err(Error::corrupt(format!("chunk {id} has the wrong length")));
                 }
-                file.write_all_at(&chunk, progress.done).map_err(write_error)?;
+                file.write_all_at(&chunk, progress.done)
+                    .map_err(write_error)?;
             }
             progress.done += len;
             (self.progress)(&progress);
@@ -340,9 +402,14 @@ fn set_attributes(node: &Node, path: &Path) {
     if node.kind != NodeKind::Symlink {
         let _ = fs::set_permissions(path, Permissions::from_mode(u32::from(node.mode) & 0o777));
     }
-    let timespec =
-        |Timestamp(ns)| Timespec { tv_sec: ns.div_euclid(SECOND_NS), tv_nsec: ns.rem_euclid(SECOND_NS) };
-    let times = Timestamps { last_access: timespec(node.atime), last_modification: timespec(node.mtime) };
+    let timespec = |Timestamp(ns)| Timespec {
+        tv_sec: ns.div_euclid(SECOND_NS),
+        tv_nsec: ns.rem_euclid(SECOND_NS),
+    };
+    let times = Timestamps {
+        last_access: timespec(node.atime),
+        last_modification: timespec(node.mtime),
+    };
     let _ = rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW);
 }
 

@@ -62,7 +62,14 @@ impl Health {
         tls: Option<Arc<Tls>>,
         notifier: Option<Arc<Notifier>>,
     ) -> Self {
-        Self { started_at: opened.drive.now(), opened, counters, tls, notifier, samples: Mutex::default() }
+        Self {
+            started_at: opened.drive.now(),
+            opened,
+            counters,
+            tls,
+            notifier,
+            samples: Mutex::default(),
+        }
     }
 
     /// Records a sample at the end of each period. Never returns.
@@ -96,8 +103,13 @@ impl Health {
     }
 
     fn last_scrub(&self) -> Result<Option<ScrubSummary>> {
-        let record = self.opened.drive.catalog().record(RawTable::Settings, LAST_SCRUB)?;
-        let mut scrub: Option<ScrubSummary> = record.and_then(|record| serde_json::from_slice(&record).ok());
+        let record = self
+            .opened
+            .drive
+            .catalog()
+            .record(RawTable::Settings, LAST_SCRUB)?;
+        let mut scrub: Option<ScrubSummary> =
+            record.and_then(|record| serde_json::from_slice(&record).ok());
         if let Some(scrub) = &mut scrub
             && scrub.damaged_files > 0
             && !self.opened.store.has_quarantined()?
@@ -114,7 +126,10 @@ impl Health {
         let OpenDrive { drive, store, .. } = &*self.opened;
         let available_bytes = drive.quota().free_bytes()?;
         let scrub = self.last_scrub()?;
-        let notify_error = self.notifier.as_ref().and_then(|notifier| notifier.last_error());
+        let notify_error = self
+            .notifier
+            .as_ref()
+            .and_then(|notifier| notifier.last_error());
         let certificate = self.tls.as_ref().and_then(|tls| tls.validity());
         let now = drive.now();
         // Only warn once renewal is due, because some CAs issue certificates that are valid for just a few
@@ -128,19 +143,43 @@ impl Health {
         let checks = [
             (HealthWarning::Replaced, backup.role == Role::Replaced),
             (HealthWarning::RestorePointView, backup.role == Role::View),
-            (HealthWarning::MissingSegments, store.missing_segments().is_some()),
-            (HealthWarning::DamagedFiles, scrub.as_ref().is_some_and(|scrub| scrub.damaged_files > 0)),
+            (
+                HealthWarning::MissingSegments,
+                store.missing_segments().is_some(),
+            ),
+            (
+                HealthWarning::DamagedFiles,
+                scrub.as_ref().is_some_and(|scrub| scrub.damaged_files > 0),
+            ),
             (HealthWarning::BackupDamaged, backup.is_damaged()),
-            (HealthWarning::IncompleteScrub, scrub.as_ref().is_some_and(|scrub| !scrub.is_complete)),
+            (
+                HealthWarning::IncompleteScrub,
+                scrub.as_ref().is_some_and(|scrub| !scrub.is_complete),
+            ),
             (HealthWarning::NotStored, !drive.unsaved().list().is_empty()),
-            (HealthWarning::BackupLate, backup.role != Role::Replaced && backup.is_behind()),
-            (HealthWarning::LowSpace, available_bytes < MIN_FREE_BYTES || is_full),
-            (HealthWarning::FolderMissing, self.opened.shown_folders.is_any_missing()),
+            (
+                HealthWarning::BackupLate,
+                backup.role != Role::Replaced && backup.is_behind(),
+            ),
+            (
+                HealthWarning::LowSpace,
+                available_bytes < MIN_FREE_BYTES || is_full,
+            ),
+            (
+                HealthWarning::FolderMissing,
+                self.opened.shown_folders.is_any_missing(),
+            ),
             (HealthWarning::CertificateExpiring, expires_soon),
-            (HealthWarning::LowOpenFileLimit, open_file_limit() < MIN_OPEN_FILES),
+            (
+                HealthWarning::LowOpenFileLimit,
+                open_file_limit() < MIN_OPEN_FILES,
+            ),
             (HealthWarning::NotifyFailing, notify_error.is_some()),
         ];
-        Ok(checks.into_iter().filter_map(|(warning, applies)| applies.then_some(warning)).collect())
+        Ok(checks
+            .into_iter()
+            .filter_map(|(warning, applies)| applies.then_some(warning))
+            .collect())
     }
 
     /// Like [`Health::report`], and adds where the space went. This may start a measurement, so call it only on
@@ -148,18 +187,29 @@ impl Health {
     pub fn report_with_space(&self) -> Result<HealthReport> {
         // Periodic reports omit this, because looking for files could wake the disk.
         let missing_decoders = larder_thumbnails::missing_decoders();
-        Ok(HealthReport { space: self.opened.space(), missing_decoders, ..self.report()? })
+        Ok(HealthReport {
+            space: self.opened.space(),
+            missing_decoders,
+            ..self.report()?
+        })
     }
 
     /// Returns the totals since startup as a single sample.
     fn totals(&self) -> Result<ActivitySample> {
-        let responses = || self.counters.methods().flat_map(|(_, method_counts)| method_counts.classes());
+        let responses = || {
+            self.counters
+                .methods()
+                .flat_map(|(_, method_counts)| method_counts.classes())
+        };
         Ok(ActivitySample {
             ends_at: self.opened.drive.now(),
             received_bytes: self.counters.received_bytes.load(Ordering::Relaxed),
             sent_bytes: self.counters.sent_bytes.load(Ordering::Relaxed),
             requests: responses().map(|(_, count)| count).sum(),
-            errors: responses().filter(|(class, _)| *class == "5xx").map(|(_, count)| count).sum(),
+            errors: responses()
+                .filter(|(class, _)| *class == "5xx")
+                .map(|(_, count)| count)
+                .sum(),
             used_bytes: self.opened.maintenance.projects.counts()?.allocated_bytes,
         })
     }
@@ -176,12 +226,18 @@ impl Samples {
 
     /// Returns all samples, including the one in progress.
     fn with_current(&self, totals: ActivitySample) -> Vec<ActivitySample> {
-        self.completed.iter().copied().chain([self.current(totals)]).collect()
+        self.completed
+            .iter()
+            .copied()
+            .chain([self.current(totals)])
+            .collect()
     }
 
     fn current(&self, totals: ActivitySample) -> ActivitySample {
         ActivitySample {
-            received_bytes: totals.received_bytes.saturating_sub(self.totals.received_bytes),
+            received_bytes: totals
+                .received_bytes
+                .saturating_sub(self.totals.received_bytes),
             sent_bytes: totals.sent_bytes.saturating_sub(self.totals.sent_bytes),
             requests: totals.requests.saturating_sub(self.totals.requests),
             errors: totals.errors.saturating_sub(self.totals.errors),
@@ -204,14 +260,23 @@ pub fn record_scrub(drive: &Drive, scrubbed: &ScrubReport) -> Result<()> {
             .map(|file| (file.project, file.path.clone()))
             .collect(),
     };
-    let value = serde_json::to_vec(&summary).map_err(|e| Error::internal("scrub").with_source(e))?;
-    let op = Op::SetRecord { table: RawTable::Settings, key: LAST_SCRUB.to_vec(), value: Some(value) };
-    drive.commit(&actor::server(), Vec::new(), vec![op], Durability::Power).map(drop)
+    let value =
+        serde_json::to_vec(&summary).map_err(|e| Error::internal("scrub").with_source(e))?;
+    let op = Op::SetRecord {
+        table: RawTable::Settings,
+        key: LAST_SCRUB.to_vec(),
+        value: Some(value),
+    };
+    drive
+        .commit(&actor::server(), Vec::new(), vec![op], Durability::Power)
+        .map(drop)
 }
 
 /// Returns this process's limit on open files.
 pub fn open_file_limit() -> u64 {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
+    rustix::process::getrlimit(rustix::process::Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -220,11 +285,21 @@ mod tests {
 
     #[test]
     fn each_sample_covers_only_its_own_period() {
-        let totals = |n: u64| ActivitySample { requests: n * n, used_bytes: n, ..ActivitySample::default() };
+        let totals = |n: u64| ActivitySample {
+            requests: n * n,
+            used_bytes: n,
+            ..ActivitySample::default()
+        };
         let mut samples = Samples::default();
         (1..200).for_each(|n| samples.complete_period(totals(n)));
         let all_samples = samples.with_current(totals(200));
-        let actual: Vec<_> = all_samples.iter().map(|sample| (sample.requests, sample.used_bytes)).collect();
-        assert_eq!(actual, (105..=200).map(|n| (2 * n - 1, n)).collect::<Vec<_>>());
+        let actual: Vec<_> = all_samples
+            .iter()
+            .map(|sample| (sample.requests, sample.used_bytes))
+            .collect();
+        assert_eq!(
+            actual,
+            (105..=200).map(|n| (2 * n - 1, n)).collect::<Vec<_>>()
+        );
     }
 }

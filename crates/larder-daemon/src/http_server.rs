@@ -78,7 +78,11 @@ pub struct HttpServer {
 /// `Conflict` if the address is in use, and `Unavailable` if this process cannot bind it.
 pub fn reserve(address: SocketAddr) -> Result<TcpSocket> {
     let bind = || {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        }?;
         // Lingering connections from a previous server must not block the address.
         socket.set_reuseaddr(true)?;
         socket.bind(address).map(|()| socket)
@@ -102,10 +106,21 @@ impl HttpServer {
     ) -> Result<Self> {
         let drive = &metrics.opened.drive.clone();
         let tls = metrics.tls.clone();
-        let listener = socket.listen(BACKLOG).map_err(|e| listen_error(http.listen, e))?;
-        let address = listener.local_addr().map_err(|e| Error::io("listener address", e))?;
-        let public_url = http.public_url.as_ref().map(ToString::to_string).unwrap_or_default();
-        let oidc_provider_name = http.provider.as_ref().map(|provider| provider.label.clone());
+        let listener = socket
+            .listen(BACKLOG)
+            .map_err(|e| listen_error(http.listen, e))?;
+        let address = listener
+            .local_addr()
+            .map_err(|e| Error::io("listener address", e))?;
+        let public_url = http
+            .public_url
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let oidc_provider_name = http
+            .provider
+            .as_ref()
+            .map(|provider| provider.label.clone());
         let settings = ServicesSettings {
             uploads: http.uploads,
             admin_only_schedules: http.admin_only_schedules,
@@ -128,19 +143,48 @@ impl HttpServer {
             ..larder_dav::DavSettings::home(uid, gid, random)
         };
         let user_limiter = Some(user_limiter(limiter.clone(), services.clone()));
-        let health = Arc::new(Health::new(metrics.opened.clone(), counters.clone(), tls.clone(), notifier));
+        let health = Arc::new(Health::new(
+            metrics.opened.clone(),
+            counters.clone(),
+            tls.clone(),
+            notifier,
+        ));
         let guard = Arc::new(guard(http, address, tls.is_some()));
-        let api = Api::new(services.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
+        let api = Api::new(
+            services.clone(),
+            ApiSettings {
+                budget,
+                ..ApiSettings::new(random)
+            },
+        )?;
         let address = ServerAddress::new(address, http.certificate.as_ref());
-        let rest = Rest::new(api.clone(), RestDeps { user_limiter, ..rest_deps(http, &health, address) });
+        let rest = Rest::new(
+            api.clone(),
+            RestDeps {
+                user_limiter,
+                ..rest_deps(http, &health, address)
+            },
+        );
         let http_metrics = HttpMetrics::new(&counters, limiter.root(), rest.rooms());
-        let metrics = Arc::new(Metrics { http: Some(http_metrics), ..metrics });
+        let metrics = Arc::new(Metrics {
+            http: Some(http_metrics),
+            ..metrics
+        });
         let page_source = metrics.clone();
-        let page_source = PagesState::new(auth.clone(), Arc::new(move |usage| page_source.render(usage)));
+        let page_source = PagesState::new(
+            auth.clone(),
+            Arc::new(move |usage| page_source.render(usage)),
+        );
         let shares = Shares::new(auth.clone(), dav.clone(), guard.clone());
-        let invites = InvitePages { auth: auth.clone(), rest: rest.clone(), guard: guard.clone() };
+        let invites = InvitePages {
+            auth: auth.clone(),
+            rest: rest.clone(),
+            guard: guard.clone(),
+        };
         let openid_router = openid_routes(http, &auth, &guard)?;
-        let pages = pages::router(page_source).merge(invite_page::router(invites)).merge(openid_router);
+        let pages = pages::router(page_source)
+            .merge(invite_page::router(invites))
+            .merge(openid_router);
         let nextcloud_pages = NextcloudPages::new(auth.clone(), api.clone(), guard.clone());
         let home = DavService::new(drive.clone(), dav);
         let service = HttpService {
@@ -179,7 +223,10 @@ fn limiter(http: &ServerSettings, drive: &Drive, services: &Services) -> Result<
     let loaded = LimitTable::load(drive.catalog())?;
     let saved = loaded.without_deleted(services)?;
     saved.save(drive, &loaded, Vec::new())?;
-    Ok(Limiter::new(LimitTable { global: http.limits.clone().or(saved.global.clone()), ..saved }))
+    Ok(Limiter::new(LimitTable {
+        global: http.limits.clone().or(saved.global.clone()),
+        ..saved
+    }))
 }
 
 /// Encrypts thumbnails with the server's key, which is itself encrypted along with the drive.
@@ -216,9 +263,19 @@ fn rest_deps(http: &ServerSettings, health: &Arc<Health>, address: ServerAddress
 }
 
 /// Returns the routes for OpenID login. The router is empty if no provider is configured.
-fn openid_routes(http: &ServerSettings, auth: &Arc<Auth>, guard: &Arc<RequestGuard>) -> Result<Router> {
-    let Some(settings) = http.provider.clone() else { return Ok(Router::new()) };
-    Ok(openid::pages::router(Provider::new(settings)?, auth.clone(), guard.clone()))
+fn openid_routes(
+    http: &ServerSettings,
+    auth: &Arc<Auth>,
+    guard: &Arc<RequestGuard>,
+) -> Result<Router> {
+    let Some(settings) = http.provider.clone() else {
+        return Ok(Router::new());
+    };
+    Ok(openid::pages::router(
+        Provider::new(settings)?,
+        auth.clone(),
+        guard.clone(),
+    ))
 }
 
 /// Returns the request guard for a server that listens on `address`.
@@ -228,7 +285,12 @@ fn guard(http: &ServerSettings, address: SocketAddr, has_tls: bool) -> RequestGu
         own_name: actor::host_name(),
         public_url: http.public_url.clone(),
     };
-    RequestGuard { proxies: http.proxies.clone(), hosts, has_tls, ..RequestGuard::default() }
+    RequestGuard {
+        proxies: http.proxies.clone(),
+        hosts,
+        has_tls,
+        ..RequestGuard::default()
+    }
 }
 
 /// Loads the server's certificate, or returns `None` for plain HTTP. If the operator did not provide
@@ -250,16 +312,32 @@ pub fn certificate(http: &ServerSettings, data: &Path) -> Result<Option<Tls>> {
 
 /// Returns the renewal task for `tls`, if the certificate is issued by an ACME CA.
 fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option<Renewal> {
-    let Some(CertificateSource::Acme(settings)) = &http.certificate else { return None };
+    let Some(CertificateSource::Acme(settings)) = &http.certificate else {
+        return None;
+    };
     let jitter = crate::random::jitter;
-    Some(Renewal { settings: settings.clone(), tls: tls?.clone(), data_dir: data.to_owned(), jitter })
+    Some(Renewal {
+        settings: settings.clone(),
+        tls: tls?.clone(),
+        data_dir: data.to_owned(),
+        jitter,
+    })
 }
 
 /// Returns every host name and IP address that the server knows itself by.
 fn known_names(http: &ServerSettings) -> Vec<String> {
-    let listen = Some(http.listen.ip()).filter(|ip| !ip.is_unspecified()).or_else(|| network_ip(http.listen));
-    let public_host = http.public_url.as_ref().map(|url| url.host().host().trim_matches(['[', ']']));
-    let names = [Some(actor::host_name()), listen.map(|ip| ip.to_string()), public_host.map(str::to_owned)];
+    let listen = Some(http.listen.ip())
+        .filter(|ip| !ip.is_unspecified())
+        .or_else(|| network_ip(http.listen));
+    let public_host = http
+        .public_url
+        .as_ref()
+        .map(|url| url.host().host().trim_matches(['[', ']']));
+    let names = [
+        Some(actor::host_name()),
+        listen.map(|ip| ip.to_string()),
+        public_host.map(str::to_owned),
+    ];
     names.into_iter().flatten().collect()
 }
 
@@ -285,12 +363,18 @@ fn listen_error(address: SocketAddr, error: io::Error) -> Error {
             "another process is using this port: stop it, or choose another port, such as --listen \
              127.0.0.1:4919",
         ),
-        io::ErrorKind::PermissionDenied => {
-            (ErrorKind::Unavailable, "ports below 1024 require privileges: choose another port with --listen")
-        }
-        _ => (ErrorKind::Unavailable, "choose an address of this machine with --listen"),
+        io::ErrorKind::PermissionDenied => (
+            ErrorKind::Unavailable,
+            "ports below 1024 require privileges: choose another port with --listen",
+        ),
+        _ => (
+            ErrorKind::Unavailable,
+            "choose an address of this machine with --listen",
+        ),
     };
-    Error::new(kind, format!("cannot listen on {address}")).with_source(error).with_hint(hint)
+    Error::new(kind, format!("cannot listen on {address}"))
+        .with_source(error)
+        .with_hint(hint)
 }
 
 #[cfg(test)]
@@ -300,12 +384,23 @@ mod tests {
     #[test]
     fn each_listen_error_has_a_hint() {
         for (kind, expected_hint) in [
-            (io::ErrorKind::AddrInUse, "another process is using this port"),
+            (
+                io::ErrorKind::AddrInUse,
+                "another process is using this port",
+            ),
             (io::ErrorKind::PermissionDenied, "below 1024"),
-            (io::ErrorKind::AddrNotAvailable, "an address of this machine"),
+            (
+                io::ErrorKind::AddrNotAvailable,
+                "an address of this machine",
+            ),
         ] {
             let error = listen_error(([127, 0, 0, 1], 80).into(), kind.into());
-            assert!(error.hint().is_some_and(|hint| hint.contains(expected_hint)), "{kind}: {error}");
+            assert!(
+                error
+                    .hint()
+                    .is_some_and(|hint| hint.contains(expected_hint)),
+                "{kind}: {error}"
+            );
         }
     }
 }

@@ -53,20 +53,29 @@ const CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Spawns the maintenance tasks. `counters` is only given for a server, which also removes expired records,
 /// hashes large files, and runs scheduled tasks.
-pub fn start(handler: &Arc<RequestHandler>, counters: Option<&Arc<HttpCounters>>) -> Vec<JoinHandle<()>> {
+pub fn start(
+    handler: &Arc<RequestHandler>,
+    counters: Option<&Arc<HttpCounters>>,
+) -> Vec<JoinHandle<()>> {
     let mut tasks = vec![tokio::spawn(checkpoint_periodically(handler.clone()))];
     // A point-in-time view must keep data that has since expired, and schedules are the real server's job.
     if handler.opened().is_point_in_time_view() {
         return tasks;
     }
-    tasks.push(tokio::spawn(collect_daily(handler.clone(), counters.is_some())));
+    tasks.push(tokio::spawn(collect_daily(
+        handler.clone(),
+        counters.is_some(),
+    )));
     tasks.push(tokio::spawn(collect_when_disk_full(handler.clone())));
     tasks.push(tokio::spawn(retry_unsaved(handler.clone())));
     tasks.push(tokio::spawn(reports::run(handler.clone())));
     if let Some(counters) = counters {
         tasks.push(tokio::spawn(sweep_hourly(handler.clone())));
         tasks.push(tokio::spawn(remove_expired_links(handler.clone())));
-        tasks.push(tokio::spawn(hash_in_background(handler.clone(), Traffic::new(counters.clone()))));
+        tasks.push(tokio::spawn(hash_in_background(
+            handler.clone(),
+            Traffic::new(counters.clone()),
+        )));
         tasks.push(tokio::spawn(scheduler::run(handler.clone())));
     }
     tasks
@@ -80,10 +89,14 @@ async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
     loop {
         ticks.tick().await;
         if is_server {
-            wait_for_uploads(QUIET_PERIOD, || handler.opened().store.log_bytes().unwrap_or(0)).await;
+            wait_for_uploads(QUIET_PERIOD, || {
+                handler.opened().store.log_bytes().unwrap_or(0)
+            })
+            .await;
         }
         let task_handler = handler.clone();
-        let _ = tokio::task::spawn_blocking(move || task_handler.opened().store_deferred_records()).await;
+        let _ = tokio::task::spawn_blocking(move || task_handler.opened().store_deferred_records())
+            .await;
         if !is_server || !scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await {
             collect_garbage(handler.clone()).await;
         }
@@ -108,7 +121,11 @@ async fn collect_garbage(handler: Arc<RequestHandler>) {
     let collected =
         tokio::task::spawn_blocking(move || handler.opened().collect_garbage(false, &|_| {})).await;
     match collected {
-        Ok(Ok(GcReport { purged, garbage, freed_bytes })) => {
+        Ok(Ok(GcReport {
+            purged,
+            garbage,
+            freed_bytes,
+        })) => {
             let versions = purged.count;
             let chunks = garbage.chunks;
             tracing::info!(versions, chunks, freed_bytes, "garbage collected");
@@ -131,7 +148,11 @@ async fn sweep_hourly(handler: Arc<RequestHandler>) {
         };
         sweep_batch(&handler, sweep).await;
         let mut started = Instant::now();
-        while !sweep_batch(&handler, |opened| opened.services()?.remove_expired_records()).await {
+        while !sweep_batch(&handler, |opened| {
+            opened.services()?.remove_expired_records()
+        })
+        .await
+        {
             tokio::time::sleep(started.elapsed() * BATCH_PAUSE_FACTOR).await;
             started = Instant::now();
         }
@@ -140,15 +161,22 @@ async fn sweep_hourly(handler: Arc<RequestHandler>) {
 
 /// Removes each share link as soon as it expires, because a parcel's file must be deleted promptly.
 async fn remove_expired_links(handler: Arc<RequestHandler>) {
-    let Ok(services) = handler.opened().services() else { return };
+    let Ok(services) = handler.opened().services() else {
+        return;
+    };
     let mut changes = services.records().access_changes();
     loop {
         let services = services.clone();
-        let next_expiry = tokio::task::spawn_blocking(move || services.shares().remove_expired()).await;
+        let next_expiry =
+            tokio::task::spawn_blocking(move || services.shares().remove_expired()).await;
         // Ignore errors, because the hourly sweep reports them. The wait is capped so that a jump of the
         // clock cannot delay the removal for long.
-        let wait =
-            next_expiry.ok().and_then(Result::ok).flatten().unwrap_or(SWEEP_INTERVAL).min(SWEEP_INTERVAL);
+        let wait = next_expiry
+            .ok()
+            .and_then(Result::ok)
+            .flatten()
+            .unwrap_or(SWEEP_INTERVAL)
+            .min(SWEEP_INTERVAL);
         let _ = tokio::time::timeout(wait, changes.changed()).await;
         tokio::time::sleep(LINK_REMOVAL_DELAY).await;
     }
@@ -172,9 +200,14 @@ async fn hash_in_background(handler: Arc<RequestHandler>, mut traffic: Traffic) 
         let handler = handler.clone();
         let started = Instant::now();
         let can_wait =
-            tokio::task::spawn_blocking(move || handler.opened().drive.hashes().compute_some()).await;
+            tokio::task::spawn_blocking(move || handler.opened().drive.hashes().compute_some())
+                .await;
         let should_wait = traffic.is_heavy() || can_wait.unwrap_or(true);
-        let pause = if should_wait { HASH_POLL_INTERVAL } else { started.elapsed() * BATCH_PAUSE_FACTOR };
+        let pause = if should_wait {
+            HASH_POLL_INTERVAL
+        } else {
+            started.elapsed() * BATCH_PAUSE_FACTOR
+        };
         tokio::time::sleep(pause).await;
     }
 }
@@ -189,14 +222,20 @@ struct Traffic {
 
 impl Traffic {
     fn new(counters: Arc<HttpCounters>) -> Self {
-        Self { measured_at: Instant::now(), transferred_bytes: counters.transferred_bytes(), counters }
+        Self {
+            measured_at: Instant::now(),
+            transferred_bytes: counters.transferred_bytes(),
+            counters,
+        }
     }
 
     /// Returns true if the transfer rate since the last call exceeded [`HEAVY_TRAFFIC_BYTES_PER_S`].
     fn is_heavy(&mut self) -> bool {
         let elapsed = std::mem::replace(&mut self.measured_at, Instant::now()).elapsed();
-        let previous_bytes =
-            std::mem::replace(&mut self.transferred_bytes, self.counters.transferred_bytes());
+        let previous_bytes = std::mem::replace(
+            &mut self.transferred_bytes,
+            self.counters.transferred_bytes(),
+        );
         (self.transferred_bytes - previous_bytes) as f64
             > HEAVY_TRAFFIC_BYTES_PER_S as f64 * elapsed.as_secs_f64()
     }
@@ -210,8 +249,10 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     }
     loop {
         let task_handler = handler.clone();
-        let is_full =
-            tokio::task::spawn_blocking(move || task_handler.opened().maintenance.wait_for_disk_full()).await;
+        let is_full = tokio::task::spawn_blocking(move || {
+            task_handler.opened().maintenance.wait_for_disk_full()
+        })
+        .await;
         if !is_full.unwrap_or(false) {
             return;
         }

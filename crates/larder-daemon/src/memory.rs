@@ -31,19 +31,31 @@ fn limit_bytes() -> u64 {
 /// Sources: proc_meminfo(5), cgroups(7).
 fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
     let meminfo = read(Path::new("/proc/meminfo"));
-    let total = meminfo.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
+    let total = meminfo
+        .split_whitespace()
+        .skip_while(|word| *word != "MemTotal:")
+        .nth(1);
     let total_kib = total.and_then(|total| total.parse::<u64>().ok());
     let mut limits = vec![total_kib.map(|kib| kib << 10)];
     for line in read(Path::new("/proc/self/cgroup")).lines() {
         let (mount, group, files) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             [_, "", group] => ("/sys/fs/cgroup", group, &["memory.max", "memory.high"][..]),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", group, &["memory.limit_in_bytes"][..]),
+            [_, "memory", group] => (
+                "/sys/fs/cgroup/memory",
+                group,
+                &["memory.limit_in_bytes"][..],
+            ),
             _ => continue,
         };
         // The last ancestor is the mount point, where a container sees its own group.
         for ancestor in Path::new(group.trim_start_matches('/')).ancestors() {
             for file in files {
-                limits.push(read(&Path::new(mount).join(ancestor).join(file)).trim().parse().ok());
+                limits.push(
+                    read(&Path::new(mount).join(ancestor).join(file))
+                        .trim()
+                        .parse()
+                        .ok(),
+                );
             }
         }
     }
@@ -63,7 +75,12 @@ mod tests {
             ("0::/a/b", "a/memory.high", "100\n", 100),
             ("0::/a/b", "a/c/memory.max", "100\n", 4096),
             ("0::/", "memory.max", "100\n", 100),
-            ("5:cpu:/\n4:memory:/docker/1\n0::/", "memory/memory.limit_in_bytes", "100\n", 100),
+            (
+                "5:cpu:/\n4:memory:/docker/1\n0::/",
+                "memory/memory.limit_in_bytes",
+                "100\n",
+                100,
+            ),
         ] {
             let read = |path: &Path| match path.to_str() {
                 Some("/proc/meminfo") => "MemTotal:   4 kB\nMemFree:   1 kB\n".to_owned(),

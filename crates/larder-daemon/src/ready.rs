@@ -53,21 +53,38 @@ impl Ready {
     /// a server is first started on a desktop, also opens the web app.
     pub fn announce(&self, as_json: bool) -> Result<()> {
         // The stdout of a background process is a pipe to its parent, but its stderr is still the terminal.
-        if let Some(url) = self.url_for_others().filter(|_| !as_json && std::io::stderr().is_terminal()) {
-            let _ = write!(std::io::stderr(), "Scan to open {url}/ on a phone:\n{}", qr::render(url));
+        if let Some(url) = self
+            .url_for_others()
+            .filter(|_| !as_json && std::io::stderr().is_terminal())
+        {
+            let _ = write!(
+                std::io::stderr(),
+                "Scan to open {url}/ on a phone:\n{}",
+                qr::render(url)
+            );
         }
         let lines = if as_json {
             vec![self.json().to_string()]
         } else {
-            [self.summary_lines(), self.backup_lines(), self.next_steps(), vec![self.ready_line()]].concat()
+            [
+                self.summary_lines(),
+                self.backup_lines(),
+                self.next_steps(),
+                vec![self.ready_line()],
+            ]
+            .concat()
         };
         // The reader may close the pipe early, as `head` does. Keep running regardless.
         let _ = std::io::stdout().write_all(format!("{}\n", lines.join("\n")).as_bytes());
         // If this fails, the next start shows the key again.
-        let _ = self.backup.as_ref().map(|backup| backup.record.mark_key_shown(&self.data));
+        let _ = self
+            .backup
+            .as_ref()
+            .map(|backup| backup.record.mark_key_shown(&self.data));
         sd_notify::ready(&self.systemd_status());
-        if let Some(app_url) =
-            self.app_url().filter(|_| self.generated_password.is_some() && !as_json && is_desktop_session())
+        if let Some(app_url) = self
+            .app_url()
+            .filter(|_| self.generated_password.is_some() && !as_json && is_desktop_session())
         {
             open_in_browser(&format!("{app_url}/"));
         }
@@ -80,16 +97,27 @@ impl Ready {
 
     fn summary_lines(&self) -> Vec<String> {
         let user = |generated_password| {
-            format!("User     {}, password {generated_password} (shown only once)", larder_services::ADMIN)
+            format!(
+                "User     {}, password {generated_password} (shown only once)",
+                larder_services::ADMIN
+            )
         };
         [
             self.app_url().map(|url| format!("Browser  {url}/")),
             self.generated_password.as_ref().map(user),
             self.url.as_ref().map(|url| format!("WebDAV   {url}")),
-            self.public_url.as_ref().map(|url| format!("Public   {url}")),
-            self.fingerprint.as_ref().map(|hash| format!("TLS      self-signed, {hash}")),
-            self.mount.as_ref().map(|dir| format!("Mounted  {}", dir.display())),
-            self.published.as_ref().map(|dir| format!("Folder   {}", dir.display())),
+            self.public_url
+                .as_ref()
+                .map(|url| format!("Public   {url}")),
+            self.fingerprint
+                .as_ref()
+                .map(|hash| format!("TLS      self-signed, {hash}")),
+            self.mount
+                .as_ref()
+                .map(|dir| format!("Mounted  {}", dir.display())),
+            self.published
+                .as_ref()
+                .map(|dir| format!("Folder   {}", dir.display())),
             self.projects.map(|number| format!("Projects {number}")),
             self.mount_error
                 .as_ref()
@@ -103,10 +131,16 @@ impl Ready {
     }
 
     fn backup_lines(&self) -> Vec<String> {
-        let Some(DriveBackup { record, .. }) = &self.backup else { return Vec::new() };
+        let Some(DriveBackup { record, .. }) = &self.backup else {
+            return Vec::new();
+        };
         if let Some(view) = &record.view {
             return vec![
-                format!("View     of the drive as of {}, from {}", to_local(&view.as_of), record.url),
+                format!(
+                    "View     of the drive as of {}, from {}",
+                    to_local(&view.as_of),
+                    record.url
+                ),
                 "         Changes made here are not backed up. Do not connect devices.".to_owned(),
             ];
         }
@@ -117,7 +151,8 @@ impl Ready {
                 None => format!("Key      in {}", self.data.join(KEY_FILE).display()),
             });
             lines.push(
-                "         Store the key somewhere safe. Without it, nobody can restore the backup.".into(),
+                "         Store the key somewhere safe. Without it, nobody can restore the backup."
+                    .into(),
             );
         }
         lines
@@ -126,8 +161,10 @@ impl Ready {
     /// Returns the backup key if it was newly generated, unless printing it would leave it in a service's
     /// journal.
     fn new_key(&self) -> Option<String> {
-        let backup =
-            self.backup.as_ref().filter(|backup| backup.record.has_new_key && !sd_notify::is_enabled());
+        let backup = self
+            .backup
+            .as_ref()
+            .filter(|backup| backup.record.has_new_key && !sd_notify::is_enabled());
         backup.map(|backup| hex::encode(&backup.record.key))
     }
 
@@ -135,12 +172,19 @@ impl Ready {
     fn next_steps(&self) -> Vec<String> {
         if self.published.is_some() {
             return vec![
-                "Next     keep this running: other users read the files from this machine".to_owned(),
+                "Next     keep this running: other users read the files from this machine"
+                    .to_owned(),
             ];
         }
-        if self.backup.as_ref().is_some_and(|backup| backup.record.view.is_some()) {
+        if self
+            .backup
+            .as_ref()
+            .is_some_and(|backup| backup.record.view.is_some())
+        {
             let data = self.data.display();
-            return vec![format!("Next     copy out what you need, then stop this server and delete {data}")];
+            return vec![format!(
+                "Next     copy out what you need, then stop this server and delete {data}"
+            )];
         }
         let verb = if self.projects.is_some() {
             "open the folders in"
@@ -153,17 +197,34 @@ impl Ready {
         } else {
             "copy files to"
         };
-        let mount_suggestion = self.mount.as_ref().map(|dir| format!("{verb} {}", dir.display()));
-        let browser_suggestion = self.url.as_ref().map(|_| "open the first URL in a browser".to_string());
-        let suggestions: Vec<String> = [mount_suggestion, browser_suggestion].into_iter().flatten().collect();
+        let mount_suggestion = self
+            .mount
+            .as_ref()
+            .map(|dir| format!("{verb} {}", dir.display()));
+        let browser_suggestion = self
+            .url
+            .as_ref()
+            .map(|_| "open the first URL in a browser".to_string());
+        let suggestions: Vec<String> = [mount_suggestion, browser_suggestion]
+            .into_iter()
+            .flatten()
+            .collect();
         let mut lines = vec![format!("Next     {}", suggestions.join(", or "))];
         if self.url.is_some() {
-            lines.push(format!("         add more users with `{} user add NAME`", self.command_prefix));
+            lines.push(format!(
+                "         add more users with `{} user add NAME`",
+                self.command_prefix
+            ));
         }
-        lines.extend(self.remote_access_hint().map(|hint| format!("         {hint}")));
+        lines.extend(
+            self.remote_access_hint()
+                .map(|hint| format!("         {hint}")),
+        );
         let url = self.url.as_ref().filter(|_| self.public_url.is_none());
-        lines
-            .extend(url.and_then(|url| unqualified_name_warning(url)).map(|note| format!("Note     {note}")));
+        lines.extend(
+            url.and_then(|url| unqualified_name_warning(url))
+                .map(|note| format!("Note     {note}")),
+        );
         lines
     }
 
@@ -174,14 +235,20 @@ impl Ready {
 
     /// Returns the URL at which other machines reach the server, if they can.
     fn url_for_others(&self) -> Option<&str> {
-        self.public_url.as_deref().or(self.app_url()).filter(|url| !is_loopback_url(url))
+        self.public_url
+            .as_deref()
+            .or(self.app_url())
+            .filter(|url| !is_loopback_url(url))
     }
 
     /// Returns a hint on how other machines can access the files.
     fn remote_access_hint(&self) -> Option<String> {
         self.url.as_ref()?;
-        let up_command =
-            if self.mount.is_some() || self.mount_error.is_some() { "up" } else { "up --no-mount" };
+        let up_command = if self.mount.is_some() || self.mount_error.is_some() {
+            "up"
+        } else {
+            "up --no-mount"
+        };
         Some(match self.url_for_others() {
             Some(url) => format!("on another Linux machine, run `larder mount {url}`"),
             None if !self.is_local_only => {
@@ -210,7 +277,9 @@ impl Ready {
     /// Returns the final line, which announces readiness and says how to stop the process.
     fn ready_line(&self) -> String {
         let stop_with = match (&self.mount, &self.url) {
-            (Some(dir), None) if background::is_child() => format!("`larder umount {}`", dir.display()),
+            (Some(dir), None) if background::is_child() => {
+                format!("`larder umount {}`", dir.display())
+            }
             _ if background::is_child() => format!("`{} stop`", self.command_prefix),
             _ if std::io::stdin().is_terminal() => "Ctrl-C".to_owned(),
             // A service manager started the process and is responsible for stopping it.
@@ -245,18 +314,31 @@ impl Ready {
 
     fn systemd_status(&self) -> String {
         let served = self.url.as_ref().map(|url| format!("WebDAV {url}"));
-        let mounted = self.mount.as_ref().map(|dir| format!("mounted at {}", dir.display()));
-        [served, mounted].into_iter().flatten().collect::<Vec<_>>().join("; ")
+        let mounted = self
+            .mount
+            .as_ref()
+            .map(|dir| format!("mounted at {}", dir.display()));
+        [served, mounted]
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 
 /// Returns true if a user started this process from a terminal on their own desktop. Returns false under
 /// sudo, where the browser would run as root.
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 fn is_desktop_session() -> bool {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let has_display = is_set("DISPLAY") || is_set("WAYLAND_DISPLAY");
-    has_display && !is_set("SSH_CONNECTION") && !is_set("SUDO_USER") && std::io::stdout().is_terminal()
+    has_display
+        && !is_set("SSH_CONNECTION")
+        && !is_set("SUDO_USER")
+        && std::io::stdout().is_terminal()
 }
 
 /// Opens a URL in the desktop's browser, which survives a Ctrl-C in this terminal. Failures are ignored,
@@ -264,8 +346,14 @@ fn is_desktop_session() -> bool {
 fn open_in_browser(url: &str) {
     // xdg-open may run for as long as the browser does, so start it in the background of a shell.
     let mut shell = Command::new("sh");
-    shell.args(["-c", "xdg-open \"$0\" &", url]).process_group(0);
-    let _ = shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    shell
+        .args(["-c", "xdg-open \"$0\" &", url])
+        .process_group(0);
+    let _ = shell
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
 }
 
 #[cfg(test)]
@@ -275,42 +363,100 @@ mod tests {
     #[test]
     fn explains_how_other_machines_can_connect() {
         let url = |host: &str| Some(format!("https://{host}/dav/home/"));
-        let next_steps =
-            |ready: Ready| Ready { command_prefix: "larder".into(), ..ready }.next_steps().concat();
-        let own_url =
-            next_steps(Ready { url: url("127.0.0.1:4918"), is_local_only: true, ..Ready::default() });
-        assert!(own_url.contains("`larder up --no-mount --listen 0.0.0.0`"), "{own_url}");
-        let open = Ready { url: url("drive:4918"), ..Ready::default() };
+        let next_steps = |ready: Ready| {
+            Ready {
+                command_prefix: "larder".into(),
+                ..ready
+            }
+            .next_steps()
+            .concat()
+        };
+        let own_url = next_steps(Ready {
+            url: url("127.0.0.1:4918"),
+            is_local_only: true,
+            ..Ready::default()
+        });
+        assert!(
+            own_url.contains("`larder up --no-mount --listen 0.0.0.0`"),
+            "{own_url}"
+        );
+        let open = Ready {
+            url: url("drive:4918"),
+            ..Ready::default()
+        };
         assert!(next_steps(open).contains("`larder mount https://drive:4918`"));
-        let offline = Ready { url: url("127.0.0.1:4918"), ..Ready::default() };
+        let offline = Ready {
+            url: url("127.0.0.1:4918"),
+            ..Ready::default()
+        };
         assert!(next_steps(offline).contains("connect this machine to a network"));
         let public_url = Some("https://drive.example".to_owned());
-        let proxied =
-            Ready { url: url("127.0.0.1:4918"), public_url, is_local_only: true, ..Ready::default() };
+        let proxied = Ready {
+            url: url("127.0.0.1:4918"),
+            public_url,
+            is_local_only: true,
+            ..Ready::default()
+        };
         assert!(next_steps(proxied).contains("`larder mount https://drive.example`"));
     }
 
     #[test]
     fn suggests_copying_files_only_for_a_local_drive() {
-        let next_steps = |ready: Ready| Ready { mount: Some("/m".into()), ..ready }.next_steps().concat();
+        let next_steps = |ready: Ready| {
+            Ready {
+                mount: Some("/m".into()),
+                ..ready
+            }
+            .next_steps()
+            .concat()
+        };
         assert_eq!(next_steps(Ready::default()), "Next     copy files to /m");
         let is_remote = true;
-        assert_eq!(next_steps(Ready { is_remote, ..Ready::default() }), "Next     open the files in /m");
-        let read_only = Ready { is_remote, is_read_only: true, ..Ready::default() };
+        assert_eq!(
+            next_steps(Ready {
+                is_remote,
+                ..Ready::default()
+            }),
+            "Next     open the files in /m"
+        );
+        let read_only = Ready {
+            is_remote,
+            is_read_only: true,
+            ..Ready::default()
+        };
         assert_eq!(next_steps(read_only), "Next     read files in /m");
-        let all = Ready { projects: Some(2), ..Ready::default() };
+        let all = Ready {
+            projects: Some(2),
+            ..Ready::default()
+        };
         assert_eq!(next_steps(all), "Next     open the folders in /m");
     }
 
     #[test]
     fn warns_about_a_host_name_without_a_domain() {
         let notes = |url: &str, public_url: Option<&str>| {
-            let ready =
-                Ready { url: Some(url.into()), public_url: public_url.map(Into::into), ..Ready::default() };
-            ready.next_steps().iter().filter(|line| line.starts_with("Note ")).count()
+            let ready = Ready {
+                url: Some(url.into()),
+                public_url: public_url.map(Into::into),
+                ..Ready::default()
+            };
+            ready
+                .next_steps()
+                .iter()
+                .filter(|line| line.starts_with("Note "))
+                .count()
         };
         let public = Some("https://drive.example");
-        assert_eq!([notes("https://box:4918/dav/", None), notes("https://box:4918/dav/", public)], [1, 0]);
-        assert_eq!(["https://box.lan/dav/", "http://[::1]:4918/dav/"].map(|url| notes(url, None)), [0, 0]);
+        assert_eq!(
+            [
+                notes("https://box:4918/dav/", None),
+                notes("https://box:4918/dav/", public)
+            ],
+            [1, 0]
+        );
+        assert_eq!(
+            ["https://box.lan/dav/", "http://[::1]:4918/dav/"].map(|url| notes(url, None)),
+            [0, 0]
+        );
     }
 }

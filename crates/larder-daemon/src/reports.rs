@@ -14,8 +14,8 @@ use larder_drive::fetch::{FetchCommand, FileFetch, PauseFlags};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::TransferScope;
 use larder_rest_proto::{
-    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, MAX_REPORTED_FILES, MAX_REPORTED_TEXT_BYTES,
-    ReportedConflict, ReportedFetch,
+    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, MAX_REPORTED_FILES,
+    MAX_REPORTED_TEXT_BYTES, ReportedConflict, ReportedFetch,
 };
 use larder_sync::conflict::{ConflictPaths, Keep};
 use std::sync::Arc;
@@ -31,8 +31,10 @@ const OS_RELEASE: &str = "/etc/os-release";
 
 /// Responds to the server's requests for reports. Returns immediately if the drive is not a mirror.
 pub async fn run(handler: Arc<RequestHandler>) {
-    let Some(mut requests) =
-        handler.opened().remote_session().map(|session| session.http().report_requests())
+    let Some(mut requests) = handler
+        .opened()
+        .remote_session()
+        .map(|session| session.http().report_requests())
     else {
         return;
     };
@@ -45,7 +47,9 @@ pub async fn run(handler: Arc<RequestHandler>) {
             changed = requests.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(interval.unwrap_or_default()), if interval.is_some() => {}
         }
-        let Some(stream_number) = *requests.borrow_and_update() else { continue };
+        let Some(stream_number) = *requests.borrow_and_update() else {
+            continue;
+        };
         let started = Instant::now();
         let handler = handler.clone();
         let round = tokio::task::spawn_blocking(move || {
@@ -60,11 +64,22 @@ pub async fn run(handler: Arc<RequestHandler>) {
 }
 
 /// Sends a report. If the response contains commands, executes them and reports again.
-fn report_and_execute(opened: &OpenDrive, stream_number: u64, fetching: &mut WantedFiles) -> Result<()> {
-    let Some((session, fetcher)) = opened.remote_session().zip(opened.drive.fetcher()) else { return Ok(()) };
-    let device = MirroredProject { opened, session, fetcher };
+fn report_and_execute(
+    opened: &OpenDrive,
+    stream_number: u64,
+    fetching: &mut WantedFiles,
+) -> Result<()> {
+    let Some((session, fetcher)) = opened.remote_session().zip(opened.drive.fetcher()) else {
+        return Ok(());
+    };
+    let device = MirroredProject {
+        opened,
+        session,
+        fetcher,
+    };
     for _ in 0..MAX_ROUNDS {
-        let DeviceCommands { commands, wanted } = session.http().report(&device.report(stream_number)?)?;
+        let DeviceCommands { commands, wanted } =
+            session.http().report(&device.report(stream_number)?)?;
         // A published folder reports too, but only a mount keeps fetched files.
         if opened.settings.fetch_pinned {
             fetching.update(&opened.drive, fetcher, session.http(), wanted);
@@ -93,7 +108,9 @@ impl MirroredProject<'_> {
         let drive = &*self.opened.drive;
         let conflicts = larder_sync::conflict::conflicts_below(drive, &DrivePath::default())?;
         let mut fetches = self.fetcher.report(NodeId::ROOT);
-        fetches.files.retain(|file| !file.progress.state.is_finished());
+        fetches
+            .files
+            .retain(|file| !file.progress.state.is_finished());
         Ok(DeviceReport {
             number: stream_number,
             system: os_name(&std::fs::read_to_string(OS_RELEASE).unwrap_or_default()).to_owned(),
@@ -102,7 +119,11 @@ impl MirroredProject<'_> {
             unsent: self.session.pusher.status()?.entries,
             paused: fetches.paused != PauseFlags::default(),
             conflicts: conflicts.len() as u64,
-            conflict_files: conflicts.iter().filter_map(reported_conflict).take(MAX_REPORTED_FILES).collect(),
+            conflict_files: conflicts
+                .iter()
+                .filter_map(reported_conflict)
+                .take(MAX_REPORTED_FILES)
+                .collect(),
             fetches: fetches.files.len() as u64,
             fetch_files: fetches
                 .files
@@ -115,10 +136,18 @@ impl MirroredProject<'_> {
 
     fn execute(&self, command: DeviceCommand) -> Result<()> {
         let file = command.file.map(NodeId);
-        let path = || file.map_or_else(|| Ok(DrivePath::default()), |file| self.opened.drive.path_of(file));
+        let path = || {
+            file.map_or_else(
+                || Ok(DrivePath::default()),
+                |file| self.opened.drive.path_of(file),
+            )
+        };
         let resolve = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);
         let control_transfers = |command| {
-            self.fetcher.command(command, file.map_or(TransferScope::All, TransferScope::Only))?;
+            self.fetcher.command(
+                command,
+                file.map_or(TransferScope::All, TransferScope::Only),
+            )?;
             // The resumed transfers may include pushes to the server.
             self.session.pusher.retry_now();
             Ok(())
@@ -128,8 +157,10 @@ impl MirroredProject<'_> {
             DeviceAction::Resume => control_transfers(FetchCommand::Resume),
             DeviceAction::Cancel => control_transfers(FetchCommand::Cancel),
             DeviceAction::Free => {
-                let evictor =
-                    self.opened.evictor().ok_or_else(|| Error::internal("a mirror has no evictor"))?;
+                let evictor = self
+                    .opened
+                    .evictor()
+                    .ok_or_else(|| Error::internal("a mirror has no evictor"))?;
                 evictor.free(&path()?).map(drop)
             }
             DeviceAction::KeepLocal => resolve(Keep::Local),
@@ -141,7 +172,11 @@ impl MirroredProject<'_> {
 
 fn reported_conflict(paths: &ConflictPaths) -> Option<ReportedConflict> {
     let id = paths.conflict.ours.to_string();
-    Some(ReportedConflict { id, path: path_text(&paths.theirs)?, copy: path_text(&paths.ours)? })
+    Some(ReportedConflict {
+        id,
+        path: path_text(&paths.theirs)?,
+        copy: path_text(&paths.ours)?,
+    })
 }
 
 fn reported_fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
@@ -158,13 +193,19 @@ fn reported_fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
 
 /// Formats a path for the REST API. Returns `None` if it is too long for a report.
 fn path_text(path: &DrivePath) -> Option<String> {
-    let names: Vec<_> = path.names().iter().map(|name| name.to_string_lossy()).collect();
+    let names: Vec<_> = path
+        .names()
+        .iter()
+        .map(|name| name.to_string_lossy())
+        .collect();
     Some(names.join("/")).filter(|text| text.len() <= MAX_REPORTED_TEXT_BYTES)
 }
 
 /// Extracts the operating system's name from the contents of [`OS_RELEASE`].
 fn os_name(release: &str) -> &str {
-    let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    let name = release
+        .lines()
+        .find_map(|line| line.strip_prefix("PRETTY_NAME="));
     name.filter(|name| name.len() <= MAX_REPORTED_TEXT_BYTES)
         .map_or("Linux", |name| name.trim_matches(['"', '\'']))
 }

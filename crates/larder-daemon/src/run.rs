@@ -12,7 +12,9 @@ use crate::config::audited::audited_settings;
 use crate::config::server::ServerSettings;
 use crate::control::handlers::{DaemonDeps, RequestHandler};
 use crate::control::{client, rest, server};
-use crate::drive::mounts::{Mounts, create_mount_point, remount_dead_mounts, warn_about_dead_mounts};
+use crate::drive::mounts::{
+    Mounts, create_mount_point, remount_dead_mounts, warn_about_dead_mounts,
+};
 use crate::drive::open_drive::OpenDrive;
 use crate::drive::shown_folders;
 use crate::metrics::Metrics;
@@ -75,7 +77,11 @@ pub struct DaemonPlan {
 impl DaemonPlan {
     /// Validates the certificate files that the operator configured, if any.
     pub(super) fn check_certificate(&self) -> Result<()> {
-        match self.http.as_ref().and_then(|http| http.certificate.as_ref()) {
+        match self
+            .http
+            .as_ref()
+            .and_then(|http| http.certificate.as_ref())
+        {
             Some(CertificateSource::Files(files)) => Tls::load(files.clone()).map(drop),
             _ => Ok(()),
         }
@@ -135,30 +141,65 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     // Report bad settings or an address in use before creating any files.
     plan.check_certificate()?;
     if let Some(http) = &plan.http {
-        shown_folders::check(&http.show, &plan.store, plan.mount.as_ref().map(|mount| mount.dir.clone()))?;
+        shown_folders::check(
+            &http.show,
+            &plan.store,
+            plan.mount.as_ref().map(|mount| mount.dir.clone()),
+        )?;
     }
-    let source = plan.http.as_ref().and_then(|http| http.certificate.as_ref());
-    let socket = plan.http.as_ref().map(|http| http_server::reserve(http.listen)).transpose()?;
+    let source = plan
+        .http
+        .as_ref()
+        .and_then(|http| http.certificate.as_ref());
+    let socket = plan
+        .http
+        .as_ref()
+        .map(|http| http_server::reserve(http.listen))
+        .transpose()?;
     let opened = Arc::new(open(plan.store.clone()).await?);
-    let mut ready = Ready { data: data.clone(), command_prefix: plan.command_prefix, ..Ready::default() };
-    let tls = plan.http.as_ref().map(|http| http_server::certificate(http, &data)).transpose()?.flatten();
+    let mut ready = Ready {
+        data: data.clone(),
+        command_prefix: plan.command_prefix,
+        ..Ready::default()
+    };
+    let tls = plan
+        .http
+        .as_ref()
+        .map(|http| http_server::certificate(http, &data))
+        .transpose()?
+        .flatten();
     if matches!(source, Some(CertificateSource::SelfSigned)) {
         ready.fingerprint = tls.as_ref().map(Tls::fingerprint);
     }
     back_up_certificate(&opened).await?;
     let tls = tls.map(Arc::new);
-    let thumbnails =
-        opened.remote_session().map(|session| DesktopThumbnails::new(&opened.drive, session.http()));
+    let thumbnails = opened
+        .remote_session()
+        .map(|session| DesktopThumbnails::new(&opened.drive, session.http()));
     let mounts = Mounts::new(rest::handle_mount_request, thumbnails);
     let requests = mounts.request_metrics().clone();
-    let metrics = Metrics { opened: opened.clone(), mounts: requests, http: None, tls: tls.clone() };
-    let notifier = plan.http.as_ref().and_then(|http| http.notify.clone()).map(Notifier::new);
+    let metrics = Metrics {
+        opened: opened.clone(),
+        mounts: requests,
+        http: None,
+        tls: tls.clone(),
+    };
+    let notifier = plan
+        .http
+        .as_ref()
+        .and_then(|http| http.notify.clone())
+        .map(Notifier::new);
     let (http_server, metrics) = match plan.http.as_ref().zip(socket) {
         Some((http, socket)) => {
             let mut http_server =
                 HttpServer::open(http, socket, metrics, plan.admin_password, notifier.clone())?;
-            opened.services()?.audit().record_settings(&audited_settings(&plan.store, http));
-            ready.shown = opened.shown_folders.start(&*opened.services()?, &opened.settings, http);
+            opened
+                .services()?
+                .audit()
+                .record_settings(&audited_settings(&plan.store, http));
+            ready.shown = opened
+                .shown_folders
+                .start(&*opened.services()?, &opened.settings, http);
             ready.generated_password = http_server.generated_password.take();
             ready.url = Some(http_server.address.dav_url());
             ready.is_local_only = http.listen.ip().is_loopback();
@@ -173,7 +214,8 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     };
     let publishes = plan.publish.is_some();
     ready.published = plan.publish.as_ref().map(|settings| settings.dir.clone());
-    plan.publish.map_or(Ok(()), |settings| opened.publish(settings))?;
+    plan.publish
+        .map_or(Ok(()), |settings| opened.publish(settings))?;
     opened.start_peer_exchange()?;
     if let Some(mount) = &plan.mount {
         create_mount(mount, &opened, &mounts, &mut ready)?;
@@ -187,7 +229,9 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
         address: http_server.as_ref().map(|http_server| http_server.address),
         public_url: ready.public_url.clone(),
         tls: tls.clone(),
-        limiter: http_server.as_ref().map(|http_server| http_server.limiter.clone()),
+        limiter: http_server
+            .as_ref()
+            .map(|http_server| http_server.limiter.clone()),
         notifier,
         mounts,
         is_mount_only: !is_server && !publishes,
@@ -195,23 +239,34 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     };
     let handler = Arc::new(RequestHandler::for_daemon(opened, deps));
     let task_handler = handler.clone();
-    let recover_mounts =
-        move || match task_handler.mounts().filter(|_| task_handler.opened().primary_lease().is_none()) {
-            Some(mounts) if is_server => remount_dead_mounts(mounts, &task_handler.opened().drive, &data),
-            _ => warn_about_dead_mounts(&data),
-        };
+    let recover_mounts = move || match task_handler
+        .mounts()
+        .filter(|_| task_handler.opened().primary_lease().is_none())
+    {
+        Some(mounts) if is_server => {
+            remount_dead_mounts(mounts, &task_handler.opened().drive, &data)
+        }
+        _ => warn_about_dead_mounts(&data),
+    };
     let _ = tokio::task::spawn_blocking(recover_mounts).await;
     let tasks = Tasks::start(http_server, socket, handler.clone(), &ready.command_prefix);
     ready.announce(plan.json)?;
-    Ok(Daemon { handler, tasks, tls })
+    Ok(Daemon {
+        handler,
+        tasks,
+        tls,
+    })
 }
 
 /// In a cluster, backs up the certificate before any client sees it, because another server may have to
 /// present it after a failover.
 async fn back_up_certificate(opened: &OpenDrive) -> Result<()> {
-    let Some(store) = opened.primary_lease().map(|_| opened.store.clone()) else { return Ok(()) };
+    let Some(store) = opened.primary_lease().map(|_| opened.store.clone()) else {
+        return Ok(());
+    };
     let sent =
-        tokio::task::spawn_blocking(move || store.backup().map_or(Ok(()), |backup| backup.flush())).await;
+        tokio::task::spawn_blocking(move || store.backup().map_or(Ok(()), |backup| backup.flush()))
+            .await;
     sent.unwrap_or_else(|_| Err(Error::internal("backing up the certificate failed")))
 }
 
@@ -222,9 +277,18 @@ async fn open(store: StoreSettings) -> Result<OpenDrive> {
 }
 
 /// Creates the planned mount and records the result in `ready`. Failure of an optional mount is not an error.
-fn create_mount(mount: &MountPlan, opened: &OpenDrive, mounts: &Mounts, ready: &mut Ready) -> Result<()> {
+fn create_mount(
+    mount: &MountPlan,
+    opened: &OpenDrive,
+    mounts: &Mounts,
+    ready: &mut Ready,
+) -> Result<()> {
     let options = opened.mount_options(&mount.options);
-    let created = if mount.is_optional { create_mount_point(&mount.dir) } else { Ok(()) };
+    let created = if mount.is_optional {
+        create_mount_point(&mount.dir)
+    } else {
+        Ok(())
+    };
     match created.and_then(|()| mounts.add(&opened.drive, &mount.source, &mount.dir, &options)) {
         Ok(()) => {
             ready.mount = Some(mount.dir.clone());
@@ -234,7 +298,11 @@ fn create_mount(mount: &MountPlan, opened: &OpenDrive, mounts: &Mounts, ready: &
         Err(error) if mount.is_optional => {
             // The denial can come from fusermount3 or from the kernel.
             let is_denied = matches!(error.kind(), ErrorKind::Denied | ErrorKind::ReadOnly);
-            let hint = if is_denied { "; choose a DIR that you own, and see `larder doctor`" } else { "" };
+            let hint = if is_denied {
+                "; choose a DIR that you own, and see `larder doctor`"
+            } else {
+                ""
+            };
             ready.mount_error = Some(format!("{error}{hint}"));
         }
         Err(error) => return Err(error),
@@ -259,35 +327,67 @@ impl Tasks {
     ) -> Self {
         let (stop, stopped) = watch::channel(false);
         let commands = tokio::spawn(server::run(socket, handler.clone(), stopped.clone()));
-        let counts = http_server.as_ref().map(|http_server| &http_server.counters);
+        let counts = http_server
+            .as_ref()
+            .map(|http_server| &http_server.counters);
         let mut background = maintenance::start(&handler, counts);
         if let Some((http_server, notifier)) = http_server.as_ref().zip(handler.notifier())
             && let Ok(services) = handler.opened().services()
         {
             let health = http_server.health.clone();
             let warnings = Arc::new(move || health.warnings());
-            background.extend(notify::watch::start(notifier, services, warnings, command_prefix));
+            background.extend(notify::watch::start(
+                notifier,
+                services,
+                warnings,
+                command_prefix,
+            ));
         }
         if let Some(period) = sd_notify::watchdog_period() {
             background.push(tokio::spawn(watchdog(period, handler)));
         }
         let http = http_server.map(|http_server| {
             let HttpServer {
-                listener, tls, renewal, service, client_timeout, limiter, counters, health, ..
+                listener,
+                tls,
+                renewal,
+                service,
+                client_timeout,
+                limiter,
+                counters,
+                health,
+                ..
             } = http_server;
             let accounts = limiter.accounts().clone();
             background.push(tokio::spawn(limiter.run()));
             background.push(tokio::spawn(health.run()));
             background.extend(renewal.map(|renewal| tokio::spawn(renewal.run())));
-            HttpListener { listener, tls, http_service: service, client_timeout, accounts, counters }
-                .spawn(stopped)
+            HttpListener {
+                listener,
+                tls,
+                http_service: service,
+                client_timeout,
+                accounts,
+                counters,
+            }
+            .spawn(stopped)
         });
-        Self { stop, http, commands, background }
+        Self {
+            stop,
+            http,
+            commands,
+            background,
+        }
     }
 
     /// Lets running requests and commands finish, unmounts, and then stops everything else.
     async fn shut_down(self, handler: Arc<RequestHandler>) -> Result<()> {
-        let Self { stop, http, mut commands, background } = self;
+        let Self {
+            stop,
+            http,
+            mut commands,
+            background,
+        } = self;
         let commands_deadline = Instant::now() + COMMANDS_TIMEOUT;
         // Only fails if no task is listening anymore.
         let _ = stop.send(true);
@@ -308,7 +408,11 @@ impl Tasks {
             // Push now, or others will not see these changes until this device mounts the project again.
             match handler.push_before_exit() {
                 Ok(UnsentFiles { changes: 0, .. }) => {}
-                Ok(UnsentFiles { changes, files, bytes }) => {
+                Ok(UnsentFiles {
+                    changes,
+                    files,
+                    bytes,
+                }) => {
                     tracing::warn!(
                         changes,
                         files,
@@ -325,7 +429,10 @@ impl Tasks {
         let unmounted = tokio::task::spawn_blocking(unmount).await;
         // Wait for commands only after unmounting, because a command may be waiting for a mount to shut down.
         let commands_deadline = commands_deadline.max(Instant::now() + MIN_RESPONSE_TIME);
-        if tokio::time::timeout_at(commands_deadline, &mut commands).await.is_err() {
+        if tokio::time::timeout_at(commands_deadline, &mut commands)
+            .await
+            .is_err()
+        {
             tracing::warn!("commands aborted at shutdown");
             commands.abort();
         }
@@ -339,13 +446,19 @@ impl Tasks {
 
 /// Waits for the HTTP server to stop. If that takes a while, lets a user at a terminal abort its requests.
 async fn finish_requests(mut http: JoinHandle<()>) {
-    if tokio::time::timeout(WAIT_NOTICE_DELAY, &mut http).await.is_ok() {
+    if tokio::time::timeout(WAIT_NOTICE_DELAY, &mut http)
+        .await
+        .is_ok()
+    {
         return;
     }
     if std::io::stderr().is_terminal()
         && let Ok(mut signals) = Signals::listen()
     {
-        let _ = writeln!(std::io::stderr(), "Finishing running requests. Press Ctrl-C again to stop now.");
+        let _ = writeln!(
+            std::io::stderr(),
+            "Finishing running requests. Press Ctrl-C again to stop now."
+        );
         tokio::select! {
             _ = &mut http => return,
             () = signals.wait_for_stop() => tracing::warn!("requests aborted by the user"),
@@ -361,7 +474,8 @@ async fn watchdog(period: Duration, handler: Arc<RequestHandler>) {
         ticks.tick().await;
         let handler = handler.clone();
         // If the store hangs, no notification is sent, and systemd restarts the service.
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || handler.opened().drive.quota().probe()).await
+        if let Ok(Ok(())) =
+            tokio::task::spawn_blocking(move || handler.opened().drive.quota().probe()).await
         {
             sd_notify::notify("WATCHDOG=1");
         }
@@ -386,7 +500,10 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Returns when the process should exit. SIGHUP reloads the certificate.
     pub(super) async fn wait_for_stop(&self, signals: &mut Signals) {
-        let is_mount_only = self.handler.daemon().is_some_and(|daemon| daemon.is_mount_only);
+        let is_mount_only = self
+            .handler
+            .daemon()
+            .is_some_and(|daemon| daemon.is_mount_only);
         let mut checks = tokio::time::interval(MOUNT_CHECK_INTERVAL);
         loop {
             tokio::select! {
@@ -415,7 +532,9 @@ impl Daemon {
             tracing::error!(%error, "unmount failed");
         }
         let closing = tokio::task::spawn_blocking(move || handler.opened().close());
-        let closed = closing.await.unwrap_or_else(|_| Err(Error::internal("closing the store failed")));
+        let closed = closing
+            .await
+            .unwrap_or_else(|_| Err(Error::internal("closing the store failed")));
         unmounted.and(closed)
     }
 }

@@ -50,7 +50,11 @@ pub async fn run(handler: Arc<RequestHandler>) {
 
 /// Returns true if `task` has a schedule.
 pub async fn is_scheduled(handler: &Arc<RequestHandler>, task: ServerTask) -> bool {
-    with_services(handler, move |services| services.schedules().is_scheduled(task)).await.unwrap_or(false)
+    with_services(handler, move |services| {
+        services.schedules().is_scheduled(task)
+    })
+    .await
+    .unwrap_or(false)
 }
 
 /// Sets its flag when dropped, so that shutting down the process also stops the task.
@@ -63,16 +67,24 @@ impl Drop for StopOnDrop {
 }
 
 async fn run_task(handler: &Arc<RequestHandler>, run: ClaimedRun) {
-    let ClaimedRun { lease, schedule, .. } = run;
-    let ScheduledTask::Server(task) = schedule.task else { return };
-    let since = schedule.last_run.map_or(schedule.created_at, |last| last.started_at);
+    let ClaimedRun {
+        lease, schedule, ..
+    } = run;
+    let ScheduledTask::Server(task) = schedule.task else {
+        return;
+    };
+    let since = schedule
+        .last_run
+        .map_or(schedule.created_at, |last| last.started_at);
     let id = schedule.id;
     let stop = StopOnDrop(Stop::new());
     let stop_flag = stop.0.clone();
     let task_handler = handler.clone();
-    let mut work =
-        tokio::task::spawn_blocking(move || stop_flag.scope(|| execute(&task_handler, task, since)));
-    let mut heartbeats = tokio::time::interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
+    let mut work = tokio::task::spawn_blocking(move || {
+        stop_flag.scope(|| execute(&task_handler, task, since))
+    });
+    let mut heartbeats =
+        tokio::time::interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     let result = loop {
         tokio::select! {
             result = &mut work => break result,
@@ -88,12 +100,22 @@ async fn run_task(handler: &Arc<RequestHandler>, run: ClaimedRun) {
         }
     };
     let result = result.unwrap_or_else(|_| Err(Error::internal("a scheduled task panicked")));
-    let may_retry = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable);
+    let may_retry = result
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::Unavailable);
     let outcome = result.unwrap_or_else(|error| {
         tracing::error!(%error, ?task, "scheduled task failed");
-        RunOutcome { error: Some(error.to_string()), ..RunOutcome::default() }
+        RunOutcome {
+            error: Some(error.to_string()),
+            ..RunOutcome::default()
+        }
     });
-    let final_report = RunReport { lease, is_finished: true, outcome, may_retry };
+    let final_report = RunReport {
+        lease,
+        is_finished: true,
+        outcome,
+        may_retry,
+    };
     if let Err(error) = report(handler, &id, final_report).await {
         tracing::debug!(%error, ?task, "failed to record the result of a scheduled task");
     }
@@ -105,11 +127,19 @@ fn execute(handler: &RequestHandler, task: ServerTask, since: Timestamp) -> Resu
     let request = match task {
         ServerTask::AuditReport => {
             let counts = handler.opened().services()?.audit().event_counts(since)?;
-            return Ok(RunOutcome { counts, error: None });
+            return Ok(RunOutcome {
+                counts,
+                error: None,
+            });
         }
-        ServerTask::GarbageCollection => StoreRequest::Gc { accept_clock: false }.into(),
+        ServerTask::GarbageCollection => StoreRequest::Gc {
+            accept_clock: false,
+        }
+        .into(),
         ServerTask::Scrub => StoreRequest::Scrub { rate: None }.into(),
-        ServerTask::RestoreDrill => ControlRequest::Backup { request: BackupRequest::Drill },
+        ServerTask::RestoreDrill => ControlRequest::Backup {
+            request: BackupRequest::Drill,
+        },
     };
     let response = handler.execute(request, &|_| {})?;
     let problem = match task {
@@ -117,12 +147,18 @@ fn execute(handler: &RequestHandler, task: ServerTask, since: Timestamp) -> Resu
         ServerTask::AuditReport | ServerTask::GarbageCollection | ServerTask::RestoreDrill => None,
     };
     let error = problem.map(|error| format!("{error}: run `larder admin scrub` for details"));
-    Ok(RunOutcome { error, ..RunOutcome::from_response(&response) })
+    Ok(RunOutcome {
+        error,
+        ..RunOutcome::from_response(&response)
+    })
 }
 
 async fn report(handler: &Arc<RequestHandler>, id: &str, report: RunReport) -> Result<()> {
     let id = id.to_owned();
-    with_services(handler, move |services| services.schedules().report_run(None, &id, &report)).await
+    with_services(handler, move |services| {
+        services.schedules().report_run(None, &id, &report)
+    })
+    .await
 }
 
 /// Runs `work` on a blocking thread.

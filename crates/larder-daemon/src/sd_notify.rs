@@ -24,31 +24,48 @@ pub fn ready(status: &str) {
 
 /// Reports what the starting service is doing, and extends its start timeout.
 pub(crate) fn still_starting(status: &str) {
-    notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", START_EXTENSION.as_micros()));
+    notify(&format!(
+        "EXTEND_TIMEOUT_USEC={}\nSTATUS={status}",
+        START_EXTENSION.as_micros()
+    ));
 }
 
 /// Returns true if systemd expects notifications.
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 pub fn is_enabled() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 fn try_notify(state: &str) -> std::io::Result<()> {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
+        return Ok(());
+    };
     let address = match path.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(&path)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(|_| ())
+    UnixDatagram::unbound()?
+        .send_to_addr(state.as_bytes(), &address)
+        .map(|_| ())
 }
 
 /// Returns how often to send `WATCHDOG=1`, which is half of systemd's timeout, or `None` if the watchdog is
 /// not enabled. Source: sd_watchdog_enabled(3).
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 pub fn watchdog_period() -> Option<Duration> {
-    let is_for_this_process =
-        std::env::var("WATCHDOG_PID").ok().is_none_or(|pid| pid == std::process::id().to_string());
+    let is_for_this_process = std::env::var("WATCHDOG_PID")
+        .ok()
+        .is_none_or(|pid| pid == std::process::id().to_string());
     let timeout_us: u64 = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
     (is_for_this_process && timeout_us > 0).then(|| Duration::from_micros(timeout_us / 2))
 }

@@ -30,7 +30,11 @@ impl Signals {
         let listen = |kind| signal(kind).map_err(|e| Error::io("signal handler", e));
         let terminate = listen(SignalKind::terminate())?;
         let interrupt = listen(SignalKind::interrupt())?;
-        Ok(Self { terminate, interrupt, hangup: listen(SignalKind::hangup())? })
+        Ok(Self {
+            terminate,
+            interrupt,
+            hangup: listen(SignalKind::hangup())?,
+        })
     }
 
     /// Waits for SIGTERM or SIGINT, ignoring SIGHUP.
@@ -57,7 +61,9 @@ pub struct BlockingSignals {
 impl BlockingSignals {
     /// Installs the signal handlers.
     pub fn listen() -> Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
         let runtime = runtime.map_err(|e| Error::io("starting a thread", e))?;
         let entered = runtime.enter();
         let signals = Signals::listen()?;
@@ -67,7 +73,10 @@ impl BlockingSignals {
 
     /// Waits for a signal, or until `limit` has elapsed.
     pub fn wait(&mut self, limit: Duration) -> WakeReason {
-        self.runtime
-            .block_on(async { timeout(limit, self.signals.receive()).await.unwrap_or(WakeReason::Timeout) })
+        self.runtime.block_on(async {
+            timeout(limit, self.signals.receive())
+                .await
+                .unwrap_or(WakeReason::Timeout)
+        })
     }
 }

@@ -66,7 +66,9 @@ impl SpaceMeter {
                 let measured = stop.scope(measure);
                 let mut state = shared.0.lock();
                 match measured {
-                    Ok(report) => (state.latest, state.measured_log_bytes) = (Some(report), Some(log_bytes)),
+                    Ok(report) => {
+                        (state.latest, state.measured_log_bytes) = (Some(report), Some(log_bytes))
+                    }
                     Err(_) if stop.is_set() => {}
                     Err(error) => tracing::warn!(%error, "failed to measure the disk usage"),
                 }
@@ -103,11 +105,17 @@ mod tests {
     fn only_a_changed_drive_is_measured_and_not_too_often() {
         let now = Instant::now();
         let later = now + Duration::from_secs(60);
-        let mut state =
-            MeterState { measured_log_bytes: Some(5), paused_until: Some(later), ..MeterState::default() };
+        let mut state = MeterState {
+            measured_log_bytes: Some(5),
+            paused_until: Some(later),
+            ..MeterState::default()
+        };
         assert!(!state.is_due(5, false, later), "nothing has changed");
         assert!(!state.is_due(6, false, now) && state.is_due(6, false, later));
-        assert!(!state.is_due(6, true, later), "manifest pages may be offloaded");
+        assert!(
+            !state.is_due(6, true, later),
+            "manifest pages may be offloaded"
+        );
         state.has_collected = true;
         assert!(state.is_due(6, true, now) && !state.is_due(5, true, now));
     }
@@ -119,8 +127,18 @@ mod tests {
             larder_core::stop::check()?;
             std::thread::yield_now();
         };
-        assert!(meter.report(1, false, endless).expect("the thread starts").is_none());
-        assert!(meter.report(2, false, || Ok(SpaceReport::default())).expect("nothing starts").is_none());
+        assert!(
+            meter
+                .report(1, false, endless)
+                .expect("the thread starts")
+                .is_none()
+        );
+        assert!(
+            meter
+                .report(2, false, || Ok(SpaceReport::default()))
+                .expect("nothing starts")
+                .is_none()
+        );
         meter.stop();
     }
 }

@@ -72,7 +72,9 @@ pub fn wait_until_primary(plan: &StandbyPlan, stop: &Stop) -> Result<Option<Driv
             Ok(Step::TakenOver(backup)) => return Ok(Some(*backup)),
             Ok(Step::Following(host)) => (format!("standby; the primary is {host}"), POLL_INTERVAL),
             Ok(Step::NoPrimary) => ("standby; there is no primary".to_owned(), POLL_INTERVAL),
-            Err(error) if error.is_transient() => (format!("{BLOCKED_PREFIX}: {error}"), ERROR_BACKOFF),
+            Err(error) if error.is_transient() => {
+                (format!("{BLOCKED_PREFIX}: {error}"), ERROR_BACKOFF)
+            }
             Err(error) => return Err(error),
         };
         if state != reported {
@@ -135,7 +137,8 @@ impl<'a> PrimaryWatch<'a> {
 
     fn step(&mut self) -> Result<Step> {
         let primary = self.candidate.poll()?;
-        self.should_follow.store(primary.has_backup && !primary.is_vacant, Ordering::Relaxed);
+        self.should_follow
+            .store(primary.has_backup && !primary.is_vacant, Ordering::Relaxed);
         if !primary.is_vacant {
             self.has_seen_primary = true;
             self.database_lost_at = None;
@@ -146,7 +149,11 @@ impl<'a> PrimaryWatch<'a> {
         }
         if self.has_seen_primary
             && primary.host.is_empty()
-            && self.database_lost_at.get_or_insert_with(Instant::now).elapsed() < LOST_DATABASE_DELAY
+            && self
+                .database_lost_at
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+                < LOST_DATABASE_DELAY
         {
             return Ok(Step::NoPrimary);
         }
@@ -154,7 +161,9 @@ impl<'a> PrimaryWatch<'a> {
         let standby = Standby::new(&self.plan.store.data, &self.deps, &self.backup.deps);
         let epoch = standby.latest_epoch().map_err(|error| error.context(url))?;
         if primary.has_backup && epoch == 0 {
-            return Err(Error::invalid(format!("this drive's backup is not at {url}")));
+            return Err(Error::invalid(format!(
+                "this drive's backup is not at {url}"
+            )));
         }
         let Some(primary_lease) = self.candidate.take_over(epoch, crate::random::array())? else {
             return Ok(Step::NoPrimary);
@@ -171,9 +180,14 @@ impl<'a> PrimaryWatch<'a> {
 /// endpoint is excluded, because each server may reach the bucket through a different one.
 fn fingerprint(backup: &DriveBackup, deps: &LogDeps) -> String {
     let mut fingerprint = blake3::Hasher::new_derive_key("larder: mark of a drive in its database");
-    fingerprint.update(&backup.record.key).update(&deps.key.unwrap_or_default());
+    fingerprint
+        .update(&backup.record.key)
+        .update(&deps.key.unwrap_or_default());
     let location = backup.record.url.split('?').next().unwrap_or_default();
-    fingerprint.update(location.as_bytes()).finalize().to_string()
+    fingerprint
+        .update(location.as_bytes())
+        .finalize()
+        .to_string()
 }
 
 fn follow_backup(mut standby: Standby, enabled: &AtomicBool, stop: &Stop) {

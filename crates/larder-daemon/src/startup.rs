@@ -39,7 +39,11 @@ fn report(task: &str, stop: &Stop, finished: &Receiver<()>) {
         if progress.phase != first.phase {
             (first, first_at) = (progress, Instant::now());
         }
-        let status = match describe(progress, progress.done.saturating_sub(first.done), first_at.elapsed()) {
+        let status = match describe(
+            progress,
+            progress.done.saturating_sub(first.done),
+            first_at.elapsed(),
+        ) {
             Some(status) => status,
             None if elapsed >= UNMEASURED_DELAY => task.to_owned(),
             None => continue,
@@ -78,8 +82,15 @@ mod tests {
             (999, 250, Some("Reading: 99%")),
             (1000, 250, None),
         ] {
-            let progress = Progress { phase: Some("Reading"), done, total: 1000 };
-            assert_eq!(describe(progress, steps, Duration::from_secs(60)).as_deref(), expected);
+            let progress = Progress {
+                phase: Some("Reading"),
+                done,
+                total: 1000,
+            };
+            assert_eq!(
+                describe(progress, steps, Duration::from_secs(60)).as_deref(),
+                expected
+            );
         }
     }
 }

@@ -20,7 +20,10 @@ pub fn rfc3339_nanos(at: Timestamp) -> String {
 /// Converts an RFC 3339 time to the local time zone. Returns other text unchanged.
 pub fn to_local(text: &str) -> String {
     match text.parse::<jiff::Timestamp>() {
-        Ok(at) => at.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S").to_string(),
+        Ok(at) => at
+            .to_zoned_datetime(TimeZone::system())
+            .strftime("%Y-%m-%d %H:%M:%S")
+            .to_string(),
         Err(_) => text.to_string(),
     }
 }
@@ -40,9 +43,13 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp> {
 /// `Invalid`, with examples of valid times.
 pub fn parse_expiry(text: &str, now: Timestamp) -> Result<Timestamp> {
     let later = duration_ns(text).map(|duration| Timestamp(now.0.saturating_add(duration)));
-    later.or_else(|| parse_absolute(text, &TimeZone::system())).ok_or_else(|| {
-        Error::invalid(format!("invalid time {text:?}: expected 2027-11-20, \"2027-11-20 18:00\" or 90d"))
-    })
+    later
+        .or_else(|| parse_absolute(text, &TimeZone::system()))
+        .ok_or_else(|| {
+            Error::invalid(format!(
+                "invalid time {text:?}: expected 2027-11-20, \"2027-11-20 18:00\" or 90d"
+            ))
+        })
 }
 
 #[cfg(test)]
@@ -60,12 +67,18 @@ mod tests {
         assert!(read("2026-11-20 18:00") > 1_795_000_000);
         let day = 86_400;
         for time in ["00:00", "14:00", "23:59:59"] {
-            assert!((now.secs() - day..=now.secs()).contains(&read(time)), "{time} is within the last day");
+            assert!(
+                (now.secs() - day..=now.secs()).contains(&read(time)),
+                "{time} is within the last day"
+            );
         }
         for bad in ["", "25:00", "last week", "-2h", "2026-13-01"] {
             assert!(parse(bad, now).is_err(), "{bad}");
         }
-        assert_eq!(rfc3339(Timestamp::new(1_795_197_600, 5)), "2026-11-20T18:00:00Z");
+        assert_eq!(
+            rfc3339(Timestamp::new(1_795_197_600, 5)),
+            "2026-11-20T18:00:00Z"
+        );
     }
 
     #[test]

@@ -43,7 +43,10 @@ impl WantedFiles {
     pub(crate) fn report_interval(&mut self) -> Option<Duration> {
         self.interval = (self.interval * 2).clamp(MIN_INTERVAL, MAX_INTERVAL);
         let is_active = |fetch: &Fetch| fetch.applied.as_ref().is_none_or(|file| !file.paused);
-        self.fetches.values().any(is_active).then_some(self.interval)
+        self.fetches
+            .values()
+            .any(is_active)
+            .then_some(self.interval)
     }
 
     /// Starts, pauses and cancels fetches to match `wanted`, and reports their progress to the server.
@@ -59,7 +62,8 @@ impl WantedFiles {
                 && !wanted.iter().any(|file| file.file == old.file)
             {
                 // This fails if the fetch has already finished.
-                let _ = fetcher.command(FetchCommand::Cancel, TransferScope::Only(NodeId(old.file)));
+                let _ =
+                    fetcher.command(FetchCommand::Cancel, TransferScope::Only(NodeId(old.file)));
             }
             wanted.iter().any(|file| file.transfer_id == *id)
         });
@@ -75,7 +79,8 @@ impl WantedFiles {
                 self.interval = Duration::ZERO;
                 fetch.apply(drive, fetcher, &file).map(|()| None)
             };
-            let change = result.unwrap_or_else(|error| fetch.failure(&error, drive.clock().monotonic()));
+            let change =
+                result.unwrap_or_else(|error| fetch.failure(&error, drive.clock().monotonic()));
             let Some(change) = change else { continue };
             match server.report_transfer(&file.transfer_id, &change) {
                 Ok(_) => self.interval = Duration::ZERO,

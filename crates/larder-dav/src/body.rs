@@ -75,8 +75,17 @@ impl<B: BatchSource> StartedBody<B> {
     ///
     /// # Errors
     /// Errors of [`BatchSource::next`]. No response was sent yet, so it can still report them.
-    pub(crate) async fn new(queue: &UserQueue, batches: B, has_enough: impl Fn(&B) -> bool) -> Result<Self> {
-        let mut started = Self { batches, ready: VecDeque::new(), has_more: true, needs_worker: false };
+    pub(crate) async fn new(
+        queue: &UserQueue,
+        batches: B,
+        has_enough: impl Fn(&B) -> bool,
+    ) -> Result<Self> {
+        let mut started = Self {
+            batches,
+            ready: VecDeque::new(),
+            has_more: true,
+            needs_worker: false,
+        };
         while started.has_more && !has_enough(&started.batches) {
             match started.batches.try_next() {
                 NextBytes::Bytes(bytes) => started.ready.push_back(bytes),
@@ -93,7 +102,9 @@ impl<B: BatchSource> StartedBody<B> {
                     let pending_fetch;
                     (started, pending_fetch) = queue.call(job).await?;
                     if let Some(pending_fetch) = pending_fetch {
-                        pending_fetch.await.unwrap_or_else(|_| Err(shutting_down()))?;
+                        pending_fetch
+                            .await
+                            .unwrap_or_else(|_| Err(shutting_down()))?;
                     }
                 }
             }
@@ -148,7 +159,11 @@ impl Body {
     }
 
     pub(crate) fn whole(bytes: Bytes) -> Self {
-        Body(if bytes.is_empty() { BodyContent::Empty } else { BodyContent::Whole(bytes) })
+        Body(if bytes.is_empty() {
+            BodyContent::Empty
+        } else {
+            BodyContent::Whole(bytes)
+        })
     }
 
     pub(crate) fn empty_response(status: StatusCode) -> Response<Self> {
@@ -173,7 +188,12 @@ impl Body {
         batches: impl BatchSource,
         len: Option<u64>,
     ) -> Self {
-        let started = StartedBody { batches, ready: VecDeque::new(), has_more: true, needs_worker: false };
+        let started = StartedBody {
+            batches,
+            ready: VecDeque::new(),
+            has_more: true,
+            needs_worker: false,
+        };
         Body::resume(request_line, queue, started, len)
     }
 
@@ -184,7 +204,12 @@ impl Body {
         started: StartedBody<B>,
         len: Option<u64>,
     ) -> Self {
-        let StartedBody { batches, ready, has_more, needs_worker } = started;
+        let StartedBody {
+            batches,
+            ready,
+            has_more,
+            needs_worker,
+        } = started;
         let state = if has_more {
             StreamState::Idle(Box::new(batches) as Box<dyn BatchSource>)
         } else {
@@ -207,9 +232,13 @@ impl Body {
 
     /// Returns true if the body is produced while it is sent and takes more than one batch.
     pub(crate) fn is_long(&self) -> bool {
-        let BodyContent::Streamed(stream) = &self.0 else { return false };
+        let BodyContent::Streamed(stream) = &self.0 else {
+            return false;
+        };
         !matches!(stream.state, StreamState::Done)
-            && stream.remaining.is_none_or(|remaining| remaining > MAX_SHORT_BODY_BYTES)
+            && stream
+                .remaining
+                .is_none_or(|remaining| remaining > MAX_SHORT_BODY_BYTES)
     }
 
     /// Returns true if the bytes that are sent are charged to a reservation.
@@ -228,14 +257,18 @@ impl Body {
 impl Streamed {
     /// Produces the next bytes, or starts the job that does.
     fn advance(&mut self) {
-        let StreamState::Idle(batches) = &mut self.state else { return };
+        let StreamState::Idle(batches) = &mut self.state else {
+            return;
+        };
         let next = batches.try_next();
         self.needs_worker = matches!(next, NextBytes::NeedsJob);
         match next {
             NextBytes::Bytes(bytes) => self.ready.push_back(bytes),
             NextBytes::End => self.state = StreamState::Done,
             NextBytes::NeedsJob => {
-                if let StreamState::Idle(batches) = std::mem::replace(&mut self.state, StreamState::Done) {
+                if let StreamState::Idle(batches) =
+                    std::mem::replace(&mut self.state, StreamState::Done)
+                {
                     self.start_job(batches);
                 }
             }
@@ -248,7 +281,12 @@ impl Streamed {
             let pending_fetch = batches.fetch();
             let mut batch = VecDeque::new();
             let has_more = pending_fetch.is_some() || batches.next(&mut batch)?;
-            Ok(JobResult { batches, batch, has_more, pending_fetch })
+            Ok(JobResult {
+                batches,
+                batch,
+                has_more,
+                pending_fetch,
+            })
         }));
     }
 
@@ -285,16 +323,33 @@ impl Streamed {
             };
             let before = std::mem::replace(&mut self.state, StreamState::Done);
             match (outcome, before) {
-                (Ok(Some(JobResult { batches, pending_fetch: Some(pending_fetch), .. })), _) => {
+                (
+                    Ok(Some(JobResult {
+                        batches,
+                        pending_fetch: Some(pending_fetch),
+                        ..
+                    })),
+                    _,
+                ) => {
                     self.state = StreamState::Fetching(pending_fetch, batches);
                 }
-                (Ok(Some(JobResult { batches, batch, has_more, .. })), _) => {
+                (
+                    Ok(Some(JobResult {
+                        batches,
+                        batch,
+                        has_more,
+                        ..
+                    })),
+                    _,
+                ) => {
                     self.ready = batch;
                     if has_more {
                         self.state = StreamState::Idle(batches);
                     }
                 }
-                (Ok(None), StreamState::Fetching(_, batches)) => self.state = StreamState::Idle(batches),
+                (Ok(None), StreamState::Fetching(_, batches)) => {
+                    self.state = StreamState::Idle(batches)
+                }
                 (Ok(None), _) => {}
                 (Err(error), _) => return Poll::Ready(Some(Err(error))),
             }
@@ -322,7 +377,10 @@ impl http_body::Body for Body {
     type Data = Bytes;
     type Error = Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>>>> {
         let this = self.get_mut();
         match &mut this.0 {
             BodyContent::Empty => Poll::Ready(None),
@@ -355,9 +413,9 @@ impl http_body::Body for Body {
         match &self.0 {
             BodyContent::Empty => SizeHint::with_exact(0),
             BodyContent::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            BodyContent::Streamed(stream) => {
-                stream.remaining.map_or_else(SizeHint::default, SizeHint::with_exact)
-            }
+            BodyContent::Streamed(stream) => stream
+                .remaining
+                .map_or_else(SizeHint::default, SizeHint::with_exact),
         }
     }
 }
@@ -372,9 +430,16 @@ mod tests {
     #[test]
     fn host_that_stops_sending_causes_no_warning() {
         let request_line = RequestLine::new(Method::GET, Uri::from_static("/dav/home/f"));
-        let warning = |error: Error| capture_logs(Level::WARN, || log_truncated(&request_line, &error));
+        let warning =
+            |error: Error| capture_logs(Level::WARN, || log_truncated(&request_line, &error));
         let log = warning(Error::corrupt("damaged record"));
-        assert!(log.contains(r#"response cut short method=GET path="/dav/home/f""#), "{log}");
-        assert_eq!(warning(Error::unavailable("its owner has paused").hosted_elsewhere()), "");
+        assert!(
+            log.contains(r#"response cut short method=GET path="/dav/home/f""#),
+            "{log}"
+        );
+        assert_eq!(
+            warning(Error::unavailable("its owner has paused").hosted_elsewhere()),
+            ""
+        );
     }
 }

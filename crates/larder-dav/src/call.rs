@@ -66,7 +66,15 @@ impl DavCall {
             *to = encoded;
         }
         let queue = service.pool.queue(&user.name);
-        Ok(Self { service, user, queue, head, url, conditions, lookup_budget: LookupBudget::default() })
+        Ok(Self {
+            service,
+            user,
+            queue,
+            head,
+            url,
+            conditions,
+            lookup_budget: LookupBudget::default(),
+        })
     }
 
     /// Attaches `account_check`, so that the request fails once the account has lost access.
@@ -92,26 +100,33 @@ impl DavCall {
     /// # Errors
     /// 400 if it is not ASCII text.
     pub(crate) fn header_text(&self, name: &str) -> Result<Option<&str>, Failure> {
-        let Some(value) = self.head.headers.get(name) else { return Ok(None) };
-        let header_text = value
-            .to_str()
-            .map_err(|_| Failure::bad_request(format!("invalid {name} header: expected ASCII text")))?;
+        let Some(value) = self.head.headers.get(name) else {
+            return Ok(None);
+        };
+        let header_text = value.to_str().map_err(|_| {
+            Failure::bad_request(format!("invalid {name} header: expected ASCII text"))
+        })?;
         Ok(Some(header_text.trim()))
     }
 
     /// Returns true if the request comes from the Nextcloud or ownCloud desktop client.
     pub(crate) fn is_from_desktop(&self) -> bool {
         self.service.is_nextcloud()
-            && self.header_text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("mirall"))
+            && self
+                .header_text("user-agent")
+                .ok()
+                .flatten()
+                .is_some_and(|agent| agent.contains("mirall"))
     }
 
     /// Fails with 403 if the user has read-only access, or if the request would modify the list of projects.
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
         match (self.role(), &self.url) {
             (Role::Viewer, _) => Err(read_only_error(&self.service.drive)),
-            (_, ParsedUrl::ServerRoot | ParsedUrl::ProjectList) => {
-                Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be created over WebDAV"))
-            }
+            (_, ParsedUrl::ServerRoot | ParsedUrl::ProjectList) => Err(Failure::new(
+                StatusCode::FORBIDDEN,
+                "projects cannot be created over WebDAV",
+            )),
             (Role::Owner | Role::Editor, _) => Ok(()),
         }
     }
@@ -130,7 +145,12 @@ impl DavCall {
     /// Returns the user as an actor of the drive, with the lock tokens that the request submits.
     pub(crate) fn actor(&self) -> Actor {
         let settings = &self.service.settings;
-        let mut actor = Actor::new(Frontend::Dav, settings.uid, settings.gid, self.user.name.clone());
+        let mut actor = Actor::new(
+            Frontend::Dav,
+            settings.uid,
+            settings.gid,
+            self.user.name.clone(),
+        );
         actor.lock_tokens = self.conditions.tokens().map(str::to_owned).collect();
         actor.device = self.user.device.clone();
         actor.is_owner = self.role() == Role::Owner;
@@ -139,7 +159,8 @@ impl DavCall {
 
     /// Resolves the URL.
     pub(crate) fn resolve(&self, final_symlink: FinalSymlink) -> Result<Resolved> {
-        self.url.resolve(&self.service, &self.lookup_budget, final_symlink)
+        self.url
+            .resolve(&self.service, &self.lookup_budget, final_symlink)
     }
 
     /// Runs the read-only lookup `lookup`. A lookup of a few steps runs inline on this thread. A longer one
@@ -148,7 +169,11 @@ impl DavCall {
         self: &Arc<Self>,
         lookup: impl Fn(&DavCall) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let rules = self.service.drive.placements().map(|placements| placements.current());
+        let rules = self
+            .service
+            .drive
+            .placements()
+            .map(|placements| placements.current());
         if rules.is_none_or(|rules| rules.rules.cost() <= MAX_INLINE_COST) {
             self.lookup_budget.reset(true);
             let result = lookup(self);
@@ -166,39 +191,63 @@ impl DavCall {
             None => Ok(None),
             Some("0") => Ok(Some(Depth::Zero)),
             Some("1") => Ok(Some(Depth::One)),
-            Some(infinity) if infinity.eq_ignore_ascii_case("infinity") => Ok(Some(Depth::Infinity)),
-            Some(_) => Err(Failure::bad_request("invalid Depth header: expected 0, 1 or infinity")),
+            Some(infinity) if infinity.eq_ignore_ascii_case("infinity") => {
+                Ok(Some(Depth::Infinity))
+            }
+            Some(_) => Err(Failure::bad_request(
+                "invalid Depth header: expected 0, 1 or infinity",
+            )),
         }
     }
 
     /// Parses a URL from a header. Returns `None` if it is not a valid URL of this server.
     pub(crate) fn parse_own_url(&self, url: &str) -> Option<ParsedUrl> {
         let uri: Uri = url.parse().ok()?;
-        if uri.authority().is_some_and(|authority| !self.is_own_authority(authority)) {
+        if uri
+            .authority()
+            .is_some_and(|authority| !self.is_own_authority(authority))
+        {
             return None;
         }
-        path::parse(&uri, &self.service.settings.prefix, &self.service.settings.projects).ok()
+        path::parse(
+            &uri,
+            &self.service.settings.prefix,
+            &self.service.settings.projects,
+        )
+        .ok()
     }
 
     /// Returns true if `authority` is the one that the client used for this server, perhaps through
     /// a proxy.
     pub(crate) fn is_own_authority(&self, authority: &Authority) -> bool {
         let header_matches = |name: &str| {
-            let values = self.head.headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
+            let values = self
+                .head
+                .headers
+                .get_all(name)
+                .iter()
+                .filter_map(|value| value.to_str().ok());
             values
                 .filter_map(|value| value.trim().parse::<Authority>().ok())
                 .any(|a| same_host(&a, authority))
         };
         header_matches(header::HOST.as_str())
             || header_matches("x-forwarded-host")
-            || self.head.uri.authority().is_some_and(|a| same_host(a, authority))
+            || self
+                .head
+                .uri
+                .authority()
+                .is_some_and(|a| same_host(a, authority))
     }
 }
 
 /// Returns the error for a write to `drive` by a user who may only read it.
 pub(crate) fn read_only_error(drive: &larder_drive::Drive) -> Failure {
-    let message =
-        if drive.past_time().is_some() { "the past is read-only" } else { "this user has read-only access" };
+    let message = if drive.past_time().is_some() {
+        "the past is read-only"
+    } else {
+        "this user has read-only access"
+    };
     Failure::new(StatusCode::FORBIDDEN, message)
 }
 
@@ -218,7 +267,10 @@ fn same_host(a: &Authority, b: &Authority) -> bool {
 }
 
 fn is_loopback(host: &str) -> bool {
-    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    let address = host
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .parse::<IpAddr>();
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 

@@ -76,7 +76,10 @@ impl Conditions {
     /// Returns the state tokens (usually lock tokens) that the request submits in its If header. Source: RFC
     /// 4918 § 10.4.1.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = &str> {
-        self.if_lists.iter().flat_map(|list| &list.conditions).filter_map(|condition| condition.test.token())
+        self.if_lists
+            .iter()
+            .flat_map(|list| &list.conditions)
+            .filter_map(|condition| condition.test.token())
     }
 
     /// Returns true if a precondition depends on the resource's version. A write must then pass that version
@@ -95,7 +98,9 @@ impl Conditions {
     pub(crate) fn expectations(&self, resolved: &Resolved) -> Vec<Expect> {
         match resolved {
             Resolved::Found(found) if self.depends_on_version() => match &found.entry {
-                Some(entry) if found.node.is_file() => expect_unchanged(entry.clone(), Some(&found.node)),
+                Some(entry) if found.node.is_file() => {
+                    expect_unchanged(entry.clone(), Some(&found.node))
+                }
                 _ => vec![Expect::Version(found.node.id, found.node.version)],
             },
             Resolved::Vacant { parent, name } if self.if_none_match.is_some() => {
@@ -119,15 +124,17 @@ impl Tags {
 fn parse_tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Failure> {
     let mut list = Vec::new();
     for value in headers.get_all(&name) {
-        let invalid = || Failure::bad_request(format!("invalid {name} header: expected entity tags"));
+        let invalid =
+            || Failure::bad_request(format!("invalid {name} header: expected entity tags"));
         let mut rest = value.to_str().map_err(|_| invalid())?.trim();
         if rest == "*" {
             return Ok(Some(Tags::Any));
         }
         while !rest.is_empty() {
             let quoted = rest.strip_prefix("W/").unwrap_or(rest);
-            let Some((opaque, after)) =
-                quoted.strip_prefix('"').and_then(|unquoted| unquoted.split_once('"'))
+            let Some((opaque, after)) = quoted
+                .strip_prefix('"')
+                .and_then(|unquoted| unquoted.split_once('"'))
             else {
                 // Old clients omit the quotes. An unquoted tag never matches one issued by this server.
                 let (bare, after) = rest.split_once(',').unwrap_or((rest, ""));
@@ -161,8 +168,12 @@ pub(crate) fn if_range_matches(
     node: &Node,
     content_tag: impl FnOnce() -> Option<String>,
 ) -> bool {
-    let Some(value) = headers.get(header::IF_RANGE) else { return true };
-    let Ok(value) = value.to_str() else { return false };
+    let Some(value) = headers.get(header::IF_RANGE) else {
+        return true;
+    };
+    let Ok(value) = value.to_str() else {
+        return false;
+    };
     match date::parse_http(value) {
         Some(since) => node.mtime.secs() == since.secs(),
         None => content_tag().as_deref() == Some(value.trim()),
@@ -184,9 +195,16 @@ mod tests {
             header::IF_MODIFIED_SINCE,
             header::IF_UNMODIFIED_SINCE,
         ];
-        let values = ["\"a\", W/\"b\" ,c", "*", "(<urn:a> [\"b\"])", "Sun, 06 Nov 1994 08:49:37 GMT"];
+        let values = [
+            "\"a\", W/\"b\" ,c",
+            "*",
+            "(<urn:a> [\"b\"])",
+            "Sun, 06 Nov 1994 08:49:37 GMT",
+        ];
         fuzz(&values, |value| {
-            let Ok(value) = HeaderValue::from_bytes(value) else { return };
+            let Ok(value) = HeaderValue::from_bytes(value) else {
+                return;
+            };
             for name in &names {
                 let headers = HeaderMap::from_iter([(name.clone(), value.clone())]);
                 drop(Conditions::parse(&Method::PUT, &headers));

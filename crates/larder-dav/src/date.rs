@@ -6,8 +6,9 @@ use jiff::tz::Offset;
 use larder_core::Timestamp;
 
 const DAYS: [&[u8; 3]; 7] = [b"Mon", b"Tue", b"Wed", b"Thu", b"Fri", b"Sat", b"Sun"];
-const MONTHS: [&[u8; 3]; 12] =
-    [b"Jan", b"Feb", b"Mar", b"Apr", b"May", b"Jun", b"Jul", b"Aug", b"Sep", b"Oct", b"Nov", b"Dec"];
+const MONTHS: [&[u8; 3]; 12] = [
+    b"Jan", b"Feb", b"Mar", b"Apr", b"May", b"Jun", b"Jul", b"Aug", b"Sep", b"Oct", b"Nov", b"Dec",
+];
 
 /// Converts Unix seconds, within the range of a [`Timestamp`], to a calendar date and time.
 fn civil(secs: i64) -> DateTime {
@@ -68,7 +69,10 @@ pub(crate) fn parse_http(text: &str) -> Option<Timestamp> {
 
 /// Returns the Unix time of an HTTP date. Source: RFC 9110 § 5.6.7.
 pub(crate) fn parse_secs(text: &str) -> Option<i64> {
-    let parts: Vec<&str> = text.split([' ', ',', '-']).filter(|part| !part.is_empty()).collect();
+    let parts: Vec<&str> = text
+        .split([' ', ',', '-'])
+        .filter(|part| !part.is_empty())
+        .collect();
     let (day, month, year, time_of_day) = match parts[..] {
         // `Sun, 06 Nov 1994 08:49:37 GMT` and `Sunday, 06-Nov-94 08:49:37 GMT`.
         [_, day, month, year, time_of_day, "GMT"] => (day, month, year, time_of_day),
@@ -76,10 +80,15 @@ pub(crate) fn parse_secs(text: &str) -> Option<i64> {
         [_, month, day, time_of_day, year] => (day, month, year, time_of_day),
         _ => return None,
     };
-    if !DAYS.iter().any(|name| parts[0].as_bytes().starts_with(&name[..])) {
+    if !DAYS
+        .iter()
+        .any(|name| parts[0].as_bytes().starts_with(&name[..]))
+    {
         return None;
     }
-    let month = MONTHS.iter().position(|name| name[..] == *month.as_bytes())?;
+    let month = MONTHS
+        .iter()
+        .position(|name| name[..] == *month.as_bytes())?;
     let year = match (year.len(), parse_number(year)?) {
         (2, year) => year + if year < 70 { 2000 } else { 1900 },
         (_, year) => year,
@@ -96,9 +105,18 @@ pub(crate) fn parse_secs(text: &str) -> Option<i64> {
     {
         return None;
     }
-    let day =
-        jiff::civil::Date::new(year as i16, month as i8 + 1, parse_number(day)?.try_into().ok()?).ok()?;
-    Some(day.duration_since(jiff::civil::date(1970, 1, 1)).as_secs() + hour * 3600 + minute * 60 + second)
+    let day = jiff::civil::Date::new(
+        year as i16,
+        month as i8 + 1,
+        parse_number(day)?.try_into().ok()?,
+    )
+    .ok()?;
+    Some(
+        day.duration_since(jiff::civil::date(1970, 1, 1)).as_secs()
+            + hour * 3600
+            + minute * 60
+            + second,
+    )
 }
 
 /// Parses at most four digits.
@@ -120,9 +138,15 @@ mod tests {
 
     #[test]
     fn dates_are_written_as_in_the_rfc() {
-        assert_eq!(text(write_http, 784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(
+            text(write_http, 784_111_777),
+            "Sun, 06 Nov 1994 08:49:37 GMT"
+        );
         assert_eq!(text(write_rfc3339, 784_111_777), "1994-11-06T08:49:37Z");
-        assert_eq!(text(write_http, 951_782_400), "Tue, 29 Feb 2000 00:00:00 GMT");
+        assert_eq!(
+            text(write_http, 951_782_400),
+            "Tue, 29 Feb 2000 00:00:00 GMT"
+        );
         assert_eq!(text(write_rfc3339, -1), "1969-12-31T23:59:59Z");
     }
 
@@ -130,7 +154,11 @@ mod tests {
     fn http_dates_round_trip() {
         // From 1677 to 2262, the range of a timestamp.
         for secs in (-9_223_372_036..=9_223_372_036).step_by(86_400 * 50 + 12_345) {
-            assert_eq!(parse_http(&text(write_http, secs)), Some(Timestamp::new(secs, 0)), "{secs}");
+            assert_eq!(
+                parse_http(&text(write_http, secs)),
+                Some(Timestamp::new(secs, 0)),
+                "{secs}"
+            );
         }
     }
 
@@ -144,9 +172,18 @@ mod tests {
         ] {
             assert_eq!(parse_secs(form), Some(784_111_777), "{form}");
         }
-        assert_eq!(parse_secs("Mon, 01 Jan 1601 00:00:00 GMT"), Some(-11_644_473_600));
-        assert_eq!(parse_http("Mon, 01 Jan 1601 00:00:00 GMT"), Some(Timestamp(i64::MIN)));
-        assert_eq!(parse_secs("Tue, 29 Feb 2000 23:59:60 GMT"), Some(951_868_800));
+        assert_eq!(
+            parse_secs("Mon, 01 Jan 1601 00:00:00 GMT"),
+            Some(-11_644_473_600)
+        );
+        assert_eq!(
+            parse_http("Mon, 01 Jan 1601 00:00:00 GMT"),
+            Some(Timestamp(i64::MIN))
+        );
+        assert_eq!(
+            parse_secs("Tue, 29 Feb 2000 23:59:60 GMT"),
+            Some(951_868_800)
+        );
         for bad in [
             "",
             "yesterday",
@@ -169,8 +206,11 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let forms =
-            ["Sun, 06 Nov 1994 08:49:37 GMT", "Sunday, 06-Nov-94 08:49:37 GMT", "Sun Nov  6 08:49:37 1994"];
+        let forms = [
+            "Sun, 06 Nov 1994 08:49:37 GMT",
+            "Sunday, 06-Nov-94 08:49:37 GMT",
+            "Sun Nov  6 08:49:37 1994",
+        ];
         fuzz_text(&forms, parse_http);
     }
 }

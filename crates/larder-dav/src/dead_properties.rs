@@ -59,8 +59,17 @@ pub(crate) fn names(drive: &Drive, node: NodeId) -> Result<Vec<PropName>> {
 /// Returns the total size of a node's dead properties in bytes, including their names.
 pub(crate) fn total_bytes(drive: &Drive, node: NodeId) -> Result<usize> {
     let mut total_bytes = 0;
-    for key in drive.catalog().xattrs(node)?.iter().filter(|key| key.starts_with(b"dav.")) {
-        total_bytes += key.len() + drive.catalog().xattr(node, key).map_or(0, |value| value.len());
+    for key in drive
+        .catalog()
+        .xattrs(node)?
+        .iter()
+        .filter(|key| key.starts_with(b"dav."))
+    {
+        total_bytes += key.len()
+            + drive
+                .catalog()
+                .xattr(node, key)
+                .map_or(0, |value| value.len());
     }
     Ok(total_bytes)
 }
@@ -75,9 +84,13 @@ mod tests {
             let property = PropName::new(ns, local).expect("the name is valid");
             assert_eq!(name(&key(&property)), Some(property));
         }
-        for forged in
-            ["dav.{u}", "dav.{u}x><y", "dav.{u}a:b", "dav.{\u{1}}x", "dav.{http://www.w3.org/2000/xmlns/}x"]
-        {
+        for forged in [
+            "dav.{u}",
+            "dav.{u}x><y",
+            "dav.{u}a:b",
+            "dav.{\u{1}}x",
+            "dav.{http://www.w3.org/2000/xmlns/}x",
+        ] {
             assert_eq!(name(forged.as_bytes()), None, "{forged}");
         }
         assert_eq!(name(b"user.other"), None);

@@ -58,7 +58,9 @@ impl HistoryTarget {
     pub fn file_id(self) -> Option<u64> {
         match self {
             Self::Trash => None,
-            Self::Deleted(id) | Self::Versions(id) | Self::Version(id, _) | Self::Current(id) => Some(id),
+            Self::Deleted(id) | Self::Versions(id) | Self::Version(id, _) | Self::Current(id) => {
+                Some(id)
+            }
         }
     }
 }
@@ -77,16 +79,29 @@ pub fn file_id_from_node(node: NodeId, id_offset: u64) -> u64 {
 impl DavService {
     /// Returns a copy of this service that serves Nextcloud clients under `prefix`.
     pub fn for_nextcloud(&self, prefix: String, fingerprint: &str) -> Self {
-        let dialect = Dialect::Nextcloud { fingerprint: fingerprint.to_owned(), history: self.0.history() };
-        self.with_settings(DavSettings { prefix, dialect, ..DavSettings::clone(&self.0.settings) })
+        let dialect = Dialect::Nextcloud {
+            fingerprint: fingerprint.to_owned(),
+            history: self.0.history(),
+        };
+        self.with_settings(DavSettings {
+            prefix,
+            dialect,
+            ..DavSettings::clone(&self.0.settings)
+        })
     }
 
     /// Returns a copy of this service that handles a Nextcloud client's requests for the history item
     /// `target`. Requests cover all of the service's projects, or only the first project if `target` names a
     /// file.
     pub fn for_history(&self, target: HistoryTarget) -> Self {
-        let dialect = Dialect::Nextcloud { fingerprint: String::new(), history: Some(target) };
-        self.with_settings(DavSettings { dialect, ..DavSettings::clone(&self.0.settings) })
+        let dialect = Dialect::Nextcloud {
+            fingerprint: String::new(),
+            history: Some(target),
+        };
+        self.with_settings(DavSettings {
+            dialect,
+            ..DavSettings::clone(&self.0.settings)
+        })
     }
 
     /// Returns a copy of this service for a client that reaches the server under the path prefix `base`.
@@ -94,11 +109,21 @@ impl DavService {
         if base.is_empty() {
             return self;
         }
-        self.with_settings(DavSettings { base_path: base.to_owned(), ..DavSettings::clone(&self.0.settings) })
+        self.with_settings(DavSettings {
+            base_path: base.to_owned(),
+            ..DavSettings::clone(&self.0.settings)
+        })
     }
 
     fn with_settings(&self, settings: DavSettings) -> Self {
-        let Service { drive, project, drives, root, pool, .. } = &*self.0;
+        let Service {
+            drive,
+            project,
+            drives,
+            root,
+            pool,
+            ..
+        } = &*self.0;
         Self(Arc::new(Service {
             drive: drive.clone(),
             project: *project,
@@ -139,7 +164,12 @@ impl Service {
             return conditions::etag(node);
         }
         let root = node.manifest_root()?;
-        Some(format!("\"{:x}-{}-{:x}\"", node.id.0, root.etag(), node.mtime.0))
+        Some(format!(
+            "\"{:x}-{}-{:x}\"",
+            node.id.0,
+            root.etag(),
+            node.mtime.0
+        ))
     }
 
     /// Returns a folder's entity tag, which depends on whether the user may write. Clients notice changed
@@ -148,7 +178,10 @@ impl Service {
         let change_tokens = self.drive.change_tokens(&[folder])?;
         let permission = if may_write { "w" } else { "r" };
         let rules = rules_version(&self.drive);
-        Ok(format!("\"{:x}{permission}{rules:x}\"", change_tokens.first().copied().unwrap_or_default()))
+        Ok(format!(
+            "\"{:x}{permission}{rules:x}\"",
+            change_tokens.first().copied().unwrap_or_default()
+        ))
     }
 
     /// Returns the entity tag of the list of projects.
@@ -162,9 +195,14 @@ impl Service {
             hash.update([u8::from(project.role != Role::Viewer)]);
             hash.update(rules_version(drive).to_be_bytes());
             let change_tokens = drive.change_tokens(&[NodeId::ROOT])?;
-            change_tokens.iter().for_each(|token| hash.update(token.to_be_bytes()));
+            change_tokens
+                .iter()
+                .for_each(|token| hash.update(token.to_be_bytes()));
         }
-        Ok(format!("\"{}\"", hex::encode(&hash.finalize()[..LIST_TAG_BYTES])))
+        Ok(format!(
+            "\"{}\"",
+            hex::encode(&hash.finalize()[..LIST_TAG_BYTES])
+        ))
     }
 
     /// Returns the file ID of a node in this project. The ID is unique across projects.
@@ -178,13 +216,19 @@ impl Service {
     }
 
     fn id_offset(&self) -> u64 {
-        self.settings.projects.get(self.project).map_or(0, |project| project.id_offset)
+        self.settings
+            .projects
+            .get(self.project)
+            .map_or(0, |project| project.id_offset)
     }
 
     /// Adds the headers that identify a file or folder, for clients of Nextcloud.
     pub(crate) fn add_id_headers(&self, headers: &mut HeaderMap, node: NodeId) {
         if self.is_nextcloud() {
-            headers.insert("oc-fileid", header_value(&textual_file_id(self.file_id(node))));
+            headers.insert(
+                "oc-fileid",
+                header_value(&textual_file_id(self.file_id(node))),
+            );
         }
     }
 
@@ -201,13 +245,20 @@ impl Service {
     /// Adds the headers that identify the version of a file that a client has just uploaded.
     pub(crate) fn add_upload_headers(&self, headers: &mut HeaderMap, stored: &Published) {
         let current_tag = || {
-            let node =
-                self.drive.node(stored.id).ok().filter(|node| node.manifest_root() == Some(&stored.root))?;
+            let node = self
+                .drive
+                .node(stored.id)
+                .ok()
+                .filter(|node| node.manifest_root() == Some(&stored.root))?;
             self.etag(&node)
         };
         // If another client has replaced the content in the meantime, fall back to the plain content tag. It
         // matches no file's Nextcloud tag, so the client downloads the new content.
-        let tag = if self.is_nextcloud() { current_tag() } else { None };
+        let tag = if self.is_nextcloud() {
+            current_tag()
+        } else {
+            None
+        };
         let tag = tag.unwrap_or_else(|| conditions::tag(&stored.root));
         self.add_version_headers(headers, stored.id, &tag);
     }
@@ -215,7 +266,9 @@ impl Service {
 
 /// Returns the version of the drive's rules for hiding files, or 0 if the drive has no such rules.
 fn rules_version(drive: &Drive) -> u64 {
-    drive.placements().map_or(0, |placements| placements.current().record.version)
+    drive
+        .placements()
+        .map_or(0, |placements| placements.current().record.version)
 }
 
 /// Returns the textual ID used by Nextcloud clients: the number padded to eight digits, followed by the

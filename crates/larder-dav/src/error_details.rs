@@ -21,13 +21,18 @@ pub(crate) async fn add_details(failure: Failure, call: &Arc<DavCall>) -> Failur
         // Source: RFC 4918 § 16, lock-token-submitted.
         StatusCode::LOCKED => {
             let urls = changed_urls(call);
-            let fallback_href = urls.first().unwrap_or(&call.url).href(&call.service.settings, false);
+            let fallback_href = urls
+                .first()
+                .unwrap_or(&call.url)
+                .href(&call.service.settings, false);
             let queue = call.queue.clone();
             let call = call.clone();
             // The request stays rejected even if the lock has been released in the meantime.
             let lock_href = queue.call(move || find_lock(&call, &urls)).await;
-            let lock_href =
-                lock_href.ok().flatten().filter(|href| href.len() <= lock_xml::MAX_ROOT_HREF_BYTES);
+            let lock_href = lock_href
+                .ok()
+                .flatten()
+                .filter(|href| href.len() <= lock_xml::MAX_ROOT_HREF_BYTES);
             failure.href(lock_href.unwrap_or(fallback_href))
         }
         _ => failure,
@@ -36,7 +41,11 @@ pub(crate) async fn add_details(failure: Failure, call: &Arc<DavCall>) -> Failur
 
 /// Returns the URLs of the resources that the request modifies. COPY does not modify its source.
 fn changed_urls(call: &DavCall) -> Vec<ParsedUrl> {
-    let destination = call.header_text("destination").ok().flatten().and_then(|url| call.parse_own_url(url));
+    let destination = call
+        .header_text("destination")
+        .ok()
+        .flatten()
+        .and_then(|url| call.parse_own_url(url));
     let source = (call.method().as_str() != "COPY").then(|| call.url.clone());
     source.into_iter().chain(destination).collect()
 }
@@ -59,7 +68,12 @@ fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fail
     let mut in_use = None;
     for url in urls {
         let service = call.service.clone().for_url(url);
-        let folder = |node| ChangedNode { service: service.clone(), node, is_recursive: false, href: None };
+        let folder = |node| ChangedNode {
+            service: service.clone(),
+            node,
+            is_recursive: false,
+            href: None,
+        };
         match url.resolve(&service, &call.lookup_budget, FinalSymlink::Keep)? {
             Resolved::Found(FoundNode { node, entry }) => {
                 let href = || url.href(&service.settings, false);
@@ -67,7 +81,11 @@ fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fail
                     in_use = Some(href());
                 }
                 let href = (node.nlink > 1 && !node.is_folder()).then(href);
-                changed.push(ChangedNode { is_recursive: true, href, ..folder(node.id) });
+                changed.push(ChangedNode {
+                    is_recursive: true,
+                    href,
+                    ..folder(node.id)
+                });
                 changed.extend(entry.map(|(parent, _)| folder(parent)));
             }
             Resolved::Vacant { parent, .. } => changed.push(folder(parent)),
@@ -76,8 +94,20 @@ fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fail
     }
     // Look for a lock that blocks the request despite its submitted tokens first, because a lock whose token
     // was submitted is unlikely to be the cause. Only then consider all locks.
-    for actor in [call.actor(), Actor { lock_tokens: Vec::new(), ..call.actor() }] {
-        for ChangedNode { service, node, is_recursive, href } in &changed {
+    for actor in [
+        call.actor(),
+        Actor {
+            lock_tokens: Vec::new(),
+            ..call.actor()
+        },
+    ] {
+        for ChangedNode {
+            service,
+            node,
+            is_recursive,
+            href,
+        } in &changed
+        {
             let drive = &service.drive;
             if let Some(root) = drive.locks().blocking_root(&actor, *node, *is_recursive)? {
                 return match href {

@@ -42,7 +42,11 @@ impl Conditions {
         if let Some(unwanted) = &self.if_none_match {
             let tag = tag();
             if unwanted.matches(exists, tag.as_deref()) {
-                return Err(if is_read { not_modified(tag) } else { precondition_failed("If-None-Match") });
+                return Err(if is_read {
+                    not_modified(tag)
+                } else {
+                    precondition_failed("If-None-Match")
+                });
             }
         } else if let (Some(since), Some(node), true) = (self.if_modified_since, node, is_read)
             && node.mtime.secs() <= since.secs()
@@ -58,7 +62,11 @@ impl Conditions {
     /// 412 or 304.
     pub(crate) fn check_tag(&self, tag: &str) -> Result<(), Failure> {
         let matches_tag = |tags: &Tags| tags.matches(true, Some(tag));
-        if self.if_match.as_ref().is_some_and(|wanted| !matches_tag(wanted)) {
+        if self
+            .if_match
+            .as_ref()
+            .is_some_and(|wanted| !matches_tag(wanted))
+        {
             return Err(precondition_failed("If-Match"));
         }
         if self.if_none_match.as_ref().is_some_and(matches_tag) {
@@ -72,8 +80,14 @@ impl Conditions {
     fn any_list_holds(&self, call: &DavCall, request_target: &Resolved) -> Result<bool, Failure> {
         let mut tokens: HashMap<Option<&str>, Vec<&str>> = HashMap::new();
         for list in &self.if_lists {
-            let named = list.conditions.iter().filter_map(|condition| condition.test.token());
-            tokens.entry(list.resource_url.as_deref()).or_default().extend(named);
+            let named = list
+                .conditions
+                .iter()
+                .filter_map(|condition| condition.test.token());
+            tokens
+                .entry(list.resource_url.as_deref())
+                .or_default()
+                .extend(named);
         }
         let mut states = HashMap::new();
         for list in &self.if_lists {
@@ -87,14 +101,19 @@ impl Conditions {
                         Some(url) => {
                             let named = resolve_resource(call, url)?;
                             named
-                                .map(|(service, found)| ResourceState::read(&service, &found, &tokens))
+                                .map(|(service, found)| {
+                                    ResourceState::read(&service, &found, &tokens)
+                                })
                                 .transpose()?
                         }
                     })
                 }
             };
             let Some(state) = state else { continue };
-            if list.conditions.iter().all(|condition| state.matches(&condition.test) != condition.is_negated)
+            if list
+                .conditions
+                .iter()
+                .all(|condition| state.matches(&condition.test) != condition.is_negated)
             {
                 return Ok(true);
             }
@@ -105,13 +124,21 @@ impl Conditions {
 
 /// Resolves the URL that a list in the If header is tagged with, and returns the resource together with the
 /// service for its project. Returns `None` for a resource that is not on this server.
-fn resolve_resource(call: &DavCall, url: &str) -> Result<Option<(Arc<Service>, Resolved)>, Failure> {
-    let Some(parsed_url) = call.parse_own_url(url) else { return Ok(None) };
+fn resolve_resource(
+    call: &DavCall,
+    url: &str,
+) -> Result<Option<(Arc<Service>, Resolved)>, Failure> {
+    let Some(parsed_url) = call.parse_own_url(url) else {
+        return Ok(None);
+    };
     match parsed_url.resolve(&call.service, &call.lookup_budget, FinalSymlink::Follow) {
         Ok(resolved) => Ok(Some((call.service.clone().for_url(&parsed_url), resolved))),
         Err(error)
             if call.lookup_budget.is_exhausted()
-                || matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutOfMemory) =>
+                || matches!(
+                    error.kind(),
+                    ErrorKind::Unavailable | ErrorKind::OutOfMemory
+                ) =>
         {
             Err(error.into())
         }
@@ -135,7 +162,10 @@ impl ResourceState {
             Resolved::Vacant { parent, .. } => (None, covering(*parent, true)?),
             Resolved::ProjectList | Resolved::MissingParent => (None, Vec::new()),
         };
-        Ok(Self { tag, covering_tokens: covering_tokens.into_iter().collect() })
+        Ok(Self {
+            tag,
+            covering_tokens: covering_tokens.into_iter().collect(),
+        })
     }
 
     fn matches(&self, test: &Test) -> bool {
@@ -147,7 +177,10 @@ impl ResourceState {
 }
 
 fn precondition_failed(header: &str) -> Failure {
-    Failure::new(StatusCode::PRECONDITION_FAILED, format!("precondition failed: {header}"))
+    Failure::new(
+        StatusCode::PRECONDITION_FAILED,
+        format!("precondition failed: {header}"),
+    )
 }
 
 fn not_modified(tag: Option<String>) -> Failure {

@@ -66,7 +66,8 @@ impl Failure {
         let message = format!("range is beyond the end: the size is {size} bytes");
         let content_range =
             HeaderValue::try_from(format!("bytes */{size}")).expect("a number is a valid value");
-        Self::new(StatusCode::RANGE_NOT_SATISFIABLE, message).header(header::CONTENT_RANGE, content_range)
+        Self::new(StatusCode::RANGE_NOT_SATISFIABLE, message)
+            .header(header::CONTENT_RANGE, content_range)
     }
 
     /// Adds the precondition or postcondition element of RFC 4918 § 16.
@@ -88,7 +89,10 @@ impl Failure {
 
     /// Replaces the message sent to the client. The original cause is still logged.
     pub(crate) fn with_message(self, message: &str) -> Self {
-        Self { message: message.to_owned(), ..self }
+        Self {
+            message: message.to_owned(),
+            ..self
+        }
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -120,13 +124,19 @@ impl Failure {
         }
         let mut response = Body::empty_response(self.status);
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
-            response.extensions_mut().insert(Reason(self.message.clone()));
+            response
+                .extensions_mut()
+                .insert(Reason(self.message.clone()));
         }
         if let Some(code) = self.code {
             response.extensions_mut().insert(code);
         }
         let headers = response.headers_mut();
-        headers.extend(self.headers.into_iter().map(|(name, value)| (Some(name), value)));
+        headers.extend(
+            self.headers
+                .into_iter()
+                .map(|(name, value)| (Some(name), value)),
+        );
         if self.status == StatusCode::NOT_MODIFIED {
             return response;
         }
@@ -144,7 +154,10 @@ impl Failure {
                 }
                 ("application/xml; charset=utf-8", out.finish())
             }
-            None => ("text/plain; charset=utf-8", format!("{}\n", self.message).into()),
+            None => (
+                "text/plain; charset=utf-8",
+                format!("{}\n", self.message).into(),
+            ),
         };
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         *response.body_mut() = Body::whole(text);
@@ -162,27 +175,41 @@ impl From<Error> for Failure {
             ErrorKind::Denied | ErrorKind::ReadOnly => StatusCode::FORBIDDEN,
             ErrorKind::Locked => StatusCode::LOCKED,
             ErrorKind::Conflict => StatusCode::PRECONDITION_FAILED,
-            ErrorKind::NoSpace | ErrorKind::QuotaExceeded | ErrorKind::TooLarge | ErrorKind::TooManyLinks => {
-                StatusCode::INSUFFICIENT_STORAGE
-            }
+            ErrorKind::NoSpace
+            | ErrorKind::QuotaExceeded
+            | ErrorKind::TooLarge
+            | ErrorKind::TooManyLinks => StatusCode::INSUFFICIENT_STORAGE,
             ErrorKind::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             ErrorKind::Unavailable | ErrorKind::OutOfMemory => StatusCode::SERVICE_UNAVAILABLE,
             ErrorKind::Corrupt | ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             ErrorKind::Unsupported => StatusCode::NOT_IMPLEMENTED,
         };
         // The hint is meant for the administrator, but the user can pass it on.
-        let hint = error.hint().filter(|_| status == StatusCode::INTERNAL_SERVER_ERROR);
+        let hint = error
+            .hint()
+            .filter(|_| status == StatusCode::INTERNAL_SERVER_ERROR);
         let hint = hint.map(|hint| format!(": {hint}")).unwrap_or_default();
         let cause = status.is_server_error().then(|| format!("{error}{hint}"));
-        let message = if cause.is_some() { format!("{}{hint}", error.message()) } else { error.to_string() };
+        let message = if cause.is_some() {
+            format!("{}{hint}", error.message())
+        } else {
+            error.to_string()
+        };
         let is_expected = error.is_hosted_elsewhere() || error.is_over_quota();
-        let failure =
-            Failure { code: Some(error.code()), cause, is_expected, ..Failure::new(status, message) };
+        let failure = Failure {
+            code: Some(error.code()),
+            cause,
+            is_expected,
+            ..Failure::new(status, message)
+        };
         match status {
             StatusCode::PRECONDITION_FAILED => failure.concurrent_change(),
             StatusCode::LOCKED => failure.condition("D:lock-token-submitted"),
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                let wait_s = error.retry_after().map_or(0, |wait| wait.as_secs()).max(MIN_RETRY_AFTER_S);
+                let wait_s = error
+                    .retry_after()
+                    .map_or(0, |wait| wait.as_secs())
+                    .max(MIN_RETRY_AFTER_S);
                 failure.header(header::RETRY_AFTER, wait_s.into())
             }
             _ => failure,
@@ -198,33 +225,57 @@ mod tests {
 
     #[test]
     fn failed_request_is_logged_with_its_path() {
-        let request = http::Request::delete("/dav/home/f?query").body(()).expect("the request is valid");
+        let request = http::Request::delete("/dav/home/f?query")
+            .body(())
+            .expect("the request is valid");
         let request_line = RequestLine::from_request(&request.into_parts().0);
         let failure = Failure::from(Error::corrupt("damaged record"));
         let log = capture_logs(Level::WARN, || drop(failure.into_response(&request_line)));
-        assert!(log.contains(r#"method=DELETE path="/dav/home/f" status=500"#), "{log}");
+        assert!(
+            log.contains(r#"method=DELETE path="/dav/home/f" status=500"#),
+            "{log}"
+        );
     }
 
     #[test]
     fn error_sources_are_logged_but_not_sent() {
-        let request = http::Request::get("/dav/home/f").body(()).expect("the request is valid");
+        let request = http::Request::get("/dav/home/f")
+            .body(())
+            .expect("the request is valid");
         let request_line = RequestLine::from_request(&request.into_parts().0);
-        let failure = Failure::from(Error::corrupt("damaged chunk").with_source("/srv/larder/segments/7"));
+        let failure =
+            Failure::from(Error::corrupt("damaged chunk").with_source("/srv/larder/segments/7"));
         assert!(failure.message.starts_with("damaged chunk") && !failure.message.contains("/srv"));
         let log = capture_logs(Level::WARN, || drop(failure.into_response(&request_line)));
-        assert!(log.contains("damaged chunk: /srv/larder/segments/7"), "{log}");
+        assert!(
+            log.contains("damaged chunk: /srv/larder/segments/7"),
+            "{log}"
+        );
     }
 
     #[test]
     fn only_server_faults_log_warnings() {
-        let request = http::Request::put("/dav/home/f").body(()).expect("the request is valid");
+        let request = http::Request::put("/dav/home/f")
+            .body(())
+            .expect("the request is valid");
         let request_line = RequestLine::from_request(&request.into_parts().0);
         let log = |error: Error| {
-            capture_logs(Level::WARN, || drop(Failure::from(error).into_response(&request_line)))
+            capture_logs(Level::WARN, || {
+                drop(Failure::from(error).into_response(&request_line))
+            })
         };
-        assert_eq!(log(Error::unavailable("its owner has paused").hosted_elsewhere()), "");
-        assert_eq!(log(Error::new(ErrorKind::QuotaExceeded, "the quota is 1 byte")), "");
-        assert_ne!(log(Error::new(ErrorKind::QuotaExceeded, "that of the disk").with_source("EDQUOT")), "");
+        assert_eq!(
+            log(Error::unavailable("its owner has paused").hosted_elsewhere()),
+            ""
+        );
+        assert_eq!(
+            log(Error::new(ErrorKind::QuotaExceeded, "the quota is 1 byte")),
+            ""
+        );
+        assert_ne!(
+            log(Error::new(ErrorKind::QuotaExceeded, "that of the disk").with_source("EDQUOT")),
+            ""
+        );
     }
 
     #[test]
@@ -249,7 +300,11 @@ mod tests {
             (ErrorKind::Internal, 500),
             (ErrorKind::Unsupported, 501),
         ] {
-            assert_eq!(Failure::from(Error::new(kind, "x")).status(), status, "{kind:?}");
+            assert_eq!(
+                Failure::from(Error::new(kind, "x")).status(),
+                status,
+                "{kind:?}"
+            );
         }
     }
 }

@@ -72,7 +72,11 @@ pub(crate) fn parse(value: &[u8]) -> Result<Vec<List>, Failure> {
         }
         rest = rest.trim_start();
     }
-    if needs_list { Err(invalid()) } else { Ok(lists) }
+    if needs_list {
+        Err(invalid())
+    } else {
+        Ok(lists)
+    }
 }
 
 fn parse_list(rest: &mut &str, resource_url: Option<String>) -> Result<List, Failure> {
@@ -84,7 +88,9 @@ fn parse_list(rest: &mut &str, resource_url: Option<String>) -> Result<List, Fai
             *rest = after;
             break;
         }
-        let is_negated = rest.get(..3).is_some_and(|word| word.eq_ignore_ascii_case("not"));
+        let is_negated = rest
+            .get(..3)
+            .is_some_and(|word| word.eq_ignore_ascii_case("not"));
         if is_negated {
             *rest = rest[3..].trim_start();
         }
@@ -98,7 +104,14 @@ fn parse_list(rest: &mut &str, resource_url: Option<String>) -> Result<List, Fai
         }
         conditions.push(Condition { is_negated, test });
     }
-    if conditions.is_empty() { Err(invalid()) } else { Ok(List { resource_url, conditions }) }
+    if conditions.is_empty() {
+        Err(invalid())
+    } else {
+        Ok(List {
+            resource_url,
+            conditions,
+        })
+    }
 }
 
 fn take_delimited(rest: &mut &str, open: char, close: char) -> Result<String, Failure> {
@@ -117,7 +130,10 @@ fn take_delimited(rest: &mut &str, open: char, close: char) -> Result<String, Fa
 fn entity_tag(rest: &mut &str) -> Result<String, Failure> {
     let inner = rest.strip_prefix('[').ok_or_else(invalid)?.trim_start();
     let quoted = inner.strip_prefix("W/").unwrap_or(inner);
-    let (opaque, after) = quoted.strip_prefix('"').and_then(|tag| tag.split_once('"')).ok_or_else(invalid)?;
+    let (opaque, after) = quoted
+        .strip_prefix('"')
+        .and_then(|tag| tag.split_once('"'))
+        .ok_or_else(invalid)?;
     *rest = after.trim_start().strip_prefix(']').ok_or_else(invalid)?;
     Ok(original_tag(opaque))
 }
@@ -126,7 +142,9 @@ fn entity_tag(rest: &mut &str) -> Result<String, Failure> {
 /// weakens its tag or appends the coding, and clients send back the modified tag. This server never issues
 /// such tags itself, so they cannot refer to different content.
 pub(crate) fn original_tag(opaque: &str) -> String {
-    let stripped = CODING_SUFFIXES.iter().find_map(|coding| opaque.strip_suffix(coding));
+    let stripped = CODING_SUFFIXES
+        .iter()
+        .find_map(|coding| opaque.strip_suffix(coding));
     ["\"", stripped.unwrap_or(opaque), "\""].concat()
 }
 
@@ -171,7 +189,10 @@ mod tests {
     fn parses_the_rfc_examples() {
         let lists = parse(b"(<urn:uuid:1> [\"I am an ETag\"]) ([\"I am another ETag\"])")
             .expect("the header is valid");
-        assert_eq!(lists[1].conditions[0].test, Test::EntityTag("\"I am another ETag\"".to_owned()));
+        assert_eq!(
+            lists[1].conditions[0].test,
+            Test::EntityTag("\"I am another ETag\"".to_owned())
+        );
         let lists = parse(b"(Not <urn:uuid:1> <urn:uuid:2>)").expect("the header is valid");
         assert_eq!(lists[0].conditions.len(), 2);
         assert!(lists[0].conditions[0].is_negated && !lists[0].conditions[1].is_negated);
@@ -179,13 +200,20 @@ mod tests {
             .expect("the header is valid");
         assert_eq!(lists.len(), 3);
         assert_eq!(lists[1].resource_url.as_deref(), Some("/r1"));
-        assert_eq!(lists[2].conditions[0].test, Test::EntityTag("\"c\"".to_owned()));
+        assert_eq!(
+            lists[2].conditions[0].test,
+            Test::EntityTag("\"c\"".to_owned())
+        );
     }
 
     #[test]
     fn resource_url_may_contain_parentheses() {
-        let lists = parse(b"<http://h/dav/home/a%20(1).odt> (<urn:uuid:1>)").expect("the header is valid");
-        assert_eq!(lists[0].resource_url.as_deref(), Some("http://h/dav/home/a%20(1).odt"));
+        let lists =
+            parse(b"<http://h/dav/home/a%20(1).odt> (<urn:uuid:1>)").expect("the header is valid");
+        assert_eq!(
+            lists[0].resource_url.as_deref(),
+            Some("http://h/dav/home/a%20(1).odt")
+        );
         assert_eq!(lists[0].conditions[0].test.token(), Some("urn:uuid:1"));
     }
 
@@ -194,7 +222,13 @@ mod tests {
         let value = "</r1> (<urn:uuid:1> [W/\"a\"]) (Not [\"b\"])\t<http://h/r2> ([\"c\"])";
         fuzz(&[value, "(Not <urn:uuid:1> <urn:uuid:2>)"], |value| {
             let lists = parse(value).unwrap_or_default();
-            assert!(lists.iter().map(|list| list.conditions.len()).sum::<usize>() <= MAX_CONDITIONS);
+            assert!(
+                lists
+                    .iter()
+                    .map(|list| list.conditions.len())
+                    .sum::<usize>()
+                    <= MAX_CONDITIONS
+            );
         });
     }
 }

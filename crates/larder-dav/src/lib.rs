@@ -147,7 +147,12 @@ impl DavSettings {
         Self {
             prefix: "/dav".to_owned(),
             base_path: String::new(),
-            projects: vec![DavProject { name, role: Role::Owner, id_offset: 0, audience: Audience::Member }],
+            projects: vec![DavProject {
+                name,
+                role: Role::Owner,
+                id_offset: 0,
+                audience: Audience::Member,
+            }],
             uid,
             gid,
             random,
@@ -215,8 +220,11 @@ impl Service {
 
     /// Returns the effective role of `user` in the project that the request targets.
     pub(crate) fn role(&self, user: &User) -> Role {
-        let project_role =
-            self.settings.projects.get(self.project).map_or(Role::Viewer, |project| project.role);
+        let project_role = self
+            .settings
+            .projects
+            .get(self.project)
+            .map_or(Role::Viewer, |project| project.role);
         match (user.role, project_role) {
             (Role::Viewer, _) | (_, Role::Viewer) => Role::Viewer,
             (Role::Editor, _) | (_, Role::Editor) => Role::Editor,
@@ -231,7 +239,14 @@ impl DavService {
         let pool = FairPool::new(settings.max_threads, settings.budget.clone());
         let drives = settings.projects.iter().map(|_| drive.clone()).collect();
         let settings = Arc::new(settings);
-        Self(Arc::new(Service { drive, project: 0, drives, root: NodeId::ROOT, settings, pool }))
+        Self(Arc::new(Service {
+            drive,
+            project: 0,
+            drives,
+            root: NodeId::ROOT,
+            settings,
+            pool,
+        }))
     }
 
     /// Returns the projects that a request names, so that they can be passed to
@@ -251,7 +266,8 @@ impl DavService {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
     {
-        self.handle_with_check(request, user, AccountCheck::default()).await
+        self.handle_with_check(request, user, AccountCheck::default())
+            .await
     }
 
     /// Like [`DavService::handle`], but only for as long as `account_check` passes, that is, while the user
@@ -270,7 +286,12 @@ impl DavService {
         B::Error: Into<BodyError>,
     {
         let (head, body) = request.into_parts();
-        self.response(head, body.map_err(Into::into).boxed_unsync(), user, account_check)
+        self.response(
+            head,
+            body.map_err(Into::into).boxed_unsync(),
+            user,
+            account_check,
+        )
     }
 
     /// Handles a request. The future is boxed so that its code is generated once in this crate rather than in
@@ -289,7 +310,8 @@ impl DavService {
                 Ok(call) => dispatch_with_reservation(call, body).await,
                 Err(failure) => Err(failure),
             };
-            let mut response = result.unwrap_or_else(|failure| failure.into_response(&request_line));
+            let mut response =
+                result.unwrap_or_else(|failure| failure.into_response(&request_line));
             larder_http::pages::harden_file(response.headers_mut());
             response
         })
@@ -298,8 +320,15 @@ impl DavService {
 
 /// Reserves the memory that the request body needs, then handles the request. The reservation is held until
 /// the response starts. A long response then makes its own reservation, which is held until it has been sent.
-async fn dispatch_with_reservation(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
-    let length = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+async fn dispatch_with_reservation(
+    call: Arc<DavCall>,
+    body: Incoming,
+) -> Result<Response<Body>, Failure> {
+    let length = body
+        .size_hint()
+        .upper()
+        .and_then(|bytes| usize::try_from(bytes).ok())
+        .unwrap_or(usize::MAX);
     let bytes = match call.method().as_str() {
         "PUT" | "PATCH" => length.min(BODY_WRITER_BYTES),
         "PROPFIND" | "PROPPATCH" | "MKCOL" | "LOCK" | "REPORT" | "SEARCH" => {
@@ -307,7 +336,11 @@ async fn dispatch_with_reservation(call: Arc<DavCall>, body: Incoming) -> Result
         }
         _ => 0,
     };
-    let reservation = if bytes > 0 { Some(call.queue.reserve(bytes).await?) } else { None };
+    let reservation = if bytes > 0 {
+        Some(call.queue.reserve(bytes).await?)
+    } else {
+        None
+    };
     let result = dispatch(call.clone(), body).await;
     // Release the reservation before making another, because holding one while waiting for the next can
     // deadlock.
@@ -331,8 +364,12 @@ async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, 
         return Box::pin(history::response(call, target, body)).await;
     }
     match call.method().as_str() {
-        "GET" | "HEAD" if archive::is_requested(&call) => Box::pin(archive::handle_requested(&call)).await,
-        "GET" | "HEAD" if restore_point::is_requested(&call) => Box::pin(restore_point::content(&call)).await,
+        "GET" | "HEAD" if archive::is_requested(&call) => {
+            Box::pin(archive::handle_requested(&call)).await
+        }
+        "GET" | "HEAD" if restore_point::is_requested(&call) => {
+            Box::pin(restore_point::content(&call)).await
+        }
         "GET" | "HEAD" => get::get(&call).await,
         "OPTIONS" => Box::pin(options::options(&call)).await,
         "PUT" => Box::pin(put::put(call, body)).await,
@@ -346,13 +383,18 @@ async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, 
         "COPY" | "MOVE" => Box::pin(copy_move::copy_move(call)).await,
         "MKCOL" => Box::pin(mkcol::mkcol(call, body)).await,
         "DELETE" => Box::pin(delete::delete(call)).await,
-        "LOCK" | "UNLOCK" if user_lock::is_requested(&call) => Box::pin(user_lock::response(call)).await,
+        "LOCK" | "UNLOCK" if user_lock::is_requested(&call) => {
+            Box::pin(user_lock::response(call)).await
+        }
         "LOCK" => Box::pin(locking::lock(call, body)).await,
         "UNLOCK" => Box::pin(locking::unlock(call)).await,
         "POST" | "REPORT" | "TRACE" | "CONNECT" | "SEARCH" | "ACL" | "MKCALENDAR" => {
             Err(options::not_allowed(&call))
         }
-        other => Err(Failure::new(StatusCode::NOT_IMPLEMENTED, format!("unsupported method {other}"))),
+        other => Err(Failure::new(
+            StatusCode::NOT_IMPLEMENTED,
+            format!("unsupported method {other}"),
+        )),
     }
 }
 
@@ -363,8 +405,11 @@ async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, 
 async fn read_xml_body(mut body: Incoming) -> Result<Vec<u8>, Failure> {
     let mut out = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
-        let Ok(data) = frame.into_data() else { continue };
+        let frame =
+            frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
         if out.len() + data.len() > MAX_XML_BYTES {
             let message = format!("request body exceeds {MAX_XML_BYTES} bytes");
             return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, message));

@@ -22,14 +22,24 @@ pub(crate) struct LookupBudget {
 
 impl Default for LookupBudget {
     fn default() -> Self {
-        Self { remaining: AtomicI64::new(MAX_STEPS), is_inline: AtomicBool::new(false) }
+        Self {
+            remaining: AtomicI64::new(MAX_STEPS),
+            is_inline: AtomicBool::new(false),
+        }
     }
 }
 
 impl LookupBudget {
     /// Resets the budget. `is_small` selects the small one, for lookups on the connection's own thread.
     pub(crate) fn reset(&self, is_small: bool) {
-        self.remaining.store(if is_small { MAX_INLINE_STEPS } else { MAX_STEPS }, Ordering::Relaxed);
+        self.remaining.store(
+            if is_small {
+                MAX_INLINE_STEPS
+            } else {
+                MAX_STEPS
+            },
+            Ordering::Relaxed,
+        );
         self.is_inline.store(is_small, Ordering::Relaxed);
     }
 

@@ -82,7 +82,8 @@ impl OpenFolder {
     /// Drops the unread entries. They are read again when the walk returns to this folder.
     fn drop_unread(&mut self) {
         if let (Some(current_child), false) = (self.current_child.take(), self.page.is_empty()) {
-            (self.after, self.page, self.is_exhausted) = (Some(current_child), VecDeque::new(), false);
+            (self.after, self.page, self.is_exhausted) =
+                (Some(current_child), VecDeque::new(), false);
             self.page_size = SHORT_PAGE_SIZE;
         }
     }
@@ -108,13 +109,20 @@ impl Walk {
     /// Omits symlinks to folders. A client that lists one folder at a time would loop forever if such a link
     /// pointed to an ancestor.
     pub fn without_linked_folders(self) -> Self {
-        Self { shows_linked_folders: false, ..self }
+        Self {
+            shows_linked_folders: false,
+            ..self
+        }
     }
 
     /// Lists the folder as the web app does: in `order`, with folders first, and without Finder's metadata
     /// files. Does not descend into subfolders, and works only on a server.
     pub fn sorted(self, order: SortOrder) -> Self {
-        Self { order: Some(order), recursive: false, ..self }
+        Self {
+            order: Some(order),
+            recursive: false,
+            ..self
+        }
     }
 
     /// Confines symlinks to the folder `root`.
@@ -137,7 +145,9 @@ impl Walk {
             self.enter(folder, name);
         }
         loop {
-            let Some(open) = self.open.last_mut() else { return Ok(WalkStep::End) };
+            let Some(open) = self.open.last_mut() else {
+                return Ok(WalkStep::End);
+            };
             if let Some(DirEntry { name, node }) = open.page.pop_front() {
                 // Symlinks are listed but not entered, because a link to an ancestor would loop forever.
                 if node.is_folder() && self.recursive {
@@ -150,17 +160,28 @@ impl Walk {
             }
             if open.is_exhausted {
                 self.open.pop();
-                self.href.truncate(self.open.last().map_or(0, |open| open.href_len));
+                self.href
+                    .truncate(self.open.last().map_or(0, |open| open.href_len));
                 continue;
             }
             if let Some(order) = self.order {
-                let start = open.cursor.as_deref().map_or(ListStart::First, ListStart::After);
-                let page = self.drive.listing().page(open.folder, order, start, open.page_size)?;
+                let start = open
+                    .cursor
+                    .as_deref()
+                    .map_or(ListStart::First, ListStart::After);
+                let page = self
+                    .drive
+                    .listing()
+                    .page(open.folder, order, start, open.page_size)?;
                 open.is_exhausted = page.next.is_none();
                 (open.page, open.cursor) = (page.items.into(), page.next);
                 continue;
             }
-            open.page = self.drive.tree().list(open.folder, open.after.as_ref(), open.page_size)?.into();
+            open.page = self
+                .drive
+                .tree()
+                .list(open.folder, open.after.as_ref(), open.page_size)?
+                .into();
             open.is_exhausted = open.page.is_empty();
             open.after = open.page.back().map(|listed| listed.name.clone());
         }
@@ -183,12 +204,18 @@ impl Walk {
             return Ok(is_visible(node.kind).then_some(node));
         }
         // Each link has its own lookup budget, because a listing may contain any number of links.
-        let tree = Tree { drive: &self.drive, root: self.root, budget: &LookupBudget::default() };
-        Ok(match tree.walk(folder, std::slice::from_ref(name), FinalSymlink::Follow) {
-            Ok(Resolved::Found(found)) if is_visible(found.node.kind) => {
-                Some(found.node).filter(|node| self.shows_linked_folders || !node.is_folder())
-            }
-            _ => None,
-        })
+        let tree = Tree {
+            drive: &self.drive,
+            root: self.root,
+            budget: &LookupBudget::default(),
+        };
+        Ok(
+            match tree.walk(folder, std::slice::from_ref(name), FinalSymlink::Follow) {
+                Ok(Resolved::Found(found)) if is_visible(found.node.kind) => {
+                    Some(found.node).filter(|node| self.shows_linked_folders || !node.is_folder())
+                }
+                _ => None,
+            },
+        )
     }
 }

@@ -40,16 +40,21 @@ pub(crate) fn parse_stored(bytes: &[u8], name: &PropName) -> Option<Canonical> {
 /// 400 if it is not well-formed or exceeds the limits.
 pub(crate) fn parse(source: &str) -> Result<Element, Failure> {
     xml_limits::check(source).map_err(invalid)?;
-    let encoding = xml_limits::encoding(source).unwrap_or("utf-8").to_ascii_lowercase();
+    let encoding = xml_limits::encoding(source)
+        .unwrap_or("utf-8")
+        .to_ascii_lowercase();
     let is_wide = WIDE_ENCODINGS.iter().any(|wide| encoding.starts_with(wide));
     if encoding != "utf-8" && (is_wide || !source.is_ascii()) {
         return Err(invalid("an encoding other than UTF-8"));
     }
     // roxmltree fails to normalize line endings next to a reference. See XML 1.0 § 2.11.
     let source = source.replace("\r\n", "\n").replace('\r', "\n");
-    let options = ParsingOptions { nodes_limit: MAX_NODES, ..ParsingOptions::default() };
-    let document =
-        Document::parse_with_options(&source, options).map_err(|error| invalid(error.to_string()))?;
+    let options = ParsingOptions {
+        nodes_limit: MAX_NODES,
+        ..ParsingOptions::default()
+    };
+    let document = Document::parse_with_options(&source, options)
+        .map_err(|error| invalid(error.to_string()))?;
     element(document.root_element(), &Arc::default(), &mut 0)
 }
 
@@ -66,15 +71,26 @@ fn element(
 ) -> Result<Element, Failure> {
     // Prefixes are available only from the source text.
     let source = node.document().input_text();
-    let qname =
-        source[node.range().start + 1..].split([' ', '\t', '\n', '/', '>']).next().unwrap_or_default();
-    let name = PropName::new(node.tag_name().namespace().unwrap_or_default(), node.tag_name().name());
-    let name = name.filter(|_| is_qname(qname)).ok_or_else(|| invalid("invalid element name"))?;
-    let own = node.attributes().map(|own| (source[own.range_qname()].to_owned(), own.value().to_owned()));
+    let qname = source[node.range().start + 1..]
+        .split([' ', '\t', '\n', '/', '>'])
+        .next()
+        .unwrap_or_default();
+    let name = PropName::new(
+        node.tag_name().namespace().unwrap_or_default(),
+        node.tag_name().name(),
+    );
+    let name = name
+        .filter(|_| is_qname(qname))
+        .ok_or_else(|| invalid("invalid element name"))?;
+    let own = node
+        .attributes()
+        .map(|own| (source[own.range_qname()].to_owned(), own.value().to_owned()));
     let attributes = own.filter(|(name, _)| name != "xml:lang").collect();
     let scope = match new_scope(node) {
         Some(scope) => {
-            let bytes = scope.iter().map(|(name, value)| ATTRIBUTE_BYTES + name.len() + value.len());
+            let bytes = scope
+                .iter()
+                .map(|(name, value)| ATTRIBUTE_BYTES + name.len() + value.len());
             *copied_bytes += bytes.sum::<usize>();
             scope
         }
@@ -92,14 +108,22 @@ fn element(
             content.extend(child.text().map(|text| Content::Text(text.to_owned())));
         }
     }
-    Ok(Element { name, qname: qname.to_owned(), attributes, scope, content })
+    Ok(Element {
+        name,
+        qname: qname.to_owned(),
+        attributes,
+        scope,
+        content,
+    })
 }
 
 /// Returns the attributes that declare an element's namespaces and language, or `None` if they are the same
 /// as its parent's.
 fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
     let lang = (XML_NS, "lang");
-    let is_inherited = node.parent().is_some_and(|parent| parent.namespaces().eq(node.namespaces()));
+    let is_inherited = node
+        .parent()
+        .is_some_and(|parent| parent.namespaces().eq(node.namespaces()));
     if is_inherited && !node.has_attribute(lang) {
         return None;
     }
@@ -108,7 +132,11 @@ fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
         None => ("xmlns".to_owned(), binding.uri().to_owned()),
     });
     let lang = node.ancestors().find_map(|outer| outer.attribute(lang));
-    Some(bindings.chain(lang.map(|lang| ("xml:lang".to_owned(), lang.to_owned()))).collect())
+    Some(
+        bindings
+            .chain(lang.map(|lang| ("xml:lang".to_owned(), lang.to_owned())))
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -200,9 +228,24 @@ mod tests {
         let long_lang = inherited(&format!(" xml:lang='{long}'"));
         let attributes: String = (0..=MAX_ATTRIBUTES).map(|n| format!(" a{n}='1'")).collect();
         let attributes = format!("<a{attributes}/>");
-        let built = [&deep, &wide, &many_bindings, &long_uri, &long_lang, &attributes];
-        for invalid in built.into_iter().map(String::as_str).chain(ILL_FORMED.iter().copied()) {
-            assert!(parse(invalid).is_err(), "{}", &invalid[..invalid.len().min(60)]);
+        let built = [
+            &deep,
+            &wide,
+            &many_bindings,
+            &long_uri,
+            &long_lang,
+            &attributes,
+        ];
+        for invalid in built
+            .into_iter()
+            .map(String::as_str)
+            .chain(ILL_FORMED.iter().copied())
+        {
+            assert!(
+                parse(invalid).is_err(),
+                "{}",
+                &invalid[..invalid.len().min(60)]
+            );
         }
     }
 
@@ -210,9 +253,13 @@ mod tests {
     fn memory_for_inherited_namespaces_is_bounded() {
         let children = |child: &str| child.repeat(MAX_ELEMENTS - 1);
         let usual = children("<x xmlns='http://example.org/properties'/>");
-        parse(&format!("<D:a xmlns:D='DAV:' xmlns:o='http://owncloud.org/ns'>{usual}</D:a>"))
-            .expect("each with a namespace of its own");
-        let many: String = (1..MAX_BINDINGS).map(|n| format!(" xmlns:a{n}='u'")).collect();
+        parse(&format!(
+            "<D:a xmlns:D='DAV:' xmlns:o='http://owncloud.org/ns'>{usual}</D:a>"
+        ))
+        .expect("each with a namespace of its own");
+        let many: String = (1..MAX_BINDINGS)
+            .map(|n| format!(" xmlns:a{n}='u'"))
+            .collect();
         let long = format!(" xmlns='{}'", "u".repeat(MAX_SCOPE_BYTES - 10));
         for (inherited, child) in [
             (&many, "<b xmlns:a='u'/>"),
@@ -222,15 +269,29 @@ mod tests {
             (&long, "<b/>"),
         ] {
             let hostile = format!("<a{inherited}>{}</a>", children(child));
-            assert!(parse(&hostile).is_err(), "{child} below {} bytes of {inherited:.20}", inherited.len());
+            assert!(
+                parse(&hostile).is_err(),
+                "{child} below {} bytes of {inherited:.20}",
+                inherited.len()
+            );
         }
     }
 
     #[test]
     fn end_tags_in_other_markup_do_not_hide_the_depth() {
-        for hidden in ["<!--</a>-->", "<![CDATA[</a>]]>", "<?b </a>?>", "<b c='/>'></b>", "<b c = \">'\"/>"] {
-            let nested = |depth| [format!("<a>{hidden}").repeat(depth), "</a>".repeat(depth)].concat();
-            assert!(parse(&nested(99)).is_ok() && parse(&nested(101)).is_err(), "{hidden}");
+        for hidden in [
+            "<!--</a>-->",
+            "<![CDATA[</a>]]>",
+            "<?b </a>?>",
+            "<b c='/>'></b>",
+            "<b c = \">'\"/>",
+        ] {
+            let nested =
+                |depth| [format!("<a>{hidden}").repeat(depth), "</a>".repeat(depth)].concat();
+            assert!(
+                parse(&nested(99)).is_ok() && parse(&nested(101)).is_err(),
+                "{hidden}"
+            );
         }
     }
 

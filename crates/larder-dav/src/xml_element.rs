@@ -65,9 +65,15 @@ impl Element {
 
     /// Writes the element into a context in which the declarations `outer` are already in scope.
     fn write(&self, writer: &mut XmlWriter, outer: &[Attribute]) {
-        let declared = self.scope.iter().filter(|declared| !outer.contains(declared));
+        let declared = self
+            .scope
+            .iter()
+            .filter(|declared| !outer.contains(declared));
         let attributes = self.attributes.iter().chain(declared);
-        writer.open_foreign(&self.qname, attributes.map(|(name, value)| (&**name, &**value)));
+        writer.open_foreign(
+            &self.qname,
+            attributes.map(|(name, value)| (&**name, &**value)),
+        );
         for content in &self.content {
             match content {
                 Content::Element(element) => element.write(writer, &self.scope),
@@ -88,12 +94,22 @@ mod tests {
                       <![CDATA[<]]>&gt;<!----></Z:p></D:prop></D:set>";
         let root = parse(source).expect("the document is well-formed");
         let prop = root.dav_child("prop").expect("there is a prop element");
-        let text = prop.children().next().expect("the element has a child").standalone();
-        let want =
-            "<Z:p a=\"&quot;\" xmlns:D=\"DAV:\" xmlns:Z=\"urn:z\" xml:lang=\"de\">x<i></i>\n&lt;&gt;</Z:p>";
+        let text = prop
+            .children()
+            .next()
+            .expect("the element has a child")
+            .standalone();
+        let want = "<Z:p a=\"&quot;\" xmlns:D=\"DAV:\" xmlns:Z=\"urn:z\" xml:lang=\"de\">x<i></i>\n&lt;&gt;</Z:p>";
         assert_eq!(text.as_str(), want);
         let again = parse(text.as_str()).expect("the document is still well-formed");
-        assert_eq!(again.children().next().map(|child| child.name.ns()), Some(""));
-        assert_eq!(again.standalone(), text, "the canonical form does not change");
+        assert_eq!(
+            again.children().next().map(|child| child.name.ns()),
+            Some("")
+        );
+        assert_eq!(
+            again.standalone(),
+            text,
+            "the canonical form does not change"
+        );
     }
 }

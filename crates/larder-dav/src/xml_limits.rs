@@ -36,8 +36,14 @@ pub(crate) fn check(source: &str) -> Result<(), &'static str> {
     let mut rest = source;
     while let Some((_, markup)) = rest.split_once('<') {
         rest = markup;
-        if let Some((start, end)) = OPAQUE_MARKUP.iter().find(|(start, _)| markup.starts_with(start)) {
-            rest = markup[start.len()..].split_once(end).ok_or("unclosed markup")?.1;
+        if let Some((start, end)) = OPAQUE_MARKUP
+            .iter()
+            .find(|(start, _)| markup.starts_with(start))
+        {
+            rest = markup[start.len()..]
+                .split_once(end)
+                .ok_or("unclosed markup")?
+                .1;
             continue;
         }
         if markup.starts_with('/') {
@@ -47,7 +53,10 @@ pub(crate) fn check(source: &str) -> Result<(), &'static str> {
         let tag = StartTag::read(markup)?;
         elements += 1;
         attributes += tag.attributes.len();
-        if open_elements.len() >= MAX_DEPTH || elements > MAX_ELEMENTS || attributes > 2 * MAX_ELEMENTS {
+        if open_elements.len() >= MAX_DEPTH
+            || elements > MAX_ELEMENTS
+            || attributes > 2 * MAX_ELEMENTS
+        {
             return Err("too many elements or attributes, or nested too deeply");
         }
         let declared = tag.declared(open_elements.last().copied().unwrap_or_default())?;
@@ -60,8 +69,16 @@ pub(crate) fn check(source: &str) -> Result<(), &'static str> {
 
 /// Returns the encoding that a document declares.
 pub(crate) fn encoding(source: &str) -> Option<&str> {
-    let declaration = StartTag::read(source.trim_start_matches('\u{feff}').strip_prefix("<?xml ")?).ok()?;
-    declaration.attributes.into_iter().find_map(|(name, value)| (name == "encoding").then_some(value))
+    let declaration = StartTag::read(
+        source
+            .trim_start_matches('\u{feff}')
+            .strip_prefix("<?xml ")?,
+    )
+    .ok()?;
+    declaration
+        .attributes
+        .into_iter()
+        .find_map(|(name, value)| (name == "encoding").then_some(value))
 }
 
 struct StartTag<'a> {
@@ -76,12 +93,19 @@ impl<'a> StartTag<'a> {
     fn read(mut rest: &'a str) -> Result<Self, &'static str> {
         let mut attributes = Vec::new();
         while attributes.len() <= MAX_ATTRIBUTES {
-            let (before, at_delimiter) = rest.split_at(rest.find(['"', '\'', '>']).ok_or("unclosed tag")?);
+            let (before, at_delimiter) =
+                rest.split_at(rest.find(['"', '\'', '>']).ok_or("unclosed tag")?);
             let (delimiter, after) = at_delimiter.split_at(1);
             if delimiter == ">" {
-                return Ok(Self { attributes, is_empty: before.ends_with('/') });
+                return Ok(Self {
+                    attributes,
+                    is_empty: before.ends_with('/'),
+                });
             }
-            let name = before.split_ascii_whitespace().rfind(|word| *word != "=").unwrap_or_default();
+            let name = before
+                .split_ascii_whitespace()
+                .rfind(|word| *word != "=")
+                .unwrap_or_default();
             let (value, after) = after.split_once(delimiter).ok_or("unclosed value")?;
             attributes.push((name.trim_end_matches('='), value));
             rest = after;
@@ -93,7 +117,8 @@ impl<'a> StartTag<'a> {
     fn declared(&self, mut declared: Declarations) -> Result<Declarations, &'static str> {
         for (name, value) in &self.attributes {
             let prefix = name.strip_prefix("xmlns:");
-            if !is_qname(name) || name.ends_with(":xmlns") || (prefix.is_some() && value.is_empty()) {
+            if !is_qname(name) || name.ends_with(":xmlns") || (prefix.is_some() && value.is_empty())
+            {
                 return Err("invalid attribute name or namespace");
             }
             let is_binding = prefix.is_some() || *name == "xmlns";

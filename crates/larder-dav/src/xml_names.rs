@@ -32,7 +32,8 @@ impl PropName {
     pub(crate) fn new(ns: impl Into<String>, local: impl Into<String>) -> Option<Self> {
         let ns = ns.into();
         let local = local.into();
-        (ns != XMLNS_NS && ns.chars().all(is_char) && is_ncname(&local)).then_some(Self { ns, local })
+        (ns != XMLNS_NS && ns.chars().all(is_char) && is_ncname(&local))
+            .then_some(Self { ns, local })
     }
 
     pub(crate) fn ns(&self) -> &str {
@@ -51,7 +52,11 @@ impl PropName {
     /// Returns the element name with `prefix`. The prefix must be an NCName (a name without a colon) that is
     /// bound to this name's namespace wherever the element is written. An empty prefix means no namespace.
     pub(crate) fn tagged(&self, prefix: &str) -> Tag {
-        Tag(if prefix.is_empty() { self.local.clone() } else { format!("{prefix}:{}", self.local) })
+        Tag(if prefix.is_empty() {
+            self.local.clone()
+        } else {
+            format!("{prefix}:{}", self.local)
+        })
     }
 }
 

@@ -31,7 +31,10 @@ pub struct XmlWriter {
 impl XmlWriter {
     /// Starts a document in a buffer with a capacity of `capacity_bytes`.
     pub fn document(capacity_bytes: usize) -> Self {
-        Self::with_declaration("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n", capacity_bytes)
+        Self::with_declaration(
+            "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n",
+            capacity_bytes,
+        )
     }
 
     /// Starts a document whose XML declaration omits the encoding, which defaults to UTF-8. See XML 1.0
@@ -43,13 +46,19 @@ impl XmlWriter {
     fn with_declaration(declaration: &str, capacity_bytes: usize) -> Self {
         let mut out = Vec::with_capacity(capacity_bytes);
         out.extend_from_slice(declaration.as_bytes());
-        Self { out, ..Self::default() }
+        Self {
+            out,
+            ..Self::default()
+        }
     }
 
     /// Uses Nextcloud's namespace prefixes if `is_for_nextcloud` is set. Nextcloud's iOS clients look up
     /// elements by prefix rather than by namespace.
     pub(crate) fn for_nextcloud(self, is_for_nextcloud: bool) -> Self {
-        Self { is_for_nextcloud, ..self }
+        Self {
+            is_for_nextcloud,
+            ..self
+        }
     }
 
     /// Returns the number of bytes that were written and not yet taken.
@@ -66,7 +75,11 @@ impl XmlWriter {
     }
 
     /// Opens an element that declares namespaces for its content.
-    pub fn open_with<'a>(&mut self, tag: &'static str, declarations: impl Iterator<Item = Declaration<'a>>) {
+    pub fn open_with<'a>(
+        &mut self,
+        tag: &'static str,
+        declarations: impl Iterator<Item = Declaration<'a>>,
+    ) {
         self.start(tag);
         for (prefix, ns) in declarations {
             self.attribute(&format!("xmlns:{prefix}"), ns);
@@ -82,7 +95,11 @@ impl XmlWriter {
 
     /// Opens an element whose name came from a client, with its attributes and declarations. An invalid
     /// element name is replaced, and attributes with invalid names are dropped.
-    pub fn open_foreign<'a>(&mut self, qname: &str, attributes: impl Iterator<Item = (&'a str, &'a str)>) {
+    pub fn open_foreign<'a>(
+        &mut self,
+        qname: &str,
+        attributes: impl Iterator<Item = (&'a str, &'a str)>,
+    ) {
         let qname = if is_qname(qname) { qname } else { "_" };
         self.start(qname);
         for (name, value) in attributes.filter(|(name, _)| is_qname(name)) {
@@ -203,7 +220,10 @@ impl XmlWriter {
     }
 
     fn nextcloud_name(&mut self, tag: &str) {
-        match tag.split_once(':').and_then(|(prefix, local)| Some((nextcloud_prefix(prefix)?, local))) {
+        match tag
+            .split_once(':')
+            .and_then(|(prefix, local)| Some((nextcloud_prefix(prefix)?, local)))
+        {
             Some((prefix, local)) => {
                 self.out.extend_from_slice(prefix.as_bytes());
                 self.out.push(b':');
@@ -245,8 +265,10 @@ fn is_plain(text: &[u8], is_attribute_value: bool) -> bool {
     // The loop has no early exit, so that the compiler can vectorize it.
     let mut needs_escape = false;
     for &byte in text {
-        let is_markup =
-            (byte == b'&') | (byte == b'<') | (byte == b'>') | (is_attribute_value & (byte == b'"'));
+        let is_markup = (byte == b'&')
+            | (byte == b'<')
+            | (byte == b'>')
+            | (is_attribute_value & (byte == b'"'));
         needs_escape |= is_markup | !(b' '..=b'~').contains(&byte);
     }
     !needs_escape
@@ -282,7 +304,10 @@ mod tests {
     #[test]
     fn output_is_well_formed_for_any_input() {
         let mut writer = XmlWriter::document(0);
-        writer.open_with("D:a", [("D".into(), "DAV:"), ("n0".into(), "\"'<&>\n\u{0}")].into_iter());
+        writer.open_with(
+            "D:a",
+            [("D".into(), "DAV:"), ("n0".into(), "\"'<&>\n\u{0}")].into_iter(),
+        );
         writer.open("D:b");
         writer.text("]]> <x/> & \u{0}\u{ffff}\r\"");
         writer.bytes(b"\xff\xfe");
@@ -300,10 +325,14 @@ mod tests {
     #[test]
     fn uses_nextcloud_prefixes_for_nextcloud_clients() {
         let mut writer = XmlWriter::default().for_nextcloud(true);
-        writer.open_with("D:a", [("D".into(), "DAV:"), ("Z".into(), "urn:z")].into_iter());
+        writer.open_with(
+            "D:a",
+            [("D".into(), "DAV:"), ("Z".into(), "urn:z")].into_iter(),
+        );
         writer.element("N:b", "x");
         writer.empty("Z:c");
-        let want = "<d:a xmlns:D=\"DAV:\" xmlns:d=\"DAV:\" xmlns:Z=\"urn:z\"><nc:b>x</nc:b><Z:c/></d:a>";
+        let want =
+            "<d:a xmlns:D=\"DAV:\" xmlns:d=\"DAV:\" xmlns:Z=\"urn:z\"><nc:b>x</nc:b><Z:c/></d:a>";
         assert_eq!(writer.finish(), want);
     }
 
@@ -313,6 +342,9 @@ mod tests {
         writer.open("D:a");
         let first = writer.take(10);
         writer.element("D:b", "x");
-        assert_eq!((&first[..], &writer.finish()[..]), (&b"<D:a>"[..], &b"<D:b>x</D:b></D:a>"[..]));
+        assert_eq!(
+            (&first[..], &writer.finish()[..]),
+            (&b"<D:a>"[..], &b"<D:b>x</D:b></D:a>"[..])
+        );
     }
 }

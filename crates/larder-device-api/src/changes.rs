@@ -19,7 +19,10 @@ const DEFAULT_LIMIT: usize = 1024;
 const MAX_LIMIT: usize = 4096;
 
 /// Returns the changes after a cursor.
-pub(crate) async fn changes(service: Arc<Service>, query: &Query<'_>) -> Result<Response<Body>, Failure> {
+pub(crate) async fn changes(
+    service: Arc<Service>,
+    query: &Query<'_>,
+) -> Result<Response<Body>, Failure> {
     let after = query.after_cursor()?;
     let limit = query.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
     let shared = service.clone();
@@ -31,18 +34,34 @@ pub(crate) async fn changes(service: Arc<Service>, query: &Query<'_>) -> Result<
 }
 
 /// Returns the changes for up to `limit` feed entries, or for fewer if the response would be too large.
-fn changes_after(service: &Service, after: &Cursor, mut limit: usize) -> Result<WireChanges, Failure> {
+fn changes_after(
+    service: &Service,
+    after: &Cursor,
+    mut limit: usize,
+) -> Result<WireChanges, Failure> {
     let drive = &service.drive;
     let after = service.decode_cursor(after).map_err(feed_failure)?;
     loop {
-        let (changes, cursor) = drive.catalog().changes(&after, limit).map_err(feed_failure)?;
+        let (changes, cursor) = drive
+            .catalog()
+            .changes(&after, limit)
+            .map_err(feed_failure)?;
         let more = changes.len() >= limit;
         // A single entry is returned regardless of its size, so that the client makes progress.
-        let budget = if limit == 1 { usize::MAX } else { RESPONSE_BUDGET_BYTES };
+        let budget = if limit == 1 {
+            usize::MAX
+        } else {
+            RESPONSE_BUDGET_BYTES
+        };
         limit = changes.len().min(limit).div_ceil(2).max(1);
         if let Some(changes) = current_states(drive, merge_changes(changes), budget)? {
             let cursor = service.encode_cursor(&cursor)?;
-            return Ok(WireChanges { changes, cursor, more, space: space(service)? });
+            return Ok(WireChanges {
+                changes,
+                cursor,
+                more,
+                space: space(service)?,
+            });
         }
     }
 }
@@ -54,8 +73,18 @@ fn space(service: &Service) -> Result<Option<WireSpace>> {
     if drive.quota().space(service.usage_scope)?.is_none() {
         return Ok(None);
     }
-    let Usage { used_bytes, available_bytes, .. } = drive.quota().usage_for(service.usage_scope)?;
-    Ok(Some(QuotaSpace { used_bytes, available_bytes }.into()))
+    let Usage {
+        used_bytes,
+        available_bytes,
+        ..
+    } = drive.quota().usage_for(service.usage_scope)?;
+    Ok(Some(
+        QuotaSpace {
+            used_bytes,
+            available_bytes,
+        }
+        .into(),
+    ))
 }
 
 /// Converts a feed error to a response. Corruption, and a forged cursor that points into the middle of a
@@ -93,26 +122,42 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
         match change {
             // A new name also changes the parent's times and number of subfolders.
             CatalogChange::Linked { parent, name, node } => {
-                subjects.extend([Subject::Name(parent, name), Subject::Node(node), Subject::Node(parent)]);
+                subjects.extend([
+                    Subject::Name(parent, name),
+                    Subject::Node(node),
+                    Subject::Node(parent),
+                ]);
             }
             CatalogChange::Unlinked { parent, name, node } => {
                 removed.insert((parent, name.clone()));
-                subjects.extend([Subject::Name(parent, name), Subject::Node(node), Subject::Node(parent)]);
+                subjects.extend([
+                    Subject::Name(parent, name),
+                    Subject::Node(node),
+                    Subject::Node(parent),
+                ]);
             }
-            CatalogChange::Content(node) | CatalogChange::Attrs(node) => subjects.push(Subject::Node(node)),
+            CatalogChange::Content(node) | CatalogChange::Attrs(node) => {
+                subjects.push(Subject::Node(node))
+            }
             // Devices mirror neither server records nor locks.
             CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
         }
     }
-    let last_positions: HashMap<&Subject, usize> =
-        subjects.iter().enumerate().map(|(index, subject)| (subject, index)).collect();
+    let last_positions: HashMap<&Subject, usize> = subjects
+        .iter()
+        .enumerate()
+        .map(|(index, subject)| (subject, index))
+        .collect();
     let mut positions: Vec<usize> = last_positions.into_values().collect();
     positions.sort_unstable();
     let was_removed = |subject: &Subject| match subject {
         Subject::Name(parent, name) => removed.contains(&(*parent, name.clone())),
         Subject::Node(_) => false,
     };
-    positions.into_iter().map(|index| (subjects[index].clone(), was_removed(&subjects[index]))).collect()
+    positions
+        .into_iter()
+        .map(|index| (subjects[index].clone(), was_removed(&subjects[index])))
+        .collect()
 }
 
 /// Returns the current state of all subjects, or `None` if that would exceed `budget` bytes. A node that is
@@ -133,9 +178,14 @@ fn current_states(
     };
     for (subject, was_removed) in &subjects {
         stop::check()?;
-        let Subject::Name(parent, name) = subject else { continue };
+        let Subject::Name(parent, name) = subject else {
+            continue;
+        };
         let change = name_state(drive, *parent, name, *was_removed)?;
-        if let Some(WireChange::Name { node: Some(node), .. }) = &change {
+        if let Some(WireChange::Name {
+            node: Some(node), ..
+        }) = &change
+        {
             if !fits(node) {
                 return Ok(None);
             }
@@ -175,10 +225,16 @@ pub(crate) fn name_state(
         Ok(node) if node.draft && !was_removed => return Ok(None),
         Ok(node) if node.draft => None,
         Ok(node) => Some(Box::new(describe(drive, &node)?)),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            None
+        }
         Err(error) => return Err(error),
     };
-    Ok(Some(WireChange::Name { parent: parent.to_string(), name: escape_bytes(name.as_bytes()), node }))
+    Ok(Some(WireChange::Name {
+        parent: parent.to_string(),
+        name: escape_bytes(name.as_bytes()),
+        node,
+    }))
 }
 
 /// Returns the current state of a node, or `None` for a draft.
@@ -191,7 +247,9 @@ pub(crate) fn node_state(drive: &Drive, id: NodeId) -> Result<Option<WireChange>
     }
     match linked_node(drive, id) {
         Ok(node) => Ok(Some(WireChange::Node(Box::new(describe(drive, &node)?)))),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Some(WireChange::Gone(id.to_string()))),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Ok(Some(WireChange::Gone(id.to_string())))
+        }
         Err(error) => Err(error),
     }
 }

@@ -5,7 +5,9 @@
 //! are cached as a sorted list, so that a request for 256 chunks does not have to read 40,000 extents.
 
 use crate::describe::{existing_node, no_such_node};
-use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestRoot, Node, NodeId, Result, manifest, stop};
+use larder_core::{
+    ChunkId, Error, ErrorKind, Extent, ManifestRoot, Node, NodeId, Result, manifest, stop,
+};
 use larder_drive::{Drive, is_purged};
 use larder_store::catalog::versions;
 use parking_lot::Mutex;
@@ -72,7 +74,12 @@ impl ChunkListCache {
             search.visit(id);
             !search.remaining.is_empty()
         };
-        let mut walk = Walk { drive, visited: HashSet::new(), page_error, visit: &mut visit };
+        let mut walk = Walk {
+            drive,
+            visited: HashSet::new(),
+            page_error,
+            visit: &mut visit,
+        };
         for root in roots.iter().rev() {
             let keep_going = walk.child_depth(&root.extents, root.depth)?;
             if !keep_going {
@@ -87,10 +94,19 @@ impl ChunkListCache {
     }
 
     /// Looks for the wanted chunks in the current content. Returns [`Walk::page_error`].
-    fn search_current(&self, drive: &Drive, node: &Node, search: &mut Search) -> Result<Option<Error>> {
-        let Some(root) = node.manifest_root() else { return Ok(None) };
+    fn search_current(
+        &self,
+        drive: &Drive,
+        node: &Node,
+        search: &mut Search,
+    ) -> Result<Option<Error>> {
+        let Some(root) = node.manifest_root() else {
+            return Ok(None);
+        };
         if root.depth == 0 {
-            root.extents.iter().for_each(|extent| search.visit(&extent.id));
+            root.extents
+                .iter()
+                .for_each(|extent| search.visit(&extent.id));
             return Ok(None);
         }
         if let Some(list) = self.get(root) {
@@ -108,7 +124,12 @@ impl ChunkListCache {
             }
             is_complete || !search.remaining.is_empty()
         };
-        let mut walk = Walk { drive, visited: HashSet::new(), page_error: None, visit: &mut visit };
+        let mut walk = Walk {
+            drive,
+            visited: HashSet::new(),
+            page_error: None,
+            visit: &mut visit,
+        };
         walk.child_depth(&root.extents, root.depth)?;
         let page_error = walk.page_error;
         if is_complete && page_error.is_none() {
@@ -148,7 +169,10 @@ struct Search {
 impl Search {
     fn new(wanted: &[ChunkId]) -> Self {
         let remaining = wanted.iter().filter(|id| !id.is_hole()).copied().collect();
-        Self { remaining, found: HashSet::new() }
+        Self {
+            remaining,
+            found: HashSet::new(),
+        }
     }
 
     fn visit(&mut self, id: &ChunkId) {
@@ -156,8 +180,10 @@ impl Search {
     }
 
     fn search_list(&mut self, list: &[u128]) {
-        let (found, remaining) =
-            self.remaining.iter().partition(|id| list.binary_search(&id_prefix(id)).is_ok());
+        let (found, remaining) = self
+            .remaining
+            .iter()
+            .partition(|id| list.binary_search(&id_prefix(id)).is_ok());
         self.remaining = remaining;
         self.found.extend::<HashSet<ChunkId>>(found);
     }
@@ -183,7 +209,9 @@ impl Walk<'_> {
                 return Ok(false);
             }
             // The store only accepts manifest roots with a valid depth.
-            let Some(child_depth) = depth.min(manifest::MAX_DEPTH).checked_sub(1) else { continue };
+            let Some(child_depth) = depth.min(manifest::MAX_DEPTH).checked_sub(1) else {
+                continue;
+            };
             if self.visited.insert(extent.id) {
                 stop::check()?;
                 let page = self.read_page(&extent.id)?;
@@ -198,7 +226,11 @@ impl Walk<'_> {
     /// Returns the extents in a page, or an empty list if the page is damaged or missing.
     fn read_page(&mut self, id: &ChunkId) -> Result<Vec<Extent>> {
         let mut page = Vec::new();
-        let body = self.drive.chunks().get(id).or_else(|error| self.drive.hosted().heal(id).ok_or(error));
+        let body = self
+            .drive
+            .chunks()
+            .get(id)
+            .or_else(|error| self.drive.hosted().heal(id).ok_or(error));
         match body.and_then(|body| manifest::decode(&body, &mut page)) {
             Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound) => {
                 self.page_error = self.page_error.take().or(Some(error));

@@ -23,25 +23,39 @@ pub(crate) async fn send_chunk(
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
     let etag = format!("\"{id}\"");
-    let client_etags = head.headers.get(header::IF_NONE_MATCH).and_then(|value| value.to_str().ok());
-    let is_not_modified =
-        client_etags.is_some_and(|tags| tags.split(',').any(|client_etags| client_etags.trim() == etag));
+    let client_etags = head
+        .headers
+        .get(header::IF_NONE_MATCH)
+        .and_then(|value| value.to_str().ok());
+    let is_not_modified = client_etags.is_some_and(|tags| {
+        tags.split(',')
+            .any(|client_etags| client_etags.trim() == etag)
+    });
     let shared = service.clone();
     let queue = service.queue.clone();
     let body = queue.call(move || {
         let not_found_error = || Error::not_found(format!("node {node} has no chunk {id}"));
         let _pin = shared.drive.commits().pin_snapshot();
-        if !shared.chunk_lists.referenced(&shared.drive, node, &[id])?.contains(&id) {
+        if !shared
+            .chunk_lists
+            .referenced(&shared.drive, node, &[id])?
+            .contains(&id)
+        {
             return Err(not_found_error());
         }
         if is_not_modified {
             return Ok(None);
         }
         shared.drive.hosted().check_chunks(node, &[id])?;
-        shared.drive.contents().chunk_uncached(node, &id).map(Some).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => not_found_error(),
-            _ => error,
-        })
+        shared
+            .drive
+            .contents()
+            .chunk_uncached(node, &id)
+            .map(Some)
+            .map_err(|error| match error.kind() {
+                ErrorKind::NotFound => not_found_error(),
+                _ => error,
+            })
     });
     let mut response = match body.await? {
         Some(body) => response::bytes(response::BYTES, body),
@@ -49,7 +63,9 @@ pub(crate) async fn send_chunk(
     };
     let etag = HeaderValue::try_from(etag).expect("digits in quotes are a valid value");
     response.headers_mut().insert(header::ETAG, etag);
-    response.headers_mut().insert(header::CACHE_CONTROL, IMMUTABLE);
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, IMMUTABLE);
     Ok(response)
 }
 
@@ -73,7 +89,10 @@ pub(crate) async fn read_wanted(
             format_args!("expected 1 to {MAX_FETCH_CHUNKS} IDs of {CHUNK_ID_BYTES} bytes each"),
         ));
     }
-    Ok(WantedChunks { node, ids: ids.iter().map(|id| ChunkId(*id)).collect() })
+    Ok(WantedChunks {
+        node,
+        ids: ids.iter().map(|id| ChunkId(*id)).collect(),
+    })
 }
 
 /// Sends a batch of one node's chunks, in the requested order. The root has all chunks that the project
@@ -88,15 +107,25 @@ pub(crate) async fn send_batch(
         let pin = shared.drive.commits().pin_snapshot();
         let referenced = if node == NodeId::ROOT {
             let missing = shared.drive.chunks().missing(&ids)?;
-            ids.iter().filter(|id| !id.is_hole() && !missing.contains(id)).copied().collect()
+            ids.iter()
+                .filter(|id| !id.is_hole() && !missing.contains(id))
+                .copied()
+                .collect()
         } else {
             shared.chunk_lists.referenced(&shared.drive, node, &ids)?
         };
         // Only check chunks that the file references. The others do not need a host device to be online.
-        let listed: Vec<ChunkId> = ids.iter().filter(|id| referenced.contains(*id)).copied().collect();
+        let listed: Vec<ChunkId> = ids
+            .iter()
+            .filter(|id| referenced.contains(*id))
+            .copied()
+            .collect();
         shared.drive.hosted().check_chunks(node, &listed)?;
-        let chunks =
-            ids.into_iter().map(|id| FrameChunk { node, id, is_referenced: referenced.contains(&id) });
+        let chunks = ids.into_iter().map(|id| FrameChunk {
+            node,
+            id,
+            is_referenced: referenced.contains(&id),
+        });
         build_frames(&shared.drive, chunks.collect(), pin)
     };
     let (frames, length) = service.queue.call(prepare).await?;
@@ -110,13 +139,21 @@ pub(crate) async fn send_file_chunks(
     head: &request::Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
-    let body = response::read_body(&head.headers, body, response::BYTES, MAX_FETCH_CHUNKS * FileChunk::BYTES)
-        .await?;
+    let body = response::read_body(
+        &head.headers,
+        body,
+        response::BYTES,
+        MAX_FETCH_CHUNKS * FileChunk::BYTES,
+    )
+    .await?;
     let (wanted, rest) = body.as_chunks::<{ FileChunk::BYTES }>();
     if !rest.is_empty() || !(1..=MAX_FETCH_CHUNKS).contains(&wanted.len()) {
         return Err(Failure::invalid(
             "body",
-            format_args!("expected 1 to {MAX_FETCH_CHUNKS} chunks of {} bytes each", FileChunk::BYTES),
+            format_args!(
+                "expected 1 to {MAX_FETCH_CHUNKS} chunks of {} bytes each",
+                FileChunk::BYTES
+            ),
         ));
     }
     let wanted: Vec<FileChunk> = wanted.iter().map(FileChunk::decode).collect();
@@ -126,11 +163,15 @@ pub(crate) async fn send_file_chunks(
         let mut chunks = Vec::with_capacity(wanted.len());
         for file_chunks in wanted.chunk_by(|first, next| first.node == next.node) {
             let ids: Vec<ChunkId> = file_chunks.iter().map(|chunk| chunk.id).collect();
-            let referenced = match shared.chunk_lists.referenced(&shared.drive, file_chunks[0].node, &ids) {
-                // A missing file must not fail the remaining ones.
-                Err(error) if error.kind() == ErrorKind::NotFound => HashSet::new(),
-                referenced => referenced?,
-            };
+            let referenced =
+                match shared
+                    .chunk_lists
+                    .referenced(&shared.drive, file_chunks[0].node, &ids)
+                {
+                    // A missing file must not fail the remaining ones.
+                    Err(error) if error.kind() == ErrorKind::NotFound => HashSet::new(),
+                    referenced => referenced?,
+                };
             chunks.extend(file_chunks.iter().map(|FileChunk { node, id }| FrameChunk {
                 node: *node,
                 id: *id,
@@ -141,10 +182,15 @@ pub(crate) async fn send_file_chunks(
         let hosted = shared.drive.hosted();
         // The files of a shown folder are all on one disk, so one check covers them.
         if hosted.is_in_place() && hosted.check_chunks(wanted[0].node, &ids).is_ok() {
-            return Ok((Frames::new(shared.drive.clone(), chunks, pin)?.read_in_place(), None));
+            return Ok((
+                Frames::new(shared.drive.clone(), chunks, pin)?.read_in_place(),
+                None,
+            ));
         }
         let missing: HashSet<ChunkId> = shared.drive.chunks().missing(&ids)?.into_iter().collect();
-        chunks.iter_mut().for_each(|chunk| chunk.is_referenced &= !missing.contains(&chunk.id));
+        chunks
+            .iter_mut()
+            .for_each(|chunk| chunk.is_referenced &= !missing.contains(&chunk.id));
         build_frames(&shared.drive, chunks, pin)
     };
     let (frames, length) = service.queue.call(prepare).await?;
@@ -165,7 +211,10 @@ fn build_frames(
 fn frames_response(service: &Service, frames: Frames, length: Option<u64>) -> Response<Body> {
     let mut response = Response::new(frames.body(service.queue.clone()).boxed_unsync());
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(response::BYTES));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static(response::BYTES),
+    );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if let Some(length) = length {
         headers.insert(header::CONTENT_LENGTH, length.into());

@@ -20,7 +20,9 @@ use larder_device_proto::{
 };
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
-use larder_store::catalog::{HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, entries_to_ops};
+use larder_store::catalog::{
+    HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, entries_to_ops,
+};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -40,16 +42,25 @@ pub(crate) async fn push(
     let shared = service.clone();
     let actor = actor(service.role, &caller);
     let apply = move || {
-        let PushRequest { entries, may_be_hosted, sources } = parse_request(&body)?;
+        let PushRequest {
+            entries,
+            may_be_hosted,
+            sources,
+        } = parse_request(&body)?;
         let drive = &shared.drive;
         let use_hosted = may_be_hosted && drive.hosted().is_enabled();
-        let sources = use_hosted.then(|| hosted_sources(drive, sources)).transpose()?;
+        let sources = use_hosted
+            .then(|| hosted_sources(drive, sources))
+            .transpose()?;
         let allowed = AllowedReferences {
             ranges: GrantedRanges::load(drive)?,
             sources,
             chunk_lists: &shared.chunk_lists,
         };
-        Ok::<_, Failure>(response::json(StatusCode::OK, &apply_entries(&shared, &actor, &allowed, entries)?))
+        Ok::<_, Failure>(response::json(
+            StatusCode::OK,
+            &apply_entries(&shared, &actor, &allowed, entries)?,
+        ))
     };
     service.queue.call_checked(apply).await
 }
@@ -84,22 +95,42 @@ fn parse_request(body: &[u8]) -> Result<PushRequest, Failure> {
     let wire: WirePushRequest =
         serde_json::from_slice(body).map_err(|error| Failure::invalid("body", error))?;
     if wire.entries.len() > MAX_PUSH_ENTRIES {
-        return Err(Failure::invalid("entries", format_args!("expected at most {MAX_PUSH_ENTRIES}")));
+        return Err(Failure::invalid(
+            "entries",
+            format_args!("expected at most {MAX_PUSH_ENTRIES}"),
+        ));
     }
     if wire.sources.len() > MAX_SOURCES {
-        return Err(Failure::invalid("sources", format_args!("expected at most {MAX_SOURCES}")));
+        return Err(Failure::invalid(
+            "sources",
+            format_args!("expected at most {MAX_SOURCES}"),
+        ));
     }
-    let sources = wire.sources.iter().map(|id| parse_number(id).map(NodeId)).collect::<Result<_>>();
+    let sources = wire
+        .sources
+        .iter()
+        .map(|id| parse_number(id).map(NodeId))
+        .collect::<Result<_>>();
     let sources = sources.map_err(|error| Failure::invalid("sources", error.message()))?;
     let entries = wire.entries.iter().enumerate();
-    let entries =
-        entries.map(|(index, entry)| entry.decode().map_err(|error| invalid_entry(index, entry, &error)));
+    let entries = entries.map(|(index, entry)| {
+        entry
+            .decode()
+            .map_err(|error| invalid_entry(index, entry, &error))
+    });
     let entries = entries.collect::<Result<_, _>>()?;
-    Ok(PushRequest { entries, may_be_hosted: wire.held, sources })
+    Ok(PushRequest {
+        entries,
+        may_be_hosted: wire.held,
+        sources,
+    })
 }
 
 fn invalid_entry(index: usize, entry: &WireOutboxEntry, error: &Error) -> Failure {
-    let step = entry.steps.iter().position(|step: &WireStep| step.decode().is_err());
+    let step = entry
+        .steps
+        .iter()
+        .position(|step: &WireStep| step.decode().is_err());
     let step = step.map_or(String::new(), |step| format!(".steps[{step}]"));
     let reason = error.message().trim_start_matches("the other side sent ");
     Failure::invalid(&format!("entries[{index}]{step}"), reason)
@@ -111,7 +142,12 @@ fn actor(role: Role, caller: &Caller) -> Actor {
     // on the server's own disk.
     let keeps_privileges = is_owner && caller.server_role == ServerRole::Admin;
     let device = caller.device();
-    Actor { is_owner, keeps_privileges, device, ..Actor::new(Frontend::Api, 0, 0, caller.user.as_str()) }
+    Actor {
+        is_owner,
+        keeps_privileges,
+        device,
+        ..Actor::new(Frontend::Api, 0, 0, caller.user.as_str())
+    }
 }
 
 /// Applies entries in order until one is rejected, and describes everything that they touched.
@@ -141,7 +177,9 @@ fn apply_entries(
         let count = shared_count(rest, max_count);
         let (entries, remaining) = rest.split_at(count);
         if count > 1
-            && !touched.estimated_bytes_with(drive, entries).is_ok_and(|bytes| bytes <= RESPONSE_BUDGET_BYTES)
+            && !touched
+                .estimated_bytes_with(drive, entries)
+                .is_ok_and(|bytes| bytes <= RESPONSE_BUDGET_BYTES)
         {
             // The response would be too large or its size is unknown, so try fewer entries. Splitting the
             // batch also ensures that an unreadable folder only fails its own entries.
@@ -155,7 +193,10 @@ fn apply_entries(
             continue;
         }
         max_count = (2 * max_count).min(MAX_PUSH_ENTRIES);
-        let nodes: Vec<NodeId> = entries.iter().flat_map(|entry| touched.add(entry)).collect();
+        let nodes: Vec<NodeId> = entries
+            .iter()
+            .flat_map(|entry| touched.add(entry))
+            .collect();
         touched.add_size(drive, &nodes)?;
         if let Err(rejection) = outcome {
             if rejection.error.kind() == ErrorKind::Corrupt {
@@ -176,7 +217,12 @@ fn apply_entries(
         drive.commits().wait_durable()?;
     }
     let rejected = rejected.map(Rejection::into_wire);
-    Ok(WirePushResponse { done: applied, rejected, changes: touched.changes(drive)?, cursor })
+    Ok(WirePushResponse {
+        done: applied,
+        rejected,
+        changes: touched.changes(drive)?,
+        cursor,
+    })
 }
 
 /// Why an entry was rejected.
@@ -187,7 +233,10 @@ struct Rejection {
 
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
-        Self { error, missing_chunks: Box::default() }
+        Self {
+            error,
+            missing_chunks: Box::default(),
+        }
     }
 }
 
@@ -199,7 +248,9 @@ impl Rejection {
             // Unlike a full disk, the limit on hard links is permanent, so retrying will not help.
             ErrorKind::TooManyLinks => ErrorKind::Conflict,
             // The entry is not at fault, so the device should retry.
-            ErrorKind::Internal | ErrorKind::RateLimited | ErrorKind::OutOfMemory => ErrorKind::Unavailable,
+            ErrorKind::Internal | ErrorKind::RateLimited | ErrorKind::OutOfMemory => {
+                ErrorKind::Unavailable
+            }
             kind => kind,
         };
         let missing_chunks = self.missing_chunks.iter().map(ChunkId::to_string).collect();
@@ -243,15 +294,28 @@ fn commit(
     if !contents.missing_chunks().is_empty() {
         let missing_chunks: Box<[ChunkId]> = contents.missing_chunks().iter().copied().collect();
         let error = Error::conflict(format!("missing chunks: {}", missing_chunks.len()));
-        return Err(Rejection { error, missing_chunks });
+        return Err(Rejection {
+            error,
+            missing_chunks,
+        });
     }
     let mut ops = entries_to_ops(entries);
-    ops.extend(entries[1..].iter().map(|entry| Op::MarkApplied(entry.op_id)));
-    let committed = drive.commits().commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
+    ops.extend(
+        entries[1..]
+            .iter()
+            .map(|entry| Op::MarkApplied(entry.op_id)),
+    );
+    let committed = drive
+        .commits()
+        .commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
     // A device that gets no response retries while its original request may still be running. If the other
     // request has applied the first entry in the meantime, this commit was a no-op, and the remaining entries
     // may not have been applied.
-    if entries.len() > 1 && committed.changes.is_empty() { Err(partly_applied_error()) } else { Ok(()) }
+    if entries.len() > 1 && committed.changes.is_empty() {
+        Err(partly_applied_error())
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the nodes in `files` that have, or once had, device-hosted content. This may search each file's
@@ -268,15 +332,28 @@ fn hosted_sources(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HostedSource>
 impl AllowedReferences<'_> {
     /// Validates a step's new content, if it has any. If some of its chunks are hosted by devices and missing
     /// on the server, those devices are recorded as hosts of the new content.
-    fn check_content(&self, drive: &Drive, step: &OutboxStep, contents: &mut ContentCheck<'_>) -> Result<()> {
-        let Some(root) = step.manifest_root() else { return Ok(()) };
-        let Some(sources) = &self.sources else { return contents.check_content(root) };
+    fn check_content(
+        &self,
+        drive: &Drive,
+        step: &OutboxStep,
+        contents: &mut ContentCheck<'_>,
+    ) -> Result<()> {
+        let Some(root) = step.manifest_root() else {
+            return Ok(());
+        };
+        let Some(sources) = &self.sources else {
+            return contents.check_content(root);
+        };
         if HostedContent::read(drive.catalog(), root)?.is_some() {
             return contents.check_hosted(root, HostedChunks::Everything);
         }
         // Searching a file's history is slow, and one entry can change a great many files.
         stop::check()?;
-        let changed = if let OutboxStep::Content { node, .. } = step { vec![*node] } else { Vec::new() };
+        let changed = if let OutboxStep::Content { node, .. } = step {
+            vec![*node]
+        } else {
+            Vec::new()
+        };
         let changed = hosted_sources(drive, changed)?;
         let sources = || changed.iter().chain(sources);
         let _pin = drive.commits().pin_snapshot();
@@ -295,9 +372,12 @@ impl AllowedReferences<'_> {
         if !contents.missing_chunks().is_empty() {
             return Ok(());
         }
-        drive
-            .hosted()
-            .register_derived(root, || Ok(sources().flat_map(|source| &source.hosts).cloned().collect()))
+        drive.hosted().register_derived(root, || {
+            Ok(sources()
+                .flat_map(|source| &source.hosts)
+                .cloned()
+                .collect())
+        })
     }
 }
 
@@ -314,9 +394,18 @@ impl TouchedSet {
     fn add(&mut self, entry: &OutboxEntry) -> Vec<NodeId> {
         let mut new_nodes = Vec::new();
         for touched in entry.steps.iter().map(OutboxStep::touched) {
-            self.subjects.extend(touched.names.into_iter().map(|(parent, name)| Subject::Name(parent, name)));
-            new_nodes
-                .extend(touched.nodes.into_iter().filter(|node| self.subjects.insert(Subject::Node(*node))));
+            self.subjects.extend(
+                touched
+                    .names
+                    .into_iter()
+                    .map(|(parent, name)| Subject::Name(parent, name)),
+            );
+            new_nodes.extend(
+                touched
+                    .nodes
+                    .into_iter()
+                    .filter(|node| self.subjects.insert(Subject::Node(*node))),
+            );
         }
         new_nodes
     }
@@ -359,7 +448,13 @@ impl TouchedSet {
                     change => change,
                 },
             };
-            if let Some(WireChange::Name { node: Some(node), .. } | WireChange::Node(node)) = &change {
+            if let Some(
+                WireChange::Name {
+                    node: Some(node), ..
+                }
+                | WireChange::Node(node),
+            ) = &change
+            {
                 bytes += json_bytes(node);
                 included.insert(node.id.clone());
             }
@@ -386,7 +481,13 @@ mod tests {
 
     #[test]
     fn internal_errors_are_reported_as_retryable() {
-        assert_eq!(Rejection::from(Error::internal("x")).into_wire().kind, "unavailable");
-        assert_eq!(Rejection::from(Error::corrupt("x")).into_wire().kind, "corrupt");
+        assert_eq!(
+            Rejection::from(Error::internal("x")).into_wire().kind,
+            "unavailable"
+        );
+        assert_eq!(
+            Rejection::from(Error::corrupt("x")).into_wire().kind,
+            "corrupt"
+        );
     }
 }

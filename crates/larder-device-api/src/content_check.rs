@@ -2,7 +2,9 @@
 //! on those chunks, so it must outlive the commit.
 
 use larder_core::chunker::MAX_BYTES;
-use larder_core::{ChunkId, Error, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Result, manifest, stop};
+use larder_core::{
+    ChunkId, Error, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Result, manifest, stop,
+};
 use larder_store::{ChunkStore, Lease};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -104,7 +106,11 @@ impl<'a> ContentCheck<'a> {
     ///
     /// # Errors
     /// `Invalid` as for [`ContentCheck::check_content`], and errors from `hosted`.
-    pub(crate) fn check_hosted(&mut self, root: &ManifestRoot, hosted: HostedChunks<'_>) -> Result<()> {
+    pub(crate) fn check_hosted(
+        &mut self,
+        root: &ManifestRoot,
+        hosted: HostedChunks<'_>,
+    ) -> Result<()> {
         if root.size_bytes > MAX_FILE_BYTES {
             return Err(invalid(&format!("more than {MAX_FILE_BYTES} bytes")));
         }
@@ -139,12 +145,24 @@ impl<'a> ContentCheck<'a> {
     }
 
     /// Returns the totals of `extents`. They are meaningless if a chunk is missing.
-    fn check_level(&mut self, extents: &[Extent], depth: u8, hosted: HostedChunks<'_>) -> Result<Totals> {
-        let ids: Vec<ChunkId> = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole()).collect();
+    fn check_level(
+        &mut self,
+        extents: &[Extent],
+        depth: u8,
+        hosted: HostedChunks<'_>,
+    ) -> Result<Totals> {
+        let ids: Vec<ChunkId> = extents
+            .iter()
+            .map(|extent| extent.id)
+            .filter(|id| !id.is_hole())
+            .collect();
         // Take the lease before the lookup, so that chunks that are found cannot be collected afterwards.
         ids.iter().for_each(|id| self.lease.protect(id));
-        let missing =
-            if depth > 0 { self.chunks.missing(&ids)? } else { self.find_missing(extents, &ids, hosted)? };
+        let missing = if depth > 0 {
+            self.chunks.missing(&ids)?
+        } else {
+            self.find_missing(extents, &ids, hosted)?
+        };
         if depth == 0 && matches!(hosted, HostedChunks::Lookup(_)) {
             self.unresolved.extend(&missing);
             if self.unresolved.len() >= MAX_UNRESOLVED_CHUNKS {
@@ -158,15 +176,25 @@ impl<'a> ContentCheck<'a> {
             let totals = match depth {
                 0 => Totals {
                     size_bytes: extent.len_bytes,
-                    allocated_bytes: if extent.id == ChunkId::HOLE { 0 } else { extent.len_bytes },
-                    stored_bytes: if extent.id.is_hole() { 0 } else { extent.len_bytes },
+                    allocated_bytes: if extent.id == ChunkId::HOLE {
+                        0
+                    } else {
+                        extent.len_bytes
+                    },
+                    stored_bytes: if extent.id.is_hole() {
+                        0
+                    } else {
+                        extent.len_bytes
+                    },
                     extents: 1,
                 },
                 _ if missing.contains(&extent.id) => continue,
                 _ => self.check_page(extent, depth, hosted)?,
             };
-            let size_bytes =
-                total.size_bytes.checked_add(totals.size_bytes).ok_or_else(size_mismatch_error)?;
+            let size_bytes = total
+                .size_bytes
+                .checked_add(totals.size_bytes)
+                .ok_or_else(size_mismatch_error)?;
             // Cannot overflow: there are at most as many extents as bytes.
             total.extents += totals.extents;
             // Cannot overflow: neither sum ever exceeds the size.
@@ -211,11 +239,16 @@ impl<'a> ContentCheck<'a> {
         hosted: HostedChunks<'_>,
     ) -> Result<Vec<ChunkId>> {
         let lengths = self.chunks.lengths(ids)?;
-        let extent_len = extents.iter().filter(|extent| !extent.id.is_hole()).map(|extent| extent.len_bytes);
+        let extent_len = extents
+            .iter()
+            .filter(|extent| !extent.id.is_hole())
+            .map(|extent| extent.len_bytes);
         let mut missing = Vec::new();
         for ((id, length), extent_len) in ids.iter().zip(lengths).zip(extent_len) {
             match length {
-                None if !matches!(hosted, HostedChunks::Nothing) && extent_len > MAX_BYTES as u64 => {
+                None if !matches!(hosted, HostedChunks::Nothing)
+                    && extent_len > MAX_BYTES as u64 =>
+                {
                     return Err(invalid("a chunk is too long"));
                 }
                 None if matches!(hosted, HostedChunks::Everything) => {}
@@ -264,7 +297,10 @@ fn size_mismatch_error() -> Error {
 }
 
 fn invalid(reason: &str) -> Error {
-    Error::new(ErrorKind::Invalid, format!("invalid file content: {reason}"))
+    Error::new(
+        ErrorKind::Invalid,
+        format!("invalid file content: {reason}"),
+    )
 }
 
 #[cfg(test)]
@@ -276,7 +312,9 @@ mod tests {
 
     fn put(chunks: &MemoryChunks, body: &[u8]) -> ChunkId {
         let id = ChunkId::from_body(body);
-        chunks.put(&chunks.lease(), &id, body).expect("the content is stored");
+        chunks
+            .put(&chunks.lease(), &id, body)
+            .expect("the content is stored");
         id
     }
 
@@ -284,28 +322,48 @@ mod tests {
     fn page(chunks: &MemoryChunks, child: Extent, times: usize) -> Extent {
         let extents = vec![child; times];
         let id = put(chunks, &manifest::encode(&extents));
-        Extent { id, len_bytes: child.len_bytes * times as u64 }
+        Extent {
+            id,
+            len_bytes: child.len_bytes * times as u64,
+        }
     }
 
     fn root(extents: Vec<Extent>, depth: u8) -> ManifestRoot {
         let size_bytes = extents.iter().map(|extent| extent.len_bytes).sum();
-        ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth, extents }
+        ManifestRoot {
+            size_bytes,
+            allocated_bytes: size_bytes,
+            depth,
+            extents,
+        }
     }
 
     #[test]
     fn checked_chunks_are_protected_from_gc() {
         let chunks = MemoryChunks::default();
-        let chunk = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
+        let chunk = Extent {
+            id: put(&chunks, b"a"),
+            len_bytes: 1,
+        };
         let page = page(&chunks, chunk, 2);
         let mut contents = ContentCheck::new(&chunks);
-        contents.check_content(&root(vec![page], 1)).expect("the content is valid");
+        contents
+            .check_content(&root(vec![page], 1))
+            .expect("the content is valid");
         assert!(contents.missing_chunks().is_empty());
         chunks.sweep(|_| false);
-        assert_eq!(chunks.missing(&[chunk.id, page.id]).expect("the index lookup succeeds"), []);
+        assert_eq!(
+            chunks
+                .missing(&[chunk.id, page.id])
+                .expect("the index lookup succeeds"),
+            []
+        );
         drop(contents);
         chunks.sweep(|_| false);
         assert_eq!(
-            chunks.missing(&[chunk.id, page.id]).expect("the index lookup succeeds"),
+            chunks
+                .missing(&[chunk.id, page.id])
+                .expect("the index lookup succeeds"),
             [chunk.id, page.id]
         );
     }
@@ -313,21 +371,33 @@ mod tests {
     #[test]
     fn check_continues_after_client_disconnects() {
         let chunks = MemoryChunks::default();
-        let chunk = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
+        let chunk = Extent {
+            id: put(&chunks, b"a"),
+            len_bytes: 1,
+        };
         let long = root(vec![page(&chunks, chunk, 2)], 1);
         let stop = Stop::new();
         stop.set();
-        stop.scope(|| ContentCheck::new(&chunks).check_content(&long)).expect("the content is valid");
+        stop.scope(|| ContentCheck::new(&chunks).check_content(&long))
+            .expect("the content is valid");
     }
 
     #[test]
     fn extent_length_must_match_chunk_length() {
         let chunks = MemoryChunks::default();
         let id = put(&chunks, b"four");
-        for (len_bytes, is_valid) in [(4, true), (3, false), (5, false), (1 << 63, false), (u64::MAX, false)]
-        {
+        for (len_bytes, is_valid) in [
+            (4, true),
+            (3, false),
+            (5, false),
+            (1 << 63, false),
+            (u64::MAX, false),
+        ] {
             let extent = Extent { id, len_bytes };
-            let page = Extent { id: put(&chunks, &manifest::encode(&[extent])), len_bytes };
+            let page = Extent {
+                id: put(&chunks, &manifest::encode(&[extent])),
+                len_bytes,
+            };
             for root in [root(vec![extent], 0), root(vec![page], 1)] {
                 let outcome = ContentCheck::new(&chunks).check_content(&root);
                 assert_eq!(
@@ -336,23 +406,40 @@ mod tests {
                 );
             }
         }
-        let hole = Extent { id: ChunkId::HOLE, len_bytes: 1 << 62 };
-        let sparse = ManifestRoot { allocated_bytes: 0, ..root(vec![hole], 0) };
-        ContentCheck::new(&chunks).check_content(&sparse).expect("holes can have any length");
+        let hole = Extent {
+            id: ChunkId::HOLE,
+            len_bytes: 1 << 62,
+        };
+        let sparse = ManifestRoot {
+            allocated_bytes: 0,
+            ..root(vec![hole], 0)
+        };
+        ContentCheck::new(&chunks)
+            .check_content(&sparse)
+            .expect("holes can have any length");
     }
 
     #[test]
     fn hosted_chunks_are_looked_up_in_one_batch() {
         let chunks = MemoryChunks::default();
-        let extents = [1, 2, 3].map(|number| Extent { id: ChunkId([number; 32]), len_bytes: 1 });
+        let extents = [1, 2, 3].map(|number| Extent {
+            id: ChunkId([number; 32]),
+            len_bytes: 1,
+        });
         let pages = extents.map(|extent| page(&chunks, extent, 2)).to_vec();
         let lookups = Cell::new(0);
         let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
             lookups.set(lookups.get() + 1);
-            Ok(ids.iter().copied().filter(|id| *id != extents[1].id).collect())
+            Ok(ids
+                .iter()
+                .copied()
+                .filter(|id| *id != extents[1].id)
+                .collect())
         };
         let mut contents = ContentCheck::new(&chunks);
-        contents.check_hosted(&root(pages, 1), HostedChunks::Lookup(&find)).expect("the content is valid");
+        contents
+            .check_hosted(&root(pages, 1), HostedChunks::Lookup(&find))
+            .expect("the content is valid");
         assert!(contents.missing_chunks().iter().eq([&extents[1].id]));
         assert_eq!(lookups.get(), 1);
     }
@@ -360,68 +447,135 @@ mod tests {
     #[test]
     fn unwritten_ranges_do_not_raise_the_small_chunk_limit() {
         let chunks = MemoryChunks::default();
-        let unwritten = Extent { id: ChunkId::UNWRITTEN, len_bytes: 1 << 40 };
+        let unwritten = Extent {
+            id: ChunkId::UNWRITTEN,
+            len_bytes: 1 << 40,
+        };
         ContentCheck::new(&chunks)
             .check_content(&root(vec![unwritten], 0))
             .expect("unwritten ranges count as allocated");
-        let small = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
+        let small = Extent {
+            id: put(&chunks, b"a"),
+            len_bytes: 1,
+        };
         let extents = [vec![unwritten], vec![small; manifest::PAGE_EXTENTS - 1]].concat();
         let len_bytes = extents.iter().map(|extent| extent.len_bytes).sum();
-        let children = Extent { id: put(&chunks, &manifest::encode(&extents)), len_bytes };
+        let children = Extent {
+            id: put(&chunks, &manifest::encode(&extents)),
+            len_bytes,
+        };
         let many = root(vec![page(&chunks, children, manifest::PAGE_EXTENTS)], 2);
-        let rejected = ContentCheck::new(&chunks).check_content(&many).expect_err("too many small chunks");
+        let rejected = ContentCheck::new(&chunks)
+            .check_content(&many)
+            .expect_err("too many small chunks");
         assert_eq!(rejected.kind(), ErrorKind::Invalid);
     }
 
     #[test]
     fn files_beyond_the_largest_offset_are_rejected() {
         let chunks = MemoryChunks::default();
-        for (len_bytes, fits) in [(MAX_FILE_BYTES, true), (MAX_FILE_BYTES + 1, false), (u64::MAX, false)] {
-            let hole = Extent { id: ChunkId::HOLE, len_bytes };
-            let outcome = ContentCheck::new(&chunks)
-                .check_content(&ManifestRoot { allocated_bytes: 0, ..root(vec![hole], 0) });
-            assert_eq!(outcome.map_err(|error| error.kind()), fits.then_some(()).ok_or(ErrorKind::Invalid));
+        for (len_bytes, fits) in [
+            (MAX_FILE_BYTES, true),
+            (MAX_FILE_BYTES + 1, false),
+            (u64::MAX, false),
+        ] {
+            let hole = Extent {
+                id: ChunkId::HOLE,
+                len_bytes,
+            };
+            let outcome = ContentCheck::new(&chunks).check_content(&ManifestRoot {
+                allocated_bytes: 0,
+                ..root(vec![hole], 0)
+            });
+            assert_eq!(
+                outcome.map_err(|error| error.kind()),
+                fits.then_some(()).ok_or(ErrorKind::Invalid)
+            );
         }
     }
 
     #[test]
     fn sparse_files_may_have_small_chunks_between_holes() {
         let chunks = MemoryChunks::default();
-        let data = Extent { id: put(&chunks, &[7; 4096]), len_bytes: 4096 };
-        let hole = Extent { id: ChunkId::HOLE, len_bytes: 65_536 };
-        let extents: Vec<Extent> = [data, hole].into_iter().cycle().take(manifest::PAGE_EXTENTS).collect();
+        let data = Extent {
+            id: put(&chunks, &[7; 4096]),
+            len_bytes: 4096,
+        };
+        let hole = Extent {
+            id: ChunkId::HOLE,
+            len_bytes: 65_536,
+        };
+        let extents: Vec<Extent> = [data, hole]
+            .into_iter()
+            .cycle()
+            .take(manifest::PAGE_EXTENTS)
+            .collect();
         let len_bytes = extents.iter().map(|extent| extent.len_bytes).sum();
-        let mut page = Extent { id: put(&chunks, &manifest::encode(&extents)), len_bytes };
+        let mut page = Extent {
+            id: put(&chunks, &manifest::encode(&extents)),
+            len_bytes,
+        };
         page = self::page(&chunks, page, manifest::PAGE_EXTENTS);
-        let many = ManifestRoot { allocated_bytes: 4 * 512 * 1024 * 4096, ..root(vec![page; 4], 2) };
-        ContentCheck::new(&chunks).check_content(&many).expect("a sparse file may have 4 million extents");
+        let many = ManifestRoot {
+            allocated_bytes: 4 * 512 * 1024 * 4096,
+            ..root(vec![page; 4], 2)
+        };
+        ContentCheck::new(&chunks)
+            .check_content(&many)
+            .expect("a sparse file may have 4 million extents");
     }
 
     #[test]
     fn many_short_pages_are_rejected() {
         let chunks = MemoryChunks::default();
         for (count, is_accepted) in [(MAX_SHORT_PAGES - 1, true), (MAX_SHORT_PAGES, false)] {
-            let leaf = |len_bytes| page(&chunks, Extent { id: ChunkId::HOLE, len_bytes }, 1);
+            let leaf = |len_bytes| {
+                page(
+                    &chunks,
+                    Extent {
+                        id: ChunkId::HOLE,
+                        len_bytes,
+                    },
+                    1,
+                )
+            };
             let leaves: Vec<Extent> = (1..=count as u64).map(leaf).collect();
             let len_bytes = leaves.iter().map(|leaf| leaf.len_bytes).sum();
-            let top = Extent { id: put(&chunks, &manifest::encode(&leaves)), len_bytes };
-            let sparse = ManifestRoot { allocated_bytes: 0, ..root(vec![top], 2) };
-            assert_eq!(ContentCheck::new(&chunks).check_content(&sparse).is_ok(), is_accepted, "{count}");
+            let top = Extent {
+                id: put(&chunks, &manifest::encode(&leaves)),
+                len_bytes,
+            };
+            let sparse = ManifestRoot {
+                allocated_bytes: 0,
+                ..root(vec![top], 2)
+            };
+            assert_eq!(
+                ContentCheck::new(&chunks).check_content(&sparse).is_ok(),
+                is_accepted,
+                "{count}"
+            );
         }
     }
 
     #[test]
     fn endlessly_repeated_pages_are_rejected_early() {
         let chunks = MemoryChunks::default();
-        let mut top = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
+        let mut top = Extent {
+            id: put(&chunks, b"a"),
+            len_bytes: 1,
+        };
         for depth in 1..=manifest::MAX_DEPTH {
             top = page(&chunks, top, manifest::PAGE_EXTENTS);
             let mut contents = ContentCheck::new(&chunks);
-            let outcome = contents.check_content(&root(vec![top; manifest::MAX_ROOT_EXTENTS], depth));
+            let outcome =
+                contents.check_content(&root(vec![top; manifest::MAX_ROOT_EXTENTS], depth));
             match depth {
                 // The most extents that a file with small chunks may have.
                 1 => outcome.expect("the content is valid"),
-                _ => assert_eq!(outcome.expect_err("there are too many").kind(), ErrorKind::Invalid),
+                _ => assert_eq!(
+                    outcome.expect_err("there are too many").kind(),
+                    ErrorKind::Invalid
+                ),
             }
         }
     }

@@ -29,7 +29,11 @@ pub(crate) fn existing_node(drive: &Drive, id: NodeId) -> Result<Node> {
 /// `NotFound` if the node does not exist, is a draft, or only exists in the history. Also catalog errors.
 pub(crate) fn linked_node(drive: &Drive, id: NodeId) -> Result<Node> {
     let node = existing_node(drive, id)?;
-    if node.nlink == 0 { Err(no_such_node(id)) } else { Ok(node) }
+    if node.nlink == 0 {
+        Err(no_such_node(id))
+    } else {
+        Ok(node)
+    }
 }
 
 /// Like [`linked_node`], but for an ID from a request, which could refer to a node inside a permanently
@@ -39,7 +43,11 @@ pub(crate) fn linked_node(drive: &Drive, id: NodeId) -> Result<Node> {
 /// `NotFound` as for [`linked_node`] and for such nodes, and catalog errors.
 pub(crate) fn readable_node(drive: &Drive, id: NodeId) -> Result<Node> {
     let node = linked_node(drive, id)?;
-    if is_purged(drive.catalog(), &node)? { Err(no_such_node(id)) } else { Ok(node) }
+    if is_purged(drive.catalog(), &node)? {
+        Err(no_such_node(id))
+    } else {
+        Ok(node)
+    }
 }
 
 /// Returns the error for a node that does not exist.
@@ -58,7 +66,12 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
     let mut xattrs = Vec::new();
     let mut damaged_xattrs = Vec::new();
     let mut bytes = 0;
-    for name in drive.catalog().xattrs(node.id)?.into_iter().take(MAX_XATTRS) {
+    for name in drive
+        .catalog()
+        .xattrs(node.id)?
+        .into_iter()
+        .take(MAX_XATTRS)
+    {
         let value = match drive.catalog().xattr(node.id, &name) {
             // Removed since the names were listed.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -77,14 +90,21 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
             None => damaged_xattrs.push(escape_bytes(&name)),
         }
     }
-    Ok(WireNode { damaged_xattrs, ..WireNode::new(node, &xattrs) })
+    Ok(WireNode {
+        damaged_xattrs,
+        ..WireNode::new(node, &xattrs)
+    })
 }
 
 /// Returns the approximate size of a node's JSON, in bytes.
 pub(crate) fn json_bytes(node: &WireNode) -> usize {
     let text_len = |text_len: &Option<String>| text_len.as_ref().map_or(0, String::len);
     let extents = node.file.as_ref().map_or(0, |root| root.extents.len());
-    let xattrs: usize = node.xattrs.iter().map(|(name, value)| name.len() + value.len() + 6).sum();
+    let xattrs: usize = node
+        .xattrs
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + 6)
+        .sum();
     let damaged: usize = node.damaged_xattrs.iter().map(|name| name.len() + 3).sum();
     400 + text_len(&node.name) + text_len(&node.target) + extents + xattrs + damaged
 }

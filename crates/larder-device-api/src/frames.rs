@@ -102,13 +102,24 @@ struct FrameStream {
 
 impl Frames {
     /// Decides how to send each of the `chunks`. Reads the index, so it may block.
-    pub(crate) fn new(drive: Arc<Drive>, chunks: Vec<FrameChunk>, pin: SnapshotPin) -> Result<Self> {
-        let referenced: Vec<ChunkId> =
-            chunks.iter().filter(|chunk| chunk.is_referenced).map(|chunk| chunk.id).collect();
+    pub(crate) fn new(
+        drive: Arc<Drive>,
+        chunks: Vec<FrameChunk>,
+        pin: SnapshotPin,
+    ) -> Result<Self> {
+        let referenced: Vec<ChunkId> = chunks
+            .iter()
+            .filter(|chunk| chunk.is_referenced)
+            .map(|chunk| chunk.id)
+            .collect();
         let mut lengths = drive.chunks().lengths(&referenced)?.into_iter();
         let mut encodings = Vec::with_capacity(chunks.len());
         for chunk in &chunks {
-            let len = if chunk.is_referenced { lengths.next().flatten() } else { Some(0) };
+            let len = if chunk.is_referenced {
+                lengths.next().flatten()
+            } else {
+                Some(0)
+            };
             encodings.push(match len.map(|len| len as usize) {
                 None => Encoding::Remote,
                 Some(len @ ..MIN_COMPRESSED_BYTES) => Encoding::Plain(len),
@@ -117,13 +128,22 @@ impl Frames {
                 Some(len) => Encoding::Plain(len),
             });
         }
-        Ok(Self { drive, chunks, encodings, is_in_place: false, _pin: pin })
+        Ok(Self {
+            drive,
+            chunks,
+            encodings,
+            is_in_place: false,
+            _pin: pin,
+        })
     }
 
     /// Reads the chunks from a shown folder without fetching them first. The chunks of a file that has changed
     /// since its scan are reported as absent, so that the other files still arrive.
     pub(crate) fn read_in_place(self) -> Self {
-        Self { is_in_place: true, ..self }
+        Self {
+            is_in_place: true,
+            ..self
+        }
     }
 
     /// Returns the length of the response, which saves both ends from using chunked transfer encoding.
@@ -131,7 +151,9 @@ impl Frames {
     pub(crate) fn total_bytes(&self) -> Option<u64> {
         let mut bytes = 0;
         for encoding in &self.encodings {
-            let Encoding::Plain(len) = encoding else { return None };
+            let Encoding::Plain(len) = encoding else {
+                return None;
+            };
             bytes += (FrameHeader::BYTES + len) as u64;
         }
         Some(bytes)
@@ -139,7 +161,11 @@ impl Frames {
 
     /// Appends the frame of the chunk at `position`, and returns the chunk's uncompressed length.
     fn read_frame(&self, position: usize, out: &mut VecDeque<Bytes>) -> Result<usize> {
-        let FrameChunk { node, id, is_referenced } = self.chunks[position];
+        let FrameChunk {
+            node,
+            id,
+            is_referenced,
+        } = self.chunks[position];
         let encoding = self.encodings[position];
         if let Encoding::Stored(len) = encoding {
             match self.drive.chunks().get_compressed(&id) {
@@ -171,9 +197,17 @@ impl Frames {
     /// for a complete one.
     pub(crate) fn body(self, queue: UserQueue) -> Body {
         let node = self.chunks.first().map_or(NodeId::ROOT, |chunk| chunk.node);
-        let progress = Progress { frames: self, position: 0, prefetched_to: 0 };
-        let state =
-            FrameStream { queue, ready: VecDeque::new(), work: Work::Idle(progress), unchecked_bytes: 0 };
+        let progress = Progress {
+            frames: self,
+            position: 0,
+            prefetched_to: 0,
+        };
+        let state = FrameStream {
+            queue,
+            ready: VecDeque::new(),
+            work: Work::Idle(progress),
+            unchecked_bytes: 0,
+        };
         let frames = stream::unfold(state, move |mut state| async move {
             let next = state.next().await.transpose()?;
             match &next {
@@ -213,12 +247,16 @@ impl FrameStream {
                     }
                 }
                 Work::Reading(job) => {
-                    let JobResult { progress, batch, pending_fetch } = job.await?;
+                    let JobResult {
+                        progress,
+                        batch,
+                        pending_fetch,
+                    } = job.await?;
                     self.ready = batch;
                     if let Some(pending_fetch) = pending_fetch {
-                        pending_fetch
-                            .await
-                            .unwrap_or_else(|_| Err(Error::unavailable("the server is shutting down")))?;
+                        pending_fetch.await.unwrap_or_else(|_| {
+                            Err(Error::unavailable("the server is shutting down"))
+                        })?;
                         self.work = Work::Idle(progress);
                     } else if progress.position < progress.frames.chunks.len() {
                         self.start_job(progress);
@@ -235,7 +273,11 @@ impl FrameStream {
             if pending_fetch.is_none() {
                 progress.read_batch(&mut batch)?;
             }
-            Ok(JobResult { progress, batch, pending_fetch })
+            Ok(JobResult {
+                progress,
+                batch,
+                pending_fetch,
+            })
         }));
     }
 }
@@ -243,7 +285,9 @@ impl FrameStream {
 impl Progress {
     /// Appends the next frame if that is possible without blocking, and returns true if it did.
     fn try_push_frame(&mut self, out: &mut VecDeque<Bytes>) -> bool {
-        let FrameChunk { id, is_referenced, .. } = self.frames.chunks[self.position];
+        let FrameChunk {
+            id, is_referenced, ..
+        } = self.frames.chunks[self.position];
         let encoding = self.frames.encodings[self.position];
         if !is_referenced {
             out.push_back(ABSENT_FRAME);
@@ -267,22 +311,37 @@ impl Progress {
         }
         let rest = &chunks[self.position..];
         let node = rest.first()?.node;
-        let referenced =
-            rest.iter().take_while(|chunk| chunk.node == node).filter(|chunk| chunk.is_referenced);
-        let referenced: Vec<ChunkId> = referenced.take(PREFETCH_CHUNKS).map(|chunk| chunk.id).collect();
+        let referenced = rest
+            .iter()
+            .take_while(|chunk| chunk.node == node)
+            .filter(|chunk| chunk.is_referenced);
+        let referenced: Vec<ChunkId> = referenced
+            .take(PREFETCH_CHUNKS)
+            .map(|chunk| chunk.id)
+            .collect();
         let (next, upcoming) = referenced.split_at(referenced.len().min(FETCH_BATCH_CHUNKS));
         let (sender, receiver) = oneshot::channel();
         // Sending only fails if the client has disconnected.
-        let started =
-            drive.hosted().fetch_missing(node, next, upcoming, move |outcome| drop(sender.send(outcome)));
+        let started = drive
+            .hosted()
+            .fetch_missing(node, next, upcoming, move |outcome| {
+                drop(sender.send(outcome))
+            });
         started.then_some(receiver)
     }
 
     /// Appends at least one frame, and continues until the batch reaches [`BATCH_BYTES`].
     fn read_batch(&mut self, out: &mut VecDeque<Bytes>) -> Result<()> {
         let mut bytes = 0;
-        let max_count = if self.frames.drive.hosted().may_fetch() { FETCH_BATCH_CHUNKS } else { usize::MAX };
-        let end = self.position.saturating_add(max_count).min(self.frames.chunks.len());
+        let max_count = if self.frames.drive.hosted().may_fetch() {
+            FETCH_BATCH_CHUNKS
+        } else {
+            usize::MAX
+        };
+        let end = self
+            .position
+            .saturating_add(max_count)
+            .min(self.frames.chunks.len());
         while bytes < BATCH_BYTES && self.position < end {
             self.prefetch_next();
             bytes += self.frames.read_frame(self.position, out)?;
@@ -295,13 +354,18 @@ impl Progress {
     /// have been sent.
     fn prefetch_next(&mut self) {
         let chunks = &self.frames.chunks;
-        if self.prefetched_to > self.position + PREFETCH_CHUNKS / 2 || self.prefetched_to == chunks.len() {
+        if self.prefetched_to > self.position + PREFETCH_CHUNKS / 2
+            || self.prefetched_to == chunks.len()
+        {
             return;
         }
         let end = (self.position + PREFETCH_CHUNKS).min(chunks.len());
         let ahead = &chunks[self.prefetched_to.max(self.position)..end];
-        let ids: Vec<ChunkId> =
-            ahead.iter().filter(|chunk| chunk.is_referenced).map(|chunk| chunk.id).collect();
+        let ids: Vec<ChunkId> = ahead
+            .iter()
+            .filter(|chunk| chunk.is_referenced)
+            .map(|chunk| chunk.id)
+            .collect();
         self.frames.drive.chunks().prefetch(&ids);
         self.prefetched_to = end;
     }

@@ -104,12 +104,20 @@ impl Deref for Service {
 impl DeviceApi {
     /// Creates the device API on top of the state that both APIs share.
     pub fn new(api: Api) -> Self {
-        Self { api, chunk_lists: Arc::default(), range_quotas: Arc::default(), limits: None }
+        Self {
+            api,
+            chunk_lists: Arc::default(),
+            range_quotas: Arc::default(),
+            limits: None,
+        }
     }
 
     /// Sets the limits that devices are told to apply. By default, there are none.
     pub fn with_limits(self, limits: Arc<dyn DeviceLimits>) -> Self {
-        Self { limits: Some(limits), ..self }
+        Self {
+            limits: Some(limits),
+            ..self
+        }
     }
 
     /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio runtime.
@@ -142,7 +150,11 @@ impl DeviceApi {
         let (route, caller, service) = self.authorize(head, caller).await?;
         let service = Arc::new(service);
         let bytes = route.memory_bytes(response::max_length(&body));
-        let reservation = if bytes > 0 { Some(service.queue.reserve(bytes).await?) } else { None };
+        let reservation = if bytes > 0 {
+            Some(service.queue.reserve(bytes).await?)
+        } else {
+            None
+        };
         let query = Query::from_uri(&head.uri)?;
         let result = match route {
             Route::Rules(id) => {
@@ -190,7 +202,9 @@ impl DeviceApi {
         route.check_method(&head.method)?;
         let caller = caller.map_err(|rejection| Failure::from_auth_error(rejection, accepted))?;
         let is_accepted = match &caller.credentials {
-            Credentials::Password(_) | Credentials::Session(_) => accepted == AcceptedCredentials::Either,
+            Credentials::Password(_) | Credentials::Session(_) => {
+                accepted == AcceptedCredentials::Either
+            }
             Credentials::Token(_) | Credentials::Operator => true,
             Credentials::Link(_) => false,
         };

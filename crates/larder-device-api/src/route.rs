@@ -56,14 +56,22 @@ impl Route {
     /// # Errors
     /// 404 for an unknown endpoint, and 400 for an invalid ID.
     pub(crate) fn parse(path: &str) -> Result<(Route, Cow<'_, str>), Failure> {
-        let not_found =
-            || Failure::new(StatusCode::NOT_FOUND, ErrorKind::NotFound, "no API call has this URL");
-        let rest = path.strip_prefix("/api/v1/").filter(|_| path.len() <= MAX_PATH_BYTES);
+        let not_found = || {
+            Failure::new(
+                StatusCode::NOT_FOUND,
+                ErrorKind::NotFound,
+                "no API call has this URL",
+            )
+        };
+        let rest = path
+            .strip_prefix("/api/v1/")
+            .filter(|_| path.len() <= MAX_PATH_BYTES);
         let segments: Vec<&str> = rest.ok_or_else(not_found)?.split('/').collect();
         match segments[..] {
-            ["projects", project, ref rest @ ..] if !project.is_empty() => {
-                Ok((Self::parse_in_project(rest)?.ok_or_else(not_found)?, decode_project_name(project)?))
-            }
+            ["projects", project, ref rest @ ..] if !project.is_empty() => Ok((
+                Self::parse_in_project(rest)?.ok_or_else(not_found)?,
+                decode_project_name(project)?,
+            )),
             _ => Err(not_found()),
         }
     }
@@ -88,7 +96,9 @@ impl Route {
             ["nodes", id, "entries"] => Route::Entries(parse_node_id(id)?),
             ["nodes", id, "lookup"] => Route::Lookup(parse_node_id(id)?),
             ["nodes", id, "chunks"] => Route::Chunks(parse_node_id(id)?),
-            ["nodes", id, "chunks", hash] => Route::Chunk(parse_node_id(id)?, parse_chunk_id(hash)?),
+            ["nodes", id, "chunks", hash] => {
+                Route::Chunk(parse_node_id(id)?, parse_chunk_id(hash)?)
+            }
             _ => return Ok(None),
         }))
     }
@@ -112,19 +122,25 @@ impl Route {
     /// a few KiB. The response's share stays reserved until the client has read it.
     pub(crate) fn memory_bytes(&self, length: usize) -> usize {
         match self {
-            Route::Commits => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES) + RESPONSE_BUDGET_BYTES,
+            Route::Commits => {
+                JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES) + RESPONSE_BUDGET_BYTES
+            }
             Route::RegisterHosted => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES),
             Route::Rules(_) => JSON_MEMORY_FACTOR * length.min(2 * MAX_RECORD_BYTES),
             // A chunk can take as little as 5 bytes in the request, but its ID takes 32 in the response. Even
             // a short request can decompress to a whole chunk.
             Route::UploadChunks => {
                 CHUNK_MAX_BYTES
-                    + length.min(UPLOAD_MEMORY_BYTES).max(length.saturating_mul(8).min(IDS_MEMORY_BYTES))
+                    + length
+                        .min(UPLOAD_MEMORY_BYTES)
+                        .max(length.saturating_mul(8).min(IDS_MEMORY_BYTES))
             }
             Route::MissingChunks => 2 * length.min(MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES),
             // A single node can have 1 MiB of attributes.
             Route::Project | Route::Node(_) => RESPONSE_BUDGET_BYTES,
-            Route::Entries(_) | Route::Tree | Route::Lookup(_) | Route::Changes => RESPONSE_BUDGET_BYTES,
+            Route::Entries(_) | Route::Tree | Route::Lookup(_) | Route::Changes => {
+                RESPONSE_BUDGET_BYTES
+            }
             Route::Chunks(_) | Route::Chunk(..) | Route::FileChunks => CHUNK_MAX_BYTES,
             _ => 0,
         }
@@ -151,11 +167,18 @@ impl Route {
             | Route::Chunk(..)
             | Route::Changes => "GET, HEAD",
         };
-        if allowed.split(", ").any(|allowed| allowed == method.as_str()) {
+        if allowed
+            .split(", ")
+            .any(|allowed| allowed == method.as_str())
+        {
             return Ok(());
         }
         let message = format!("method not allowed: expected {allowed}");
-        let failure = Failure::new(StatusCode::METHOD_NOT_ALLOWED, ErrorKind::Unsupported, message);
+        let failure = Failure::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            ErrorKind::Unsupported,
+            message,
+        );
         Err(failure.header(header::ALLOW, HeaderValue::from_static(allowed)))
     }
 }
@@ -165,14 +188,19 @@ fn decode_project_name(name: &str) -> Result<Cow<'_, str>, Failure> {
     if !name.contains('%') {
         return Ok(Cow::Borrowed(name));
     }
-    let text = unescape_bytes(name).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    text.map(Cow::Owned).ok_or_else(|| Failure::invalid("project", "expected percent-encoded UTF-8"))
+    let text = unescape_bytes(name)
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok());
+    text.map(Cow::Owned)
+        .ok_or_else(|| Failure::invalid("project", "expected percent-encoded UTF-8"))
 }
 
 fn parse_node_id(text: &str) -> Result<NodeId, Failure> {
     let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit());
     let number = text.parse().ok().filter(|_| is_decimal);
-    number.map(NodeId).ok_or_else(|| Failure::invalid("node", "expected a decimal number below 2^64"))
+    number
+        .map(NodeId)
+        .ok_or_else(|| Failure::invalid("node", "expected a decimal number below 2^64"))
 }
 
 fn parse_chunk_id(text: &str) -> Result<ChunkId, Failure> {
@@ -182,7 +210,8 @@ fn parse_chunk_id(text: &str) -> Result<ChunkId, Failure> {
         return Err(Failure::invalid("hash", "expected 64 hexadecimal digits"));
     }
     for (byte, index) in id.iter_mut().zip((0..64).step_by(2)) {
-        *byte = u8::from_str_radix(&text[index..index + 2], 16).expect("the digits were checked above");
+        *byte =
+            u8::from_str_radix(&text[index..index + 2], 16).expect("the digits were checked above");
     }
     Ok(ChunkId(id))
 }
@@ -199,32 +228,77 @@ mod tests {
     #[test]
     fn protocol_document_describes_every_route() {
         let path = |line: &'static str| {
-            let (_, path) = line.strip_prefix("### `")?.split(['`', '?']).next()?.split_once(' ')?;
-            let path = path.replace("PROJECT", "home").replace("HASH", &"0".repeat(64));
+            let (_, path) = line
+                .strip_prefix("### `")?
+                .split(['`', '?'])
+                .next()?
+                .split_once(' ')?;
+            let path = path
+                .replace("PROJECT", "home")
+                .replace("HASH", &"0".repeat(64));
             Some(format!("/api/v1{}", path.replace("ID", "7")))
         };
-        let name = |text: &str| text.split(['(', ',']).next().unwrap_or_default().trim().to_owned();
+        let name = |text: &str| {
+            text.split(['(', ','])
+                .next()
+                .unwrap_or_default()
+                .trim()
+                .to_owned()
+        };
         // The documented paths that do not parse here are endpoints of the REST API.
-        let call = |line| Route::parse(&path(line)?).ok().map(|(route, _)| name(&format!("{route:?}")));
+        let call = |line| {
+            Route::parse(&path(line)?)
+                .ok()
+                .map(|(route, _)| name(&format!("{route:?}")))
+        };
         let described: BTreeSet<String> = PROTOCOL.lines().filter_map(call).collect();
-        let calls = SOURCE.split("enum Route {\n").nth(1).and_then(|rest| rest.split("\n}").next());
-        let calls: BTreeSet<String> =
-            calls.expect("the source defines the routes").lines().map(name).collect();
+        let calls = SOURCE
+            .split("enum Route {\n")
+            .nth(1)
+            .and_then(|rest| rest.split("\n}").next());
+        let calls: BTreeSet<String> = calls
+            .expect("the source defines the routes")
+            .lines()
+            .map(name)
+            .collect();
         assert_eq!(described, calls);
     }
 
     #[test]
     fn only_protocol_urls_parse_as_routes() {
         for (path, route, project) in [
-            ("/api/v1/projects/home/nodes/7/chunks", Route::Chunks(NodeId(7)), "home"),
+            (
+                "/api/v1/projects/home/nodes/7/chunks",
+                Route::Chunks(NodeId(7)),
+                "home",
+            ),
             ("/api/v1/projects/home/chunks", Route::UploadChunks, "home"),
-            ("/api/v1/projects/home/chunks/read", Route::FileChunks, "home"),
-            ("/api/v1/projects/%C3%BCber%20uns", Route::Project, "über uns"),
-            ("/api/v1/projects/work/devices/x/rules", Route::Rules("x".to_owned()), "work"),
+            (
+                "/api/v1/projects/home/chunks/read",
+                Route::FileChunks,
+                "home",
+            ),
+            (
+                "/api/v1/projects/%C3%BCber%20uns",
+                Route::Project,
+                "über uns",
+            ),
+            (
+                "/api/v1/projects/work/devices/x/rules",
+                Route::Rules("x".to_owned()),
+                "work",
+            ),
         ] {
-            assert_eq!(Route::parse(path).expect(path), (route, Cow::Borrowed(project)), "{path}");
+            assert_eq!(
+                Route::parse(path).expect(path),
+                (route, Cow::Borrowed(project)),
+                "{path}"
+            );
         }
-        let long = format!("/api/v1/projects/home/devices/{}/rules", "x".repeat(MAX_PATH_BYTES));
+        let long = format!(
+            "/api/v1/projects/home/devices/{}/rules",
+            "x".repeat(MAX_PATH_BYTES)
+        );
         let unknown = [
             "/api",
             "/api/",
@@ -243,21 +317,31 @@ mod tests {
             &long,
         ];
         for path in unknown {
-            let response = Route::parse(path).map_err(|failure| failure.into_response().status().as_u16());
+            let response =
+                Route::parse(path).map_err(|failure| failure.into_response().status().as_u16());
             assert_eq!(response, Err(404), "{path}");
         }
         let ids = ["", "+1", "-1", "1.0", "x", "18446744073709551616", "%31"];
         let ids = ids.map(|id| format!("/api/v1/projects/home/nodes/{id}"));
-        for path in ids.into_iter().chain(["%", "%FF", "%zz"].map(|name| format!("/api/v1/projects/{name}")))
+        for path in ids
+            .into_iter()
+            .chain(["%", "%FF", "%zz"].map(|name| format!("/api/v1/projects/{name}")))
         {
-            let response = Route::parse(&path).map_err(|failure| failure.into_response().status().as_u16());
+            let response =
+                Route::parse(&path).map_err(|failure| failure.into_response().status().as_u16());
             assert_eq!(response, Err(400), "{path}");
         }
     }
 
     #[test]
     fn fuzzed_paths_never_panic() {
-        let chunk_path = format!("/api/v1/projects/%C3%BCber%20uns/nodes/7/chunks/{}", "0f".repeat(32));
-        fuzz_text(&[&chunk_path, "/api/v1/projects/home/devices/x/rules"], |path| drop(Route::parse(path)));
+        let chunk_path = format!(
+            "/api/v1/projects/%C3%BCber%20uns/nodes/7/chunks/{}",
+            "0f".repeat(32)
+        );
+        fuzz_text(
+            &[&chunk_path, "/api/v1/projects/home/devices/x/rules"],
+            |path| drop(Route::parse(path)),
+        );
     }
 }

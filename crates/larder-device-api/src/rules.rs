@@ -21,7 +21,9 @@ pub(crate) async fn read_update(
     if head.method != Method::PUT {
         return Ok(None);
     }
-    response::read_json(&head.headers, body, MAX_BODY_BYTES).await.map(Some)
+    response::read_json(&head.headers, body, MAX_BODY_BYTES)
+        .await
+        .map(Some)
 }
 
 /// Applies `update`, if there is one, and returns the device's rules.
@@ -38,9 +40,15 @@ pub(crate) async fn get_or_update(
         let device_name = caller.token().map_or("", |device| &device.name);
         match update {
             None => read(&drive, &device.id),
-            Some(update) => {
-                set(&drive, &device, update, &RuleAuthor { user: &caller.user, device: device_name })
-            }
+            Some(update) => set(
+                &drive,
+                &device,
+                update,
+                &RuleAuthor {
+                    user: &caller.user,
+                    device: device_name,
+                },
+            ),
         }
     };
     let rules = service.queue.call_checked::<_, Error>(job).await?;

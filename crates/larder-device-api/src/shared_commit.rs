@@ -23,7 +23,12 @@ pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
         bytes = sizes.fold(bytes, u64::saturating_add);
         bytes <= MAX_SHARED_COMMIT_BYTES
     };
-    entries.iter().take(max_count).take_while(fits).count().max(1)
+    entries
+        .iter()
+        .take(max_count)
+        .take_while(fits)
+        .count()
+        .max(1)
 }
 
 #[cfg(test)]
@@ -34,13 +39,33 @@ mod tests {
     #[test]
     fn very_large_files_get_their_own_commits() {
         let entry = |size_bytes| {
-            let manifest_root = ManifestRoot { size_bytes, ..ManifestRoot::default() };
-            let step =
-                OutboxStep::Content { node: NodeId(7), was: None, head: manifest_root, mtime: Timestamp(1) };
-            OutboxEntry { op_id: OpId(1), steps: vec![step], times: Vec::new() }
+            let manifest_root = ManifestRoot {
+                size_bytes,
+                ..ManifestRoot::default()
+            };
+            let step = OutboxStep::Content {
+                node: NodeId(7),
+                was: None,
+                head: manifest_root,
+                mtime: Timestamp(1),
+            };
+            OutboxEntry {
+                op_id: OpId(1),
+                steps: vec![step],
+                times: Vec::new(),
+            }
         };
-        let entries = [1, MAX_SHARED_COMMIT_BYTES - 1, 1, MAX_SHARED_COMMIT_BYTES + 1].map(entry);
-        assert_eq!([0, 2, 3].map(|from| shared_count(&entries[from..], 9)), [2, 1, 1]);
+        let entries = [
+            1,
+            MAX_SHARED_COMMIT_BYTES - 1,
+            1,
+            MAX_SHARED_COMMIT_BYTES + 1,
+        ]
+        .map(entry);
+        assert_eq!(
+            [0, 2, 3].map(|from| shared_count(&entries[from..], 9)),
+            [2, 1, 1]
+        );
         assert_eq!(shared_count(&entries, 1), 1);
     }
 }

@@ -6,8 +6,8 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
 use larder_device_proto::{
-    MAX_TREE_FOLDERS, WireEntry, WirePage, WireProject, WireResolvedPath, WireTreeFolder, WireTreePage,
-    WireTreeRequest, escape_bytes, parse_number,
+    MAX_TREE_FOLDERS, WireEntry, WirePage, WireProject, WireResolvedPath, WireTreeFolder,
+    WireTreePage, WireTreeRequest, escape_bytes, parse_number,
 };
 use larder_drive::Drive;
 use larder_store::DirEntry;
@@ -39,14 +39,25 @@ pub(crate) async fn project(service: Arc<Service>) -> Result<Response<Body>, Fai
         let cursor = shared.encode_cursor(&drive.catalog().latest_cursor()?)?;
         let root = describe(&drive, &linked_node(&drive, NodeId::ROOT)?)?;
         let keeps_history = drive.retention().history_ns() > 0;
-        Ok(WireProject { root, role: shared.role.name().to_owned(), keeps_history, cursor })
+        Ok(WireProject {
+            root,
+            role: shared.role.name().to_owned(),
+            keeps_history,
+            cursor,
+        })
     };
-    Ok(response::json(StatusCode::OK, &service.queue.call(read).await?))
+    Ok(response::json(
+        StatusCode::OK,
+        &service.queue.call(read).await?,
+    ))
 }
 
 pub(crate) async fn node(service: Arc<Service>, id: NodeId) -> Result<Response<Body>, Failure> {
     let drive = service.drive.clone();
-    let node = service.queue.call(move || describe(&drive, &readable_node(&drive, id)?)).await?;
+    let node = service
+        .queue
+        .call(move || describe(&drive, &readable_node(&drive, id)?))
+        .await?;
     Ok(response::json(StatusCode::OK, &node))
 }
 
@@ -62,7 +73,10 @@ pub(crate) async fn entries(
     let accepts_zstd = service.accepts_zstd;
     let list = move || {
         ensure_folder(&drive, id)?;
-        response::large_json(&list_page(&drive, id, after, limit, &mut Listed::default())?, accepts_zstd)
+        response::large_json(
+            &list_page(&drive, id, after, limit, &mut Listed::default())?,
+            accepts_zstd,
+        )
     };
     Ok(service.queue.call(list).await?)
 }
@@ -75,10 +89,21 @@ pub(crate) async fn subtrees(
     query: &Query<'_>,
 ) -> Result<Response<Body>, Failure> {
     let limit = query.limit(MAX_PAGE_ENTRIES, MAX_PAGE_ENTRIES)?;
-    let request: WireTreeRequest = response::read_json(&head.headers, body, MAX_TREE_REQUEST_BYTES).await?;
-    let roots: Result<Vec<NodeId>> = request.folders.iter().map(|id| parse_number(id).map(NodeId)).collect();
-    let Some(roots) = roots.ok().filter(|roots| (1..=MAX_TREE_FOLDERS).contains(&roots.len())) else {
-        return Err(Failure::invalid("folders", format_args!("expected 1 to {MAX_TREE_FOLDERS} node IDs")));
+    let request: WireTreeRequest =
+        response::read_json(&head.headers, body, MAX_TREE_REQUEST_BYTES).await?;
+    let roots: Result<Vec<NodeId>> = request
+        .folders
+        .iter()
+        .map(|id| parse_number(id).map(NodeId))
+        .collect();
+    let Some(roots) = roots
+        .ok()
+        .filter(|roots| (1..=MAX_TREE_FOLDERS).contains(&roots.len()))
+    else {
+        return Err(Failure::invalid(
+            "folders",
+            format_args!("expected 1 to {MAX_TREE_FOLDERS} node IDs"),
+        ));
     };
     let drive = service.drive.clone();
     let accepts_zstd = service.accepts_zstd;
@@ -89,24 +114,37 @@ pub(crate) async fn subtrees(
 /// Lists up to `limit` entries breadth first, so that a large subtree which the device excludes cannot crowd
 /// out the folders that it has requested.
 fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<WireTreePage> {
-    let mut tree = WireTreePage { done: 0, folders: Vec::new(), damaged: Vec::new() };
+    let mut tree = WireTreePage {
+        done: 0,
+        folders: Vec::new(),
+        damaged: Vec::new(),
+    };
     let mut listed = Listed::default();
     // A folder comes up twice if it is below another requested folder, or is moved during the request.
     let mut seen = HashSet::new();
     while limit > 0 && listed.bytes <= RESPONSE_BUDGET_BYTES {
         stop::check()?;
         let root = roots.get(tree.done).copied();
-        let Some(id) = root.or_else(|| listed.subfolders.pop_front()) else { break };
+        let Some(id) = root.or_else(|| listed.subfolders.pop_front()) else {
+            break;
+        };
         tree.done += usize::from(root.is_some());
         if !seen.insert(id) {
             continue;
         }
         // Only an ID from the request can refer to something that the device may not see.
-        let checked = if root.is_some() { ensure_folder(drive, id) } else { Ok(()) };
+        let checked = if root.is_some() {
+            ensure_folder(drive, id)
+        } else {
+            Ok(())
+        };
         match checked.and_then(|()| list_page(drive, id, None, limit, &mut listed)) {
             Ok(page) => {
                 limit -= page.entries.len();
-                tree.folders.push(WireTreeFolder { id: id.to_string(), page });
+                tree.folders.push(WireTreeFolder {
+                    id: id.to_string(),
+                    page,
+                });
             }
             Err(error) => match error.kind() {
                 // One folder must not fail the others. The device gets the error when it lists that folder.
@@ -123,7 +161,10 @@ fn ensure_folder(drive: &Drive, id: NodeId) -> Result<()> {
     if readable_node(drive, id)?.is_folder() {
         Ok(())
     } else {
-        Err(Error::new(ErrorKind::NotADirectory, format!("node {id} is not a folder")))
+        Err(Error::new(
+            ErrorKind::NotADirectory,
+            format!("node {id} is not a folder"),
+        ))
     }
 }
 
@@ -144,14 +185,20 @@ fn list_page(
         for entry in listed.into_iter().filter(|entry| !entry.node.draft) {
             stop::check()?;
             if total.bytes > RESPONSE_BUDGET_BYTES {
-                return Ok(WirePage { entries, more: true });
+                return Ok(WirePage {
+                    entries,
+                    more: true,
+                });
             }
             let node = describe(drive, &entry.node)?;
             total.bytes += json_bytes(&node);
             if entry.node.is_folder() {
                 total.subfolders.push_back(entry.node.id);
             }
-            entries.push(WireEntry { name: escape_bytes(entry.name.as_bytes()), node });
+            entries.push(WireEntry {
+                name: escape_bytes(entry.name.as_bytes()),
+                node,
+            });
         }
         // Skip a page that only contains drafts, because the client would have no name to continue from.
         if !more || !entries.is_empty() {
@@ -170,7 +217,10 @@ pub(crate) async fn lookup(
     let drive = service.drive.clone();
     let read = move || {
         ensure_folder(&drive, id)?;
-        Ok::<_, Error>(response::json(StatusCode::OK, &resolve_path(&drive, id, &names)?))
+        Ok::<_, Error>(response::json(
+            StatusCode::OK,
+            &resolve_path(&drive, id, &names)?,
+        ))
     };
     Ok(service.queue.call(read).await?)
 }
@@ -182,17 +232,26 @@ fn resolve_path(drive: &Drive, mut parent: NodeId, names: &[Name]) -> Result<Wir
         // Fail rather than truncate, because a shorter response would mean that the remaining names do not
         // exist.
         if bytes > RESPONSE_BUDGET_BYTES {
-            return Err(Error::invalid("path: the response would be too long: look up fewer names at once"));
+            return Err(Error::invalid(
+                "path: the response would be too long: look up fewer names at once",
+            ));
         }
         let node = match drive.lookup(parent, name) {
             Ok(node) => node,
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => break,
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                break;
+            }
             Err(error) => return Err(error),
         };
         parent = node.id;
         let node = describe(drive, &node)?;
         bytes += json_bytes(&node);
-        entries.push(WireEntry { name: escape_bytes(name.as_bytes()), node });
+        entries.push(WireEntry {
+            name: escape_bytes(name.as_bytes()),
+            node,
+        });
     }
     let complete = entries.len() == names.len();
     Ok(WireResolvedPath { entries, complete })

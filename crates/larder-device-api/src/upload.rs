@@ -11,7 +11,8 @@ use larder_api_common::response::{self, BodyReader};
 use larder_api_common::{Body, Failure, Incoming};
 use larder_core::{ChunkId, Error, ErrorKind};
 use larder_device_proto::{
-    CHUNK_ID_BYTES, FrameHeader, MAX_CHUNK_BYTES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS,
+    CHUNK_ID_BYTES, FrameHeader, MAX_CHUNK_BYTES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES,
+    MAX_UPLOAD_CHUNKS,
 };
 use larder_drive::{Drive, RunWriter};
 use larder_http::Job;
@@ -29,19 +30,28 @@ pub(crate) async fn missing(
     head: &request::Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
-    let body =
-        response::read_body(&head.headers, body, response::BYTES, MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES)
-            .await?;
+    let body = response::read_body(
+        &head.headers,
+        body,
+        response::BYTES,
+        MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES,
+    )
+    .await?;
     let (ids, rest) = body.as_chunks::<CHUNK_ID_BYTES>();
     if !rest.is_empty() || ids.is_empty() {
         return Err(Failure::invalid(
             "body",
-            format_args!("expected 1 to {MAX_MISSING_QUERY_IDS} ids of {CHUNK_ID_BYTES} bytes each"),
+            format_args!(
+                "expected 1 to {MAX_MISSING_QUERY_IDS} ids of {CHUNK_ID_BYTES} bytes each"
+            ),
         ));
     }
     let ids: Vec<ChunkId> = ids.iter().copied().map(ChunkId).collect();
     let shared = service.clone();
-    let missing = service.queue.call::<_, Error>(move || shared.drive.chunks().missing(&ids)).await?;
+    let missing = service
+        .queue
+        .call::<_, Error>(move || shared.drive.chunks().missing(&ids))
+        .await?;
     Ok(ids_response(&missing))
 }
 
@@ -55,7 +65,10 @@ pub(crate) async fn store(
 ) -> Result<Response<Body>, Failure> {
     if growth_bytes > 0 && service.drive.quota().may_limit() {
         let drive = service.drive.clone();
-        service.queue.call::<_, Error>(move || drive.quota().check_room(growth_bytes)).await?;
+        service
+            .queue
+            .call::<_, Error>(move || drive.quota().check_room(growth_bytes))
+            .await?;
     }
     let limit = MAX_UPLOAD_BYTES + MAX_UPLOAD_CHUNKS * FrameHeader::BYTES;
     let mut body = BodyReader::new(&head.headers, body, response::BYTES, limit)?;
@@ -67,7 +80,10 @@ pub(crate) async fn store(
 }
 
 fn ids_response(ids: &[ChunkId]) -> Response<Body> {
-    response::bytes(response::BYTES, ids.iter().flat_map(|id| id.0).collect::<Vec<u8>>().into())
+    response::bytes(
+        response::BYTES,
+        ids.iter().flat_map(|id| id.0).collect::<Vec<u8>>().into(),
+    )
 }
 
 /// The state of one upload request.
@@ -110,7 +126,11 @@ impl<'a> ChunkUpload<'a> {
                     let message = format!(
                         "body: more than {MAX_UPLOAD_CHUNKS} chunks, or {MAX_UPLOAD_BYTES} bytes of chunks"
                     );
-                    return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorKind::Invalid, message));
+                    return Err(Failure::new(
+                        StatusCode::PAYLOAD_TOO_LARGE,
+                        ErrorKind::Invalid,
+                        message,
+                    ));
                 }
                 self.batch_bytes += chunk.len;
                 self.batch.push(chunk);
@@ -169,11 +189,17 @@ fn put_batch(
     let longest = batch.iter().map(|chunk| chunk.len).max().unwrap_or(0);
     drive.quota().check_chunk(longest as u64)?;
     let mut ids = Vec::with_capacity(batch.len());
-    for ReceivedChunk { payload: mut body, len, is_compressed } in batch {
+    for ReceivedChunk {
+        payload: mut body,
+        len,
+        is_compressed,
+    } in batch
+    {
         // The sender's compressed bytes are never stored. The hash does not cover them, and they would be
         // served to every project that has the same chunk.
         if is_compressed {
-            let invalid = |error| Error::invalid("body: a chunk cannot be decompressed").with_source(error);
+            let invalid =
+                |error| Error::invalid("body: a chunk cannot be decompressed").with_source(error);
             body = decompress(&body, len).map_err(invalid)?;
         }
         let id = ChunkId::from_body(&body);
@@ -207,8 +233,11 @@ impl Frame {
     /// out first.
     fn feed(&mut self, data: &mut Bytes) -> Result<Option<ReceivedChunk>, Failure> {
         let needed = FrameHeader::BYTES - self.header.len();
-        self.header.extend_from_slice(&data.split_to(needed.min(data.len())));
-        let Ok(header) = <[u8; FrameHeader::BYTES]>::try_from(&self.header[..]) else { return Ok(None) };
+        self.header
+            .extend_from_slice(&data.split_to(needed.min(data.len())));
+        let Ok(header) = <[u8; FrameHeader::BYTES]>::try_from(&self.header[..]) else {
+            return Ok(None);
+        };
         let header = FrameHeader::decode(header);
         let length = header.payload_bytes();
         if !(1..=MAX_CHUNK_BYTES).contains(&length) {
@@ -228,13 +257,23 @@ impl Frame {
         self.header.clear();
         let payload = std::mem::take(&mut self.body);
         let is_compressed = matches!(header, FrameHeader::Compressed(_));
-        let len = if is_compressed { declared_len(&payload).unwrap_or(0) } else { length };
+        let len = if is_compressed {
+            declared_len(&payload).unwrap_or(0)
+        } else {
+            length
+        };
         if !(length..=MAX_CHUNK_BYTES).contains(&len) {
             return Err(Failure::invalid(
                 "body",
-                format_args!("expected a compressed chunk to declare {length} to {MAX_CHUNK_BYTES} bytes"),
+                format_args!(
+                    "expected a compressed chunk to declare {length} to {MAX_CHUNK_BYTES} bytes"
+                ),
             ));
         }
-        Ok(Some(ReceivedChunk { payload, len, is_compressed }))
+        Ok(Some(ReceivedChunk {
+            payload,
+            len,
+            is_compressed,
+        }))
     }
 }

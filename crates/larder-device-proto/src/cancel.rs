@@ -81,7 +81,11 @@ impl Signal {
             if state.is_set {
                 return Poll::Ready(());
             }
-            if !state.wakers.iter().any(|waker| waker.will_wake(context.waker())) {
+            if !state
+                .wakers
+                .iter()
+                .any(|waker| waker.will_wake(context.waker()))
+            {
                 state.wakers.push(context.waker().clone());
             }
             Poll::Pending
@@ -118,10 +122,16 @@ mod tests {
             assert!(cancelled.as_mut().poll(&mut context).is_pending());
         }
         cancel.mark_urgent();
-        assert!(cancelled.as_mut().poll(&mut context).is_pending(), "urgent calls continue");
+        assert!(
+            cancelled.as_mut().poll(&mut context).is_pending(),
+            "urgent calls continue"
+        );
         cancel.cancel();
         assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
         assert!(cancelled.as_mut().poll(&mut context).is_ready());
-        assert!(pin!(cancel.urgent()).poll(&mut context).is_ready(), "later waits return immediately");
+        assert!(
+            pin!(cancel.urgent()).poll(&mut context).is_ready(),
+            "later waits return immediately"
+        );
     }
 }

@@ -41,7 +41,11 @@ impl WireOutboxEntry {
     pub fn new(entry: &OutboxEntry) -> Self {
         let steps = entry.steps.iter().map(WireStep::new).collect();
         let times = entry.times.iter().map(WireTimes::new).collect();
-        Self { op: format!("{:032x}", entry.op_id.0), steps, times }
+        Self {
+            op: format!("{:032x}", entry.op_id.0),
+            steps,
+            times,
+        }
     }
 
     /// Decodes and validates the entry.
@@ -58,9 +62,21 @@ impl WireOutboxEntry {
         if self.times.len() > MAX_NODE_TIMES {
             return Err(invalid_input("timestamps for too many nodes"));
         }
-        let steps = self.steps.iter().map(WireStep::decode).collect::<Result<_>>()?;
-        let times = self.times.iter().map(WireTimes::decode).collect::<Result<_>>()?;
-        Ok(OutboxEntry { op_id, steps, times })
+        let steps = self
+            .steps
+            .iter()
+            .map(WireStep::decode)
+            .collect::<Result<_>>()?;
+        let times = self
+            .times
+            .iter()
+            .map(WireTimes::decode)
+            .collect::<Result<_>>()?;
+        Ok(OutboxEntry {
+            op_id,
+            steps,
+            times,
+        })
     }
 }
 
@@ -69,7 +85,12 @@ impl WireTimes {
         let to_text = |time: Timestamp| time.0.to_string();
         let seen = times.base_ctime.map(to_text);
         let mtime = times.mtime.map(to_text);
-        Self { node: times.node.to_string(), seen, mtime, ctime: to_text(times.ctime) }
+        Self {
+            node: times.node.to_string(),
+            seen,
+            mtime,
+            ctime: to_text(times.ctime),
+        }
     }
 
     fn decode(&self) -> Result<NodeTimes> {
@@ -92,18 +113,36 @@ mod tests {
     fn the_times_of_an_entry_are_optional() {
         let node = NodeId(9);
         let ctime = Timestamp(9);
-        let steps = vec![OutboxStep::Attrs { node, attrs: Attrs { mode: Some(0o600), ..Attrs::default() } }];
+        let steps = vec![OutboxStep::Attrs {
+            node,
+            attrs: Attrs {
+                mode: Some(0o600),
+                ..Attrs::default()
+            },
+        }];
         let times = vec![
-            NodeTimes { node, base_ctime: Some(Timestamp(7)), mtime: Some(Timestamp(-8)), ctime },
-            NodeTimes { node: NodeId(8), base_ctime: None, mtime: None, ctime },
+            NodeTimes {
+                node,
+                base_ctime: Some(Timestamp(7)),
+                mtime: Some(Timestamp(-8)),
+                ctime,
+            },
+            NodeTimes {
+                node: NodeId(8),
+                base_ctime: None,
+                mtime: None,
+                ctime,
+            },
         ];
-        let mut entry = OutboxEntry { op_id: OpId(0xab), steps, times };
-        let json =
-            serde_json::to_string(&WireOutboxEntry::new(&entry)).expect("plain values serialize to JSON");
-        let prefix =
-            r#"{"op":"000000000000000000000000000000ab","steps":[{"attrs":{"node":"9","mode":384}}]"#;
-        let times_json =
-            r#""times":[{"node":"9","seen":"7","mtime":"-8","ctime":"9"},{"node":"8","ctime":"9"}]"#;
+        let mut entry = OutboxEntry {
+            op_id: OpId(0xab),
+            steps,
+            times,
+        };
+        let json = serde_json::to_string(&WireOutboxEntry::new(&entry))
+            .expect("plain values serialize to JSON");
+        let prefix = r#"{"op":"000000000000000000000000000000ab","steps":[{"attrs":{"node":"9","mode":384}}]"#;
+        let times_json = r#""times":[{"node":"9","seen":"7","mtime":"-8","ctime":"9"},{"node":"8","ctime":"9"}]"#;
         assert_eq!(json, format!("{prefix},{times_json}}}"));
         let parsed: WireOutboxEntry =
             serde_json::from_str(&format!("{prefix}}}")).expect("times are optional");

@@ -41,9 +41,15 @@ mod tests {
 
     #[test]
     fn file_chunk_has_a_fixed_layout() {
-        let chunk = FileChunk { node: NodeId(0x0102), id: ChunkId([7; CHUNK_ID_BYTES]) };
+        let chunk = FileChunk {
+            node: NodeId(0x0102),
+            id: ChunkId([7; CHUNK_ID_BYTES]),
+        };
         let bytes = chunk.encode();
-        assert_eq!((&bytes[..8], &bytes[8..]), (&[2, 1, 0, 0, 0, 0, 0, 0][..], &[7; CHUNK_ID_BYTES][..]));
+        assert_eq!(
+            (&bytes[..8], &bytes[8..]),
+            (&[2, 1, 0, 0, 0, 0, 0, 0][..], &[7; CHUNK_ID_BYTES][..])
+        );
         assert_eq!(FileChunk::decode(&bytes), chunk);
     }
 }

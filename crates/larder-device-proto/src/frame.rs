@@ -57,7 +57,10 @@ mod tests {
             (FrameHeader::Plain(0x0102), [2, 1, 0, 0]),
             (FrameHeader::Compressed(0x0102), [2, 1, 0, 0x80]),
         ] {
-            assert_eq!((header.encode(), FrameHeader::decode(bytes)), (bytes, header));
+            assert_eq!(
+                (header.encode(), FrameHeader::decode(bytes)),
+                (bytes, header)
+            );
         }
     }
 }

@@ -59,7 +59,10 @@ impl WireHostedFiles {
             file: WireManifestRoot::new(&hosted.root),
             hash: hosted.hash.map(|hash| hash.to_string()),
         };
-        Self { keep, files: files.iter().map(file).collect() }
+        Self {
+            keep,
+            files: files.iter().map(file).collect(),
+        }
     }
 
     /// Decodes and validates the files.
@@ -72,7 +75,11 @@ impl WireHostedFiles {
         }
         let file = |hosted: &WireHostedFile| {
             let hash = hosted.hash.as_deref().map(parse_hash).transpose()?;
-            Ok(HostedFile { node: parse_node_id(&hosted.node)?, root: hosted.file.decode()?, hash })
+            Ok(HostedFile {
+                node: parse_node_id(&hosted.node)?,
+                root: hosted.file.decode()?,
+                hash,
+            })
         };
         self.files.iter().map(file).collect()
     }
@@ -107,7 +114,12 @@ impl WireHostState {
     /// Encodes the state of a device.
     pub fn new(pause: Option<SendingPause>) -> Self {
         let until = pause.and_then(|pause| pause.until).map(Timestamp::secs);
-        Self { paused: pause.is_some(), until, neighborhood: None, summary: None }
+        Self {
+            paused: pause.is_some(),
+            until,
+            neighborhood: None,
+            summary: None,
+        }
     }
 
     /// Attaches the encoded Bloom filter of the cache.
@@ -147,7 +159,9 @@ impl ChunkCall {
         let mut bytes = Vec::with_capacity(12 + self.ids.len() * CHUNK_ID_BYTES);
         bytes.extend_from_slice(&self.number.to_le_bytes());
         bytes.extend_from_slice(&self.node.0.to_le_bytes());
-        self.ids.iter().for_each(|id| bytes.extend_from_slice(&id.0));
+        self.ids
+            .iter()
+            .for_each(|id| bytes.extend_from_slice(&id.0));
         bytes
     }
 
@@ -161,7 +175,11 @@ impl ChunkCall {
         let (ids, rest) = bytes.as_chunks::<CHUNK_ID_BYTES>();
         match (number, node) {
             (Ok(number), Ok(node)) if rest.is_empty() && ids.len() <= MAX_FETCH_CHUNKS => {
-                Ok(Self { number, node: NodeId(node), ids: ids.iter().copied().map(ChunkId).collect() })
+                Ok(Self {
+                    number,
+                    node: NodeId(node),
+                    ids: ids.iter().copied().map(ChunkId).collect(),
+                })
             }
             _ => Err(invalid_input("an invalid request for chunks")),
         }
@@ -188,8 +206,17 @@ impl ChunkReply {
 
     /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
-        let index = if self.is_compressed { self.index | COMPRESSED_BIT } else { self.index };
-        [&self.number.to_le_bytes()[..], &index.to_le_bytes(), &self.body].concat()
+        let index = if self.is_compressed {
+            self.index | COMPRESSED_BIT
+        } else {
+            self.index
+        };
+        [
+            &self.number.to_le_bytes()[..],
+            &index.to_le_bytes(),
+            &self.body,
+        ]
+        .concat()
     }
 
     /// Decodes a response.
@@ -200,7 +227,12 @@ impl ChunkReply {
         match (bytes.try_get_u32_le(), bytes.try_get_u32_le()) {
             (Ok(number), Ok(index)) if bytes.len() <= MAX_CHUNK_BYTES => {
                 let is_compressed = index & COMPRESSED_BIT != 0;
-                Ok(Self { number, index: index & !COMPRESSED_BIT, is_compressed, body: bytes })
+                Ok(Self {
+                    number,
+                    index: index & !COMPRESSED_BIT,
+                    is_compressed,
+                    body: bytes,
+                })
             }
             _ => Err(invalid_input("an invalid chunk")),
         }
@@ -214,14 +246,25 @@ mod tests {
 
     #[test]
     fn calls_and_replies_have_fixed_layouts() {
-        let call = ChunkCall { number: 1, node: NodeId(0x0203), ids: vec![ChunkId([7; 32])] };
+        let call = ChunkCall {
+            number: 1,
+            node: NodeId(0x0203),
+            ids: vec![ChunkId([7; 32])],
+        };
         let bytes = call.encode();
         assert_eq!(bytes[..12], [1, 0, 0, 0, 3, 2, 0, 0, 0, 0, 0, 0]);
         assert_eq!(ChunkCall::decode(&bytes).expect("the call is valid"), call);
-        let reply =
-            ChunkReply { number: 1, index: 2, is_compressed: false, body: Bytes::from_static(b"abc") };
+        let reply = ChunkReply {
+            number: 1,
+            index: 2,
+            is_compressed: false,
+            body: Bytes::from_static(b"abc"),
+        };
         assert_eq!(reply.encode(), b"\x01\0\0\0\x02\0\0\0abc");
-        assert_eq!(ChunkReply::decode(reply.encode().into()).expect("the reply is valid"), reply);
+        assert_eq!(
+            ChunkReply::decode(reply.encode().into()).expect("the reply is valid"),
+            reply
+        );
         for length in [0, 3, 11, 13, 45] {
             assert!(ChunkCall::decode(&vec![0; length]).is_err(), "{length}");
         }
@@ -235,20 +278,32 @@ mod tests {
         for (pause, text) in [
             (None, r#"{"paused":false}"#),
             (Some(SendingPause { until: None }), r#"{"paused":true}"#),
-            (Some(SendingPause { until }), r#"{"paused":true,"until":1800000000}"#),
+            (
+                Some(SendingPause { until }),
+                r#"{"paused":true,"until":1800000000}"#,
+            ),
         ] {
             let sent = serde_json::to_string(&WireHostState::new(pause)).expect("plain values");
             assert_eq!(sent, text);
-            let received: WireHostState = serde_json::from_str(text).expect("the text is valid JSON");
+            let received: WireHostState =
+                serde_json::from_str(text).expect("the text is valid JSON");
             assert_eq!(received.pause(), pause);
         }
     }
 
     #[test]
     fn fuzzed_host_messages_never_panic_and_round_trip() {
-        let call = ChunkCall { number: 1, node: NodeId(2), ids: vec![ChunkId([7; 32]); 2] };
-        let reply =
-            ChunkReply { number: 1, index: 2, is_compressed: false, body: Bytes::from_static(b"abc") };
+        let call = ChunkCall {
+            number: 1,
+            node: NodeId(2),
+            ids: vec![ChunkId([7; 32]); 2],
+        };
+        let reply = ChunkReply {
+            number: 1,
+            index: 2,
+            is_compressed: false,
+            body: Bytes::from_static(b"abc"),
+        };
         fuzz(&[call.encode(), reply.encode()], |bytes| {
             if let Ok(call) = ChunkCall::decode(bytes) {
                 assert_eq!(call.encode(), bytes);

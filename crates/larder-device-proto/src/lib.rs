@@ -46,12 +46,13 @@ pub use entry::{WireOutboxEntry, WireTimes};
 pub use file_chunk::FileChunk;
 pub use frame::FrameHeader;
 pub use host::{
-    ChunkCall, ChunkReply, HostedFile, MAX_HOST_MESSAGE_BYTES, MAX_HOSTED_FILES, SendingPause, WireHostState,
-    WireHostedFile, WireHostedFiles,
+    ChunkCall, ChunkReply, HostedFile, MAX_HOST_MESSAGE_BYTES, MAX_HOSTED_FILES, SendingPause,
+    WireHostState, WireHostedFile, WireHostedFiles,
 };
 pub use limits::{
     CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
-    MAX_PUSH_ENTRIES, MAX_SOURCES, MAX_TREE_FOLDERS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, MAX_XATTRS,
+    MAX_PUSH_ENTRIES, MAX_SOURCES, MAX_TREE_FOLDERS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS,
+    MAX_XATTRS,
 };
 pub use messages::{
     WireChange, WireChanges, WireIdRange, WireNotification, WirePage, WireProblem, WireProject,
@@ -60,14 +61,16 @@ pub use messages::{
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
-    ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
-    RemoteProject, TreePage, WaitOutcome,
+    ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, QuotaSpace,
+    RemoteChange, RemoteProject, TreePage, WaitOutcome,
 };
 pub use peers::{
-    MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement, WirePeers,
-    file_marker, is_local, is_same_network, listener_name,
+    MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,
+    WirePeers, file_marker, is_local, is_same_network, listener_name,
 };
 pub use rules::RulesRecord;
 pub use slices::{SliceCipher, SliceRequest, SliceResponse, WantedSlices};
 pub use step::{WireLocation, WireRemoval, WireReplacedNode, WireStep};
-pub use text::{encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number, unescape_bytes};
+pub use text::{
+    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number, unescape_bytes,
+};

@@ -7,8 +7,11 @@ pub const CHUNK_ID_BYTES: usize = 32;
 /// Maximum size of a manifest page, in bytes.
 const MAX_PAGE_BYTES: usize = manifest::PAGE_EXTENTS * manifest::EXTENT_BYTES;
 /// Maximum size of a chunk or manifest page, in bytes.
-pub const MAX_CHUNK_BYTES: usize =
-    if chunker::MAX_BYTES > MAX_PAGE_BYTES { chunker::MAX_BYTES } else { MAX_PAGE_BYTES };
+pub const MAX_CHUNK_BYTES: usize = if chunker::MAX_BYTES > MAX_PAGE_BYTES {
+    chunker::MAX_BYTES
+} else {
+    MAX_PAGE_BYTES
+};
 
 /// Maximum number of extended attributes sent or accepted for one node.
 pub const MAX_XATTRS: usize = 4096;

@@ -114,8 +114,14 @@ impl WireSpace {
 
 impl From<QuotaSpace> for WireSpace {
     fn from(space: QuotaSpace) -> Self {
-        let QuotaSpace { used_bytes, available_bytes } = space;
-        Self { used: used_bytes.to_string(), available: available_bytes.to_string() }
+        let QuotaSpace {
+            used_bytes,
+            available_bytes,
+        } = space;
+        Self {
+            used: used_bytes.to_string(),
+            available: available_bytes.to_string(),
+        }
     }
 }
 

@@ -3,13 +3,14 @@
 
 use crate::MAX_XATTRS;
 use crate::text::{
-    decode_base64, escape_bytes, invalid_input, parse_name, parse_node_id, parse_number, unescape_bytes,
+    decode_base64, escape_bytes, invalid_input, parse_name, parse_node_id, parse_number,
+    unescape_bytes,
 };
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_core::{
-    Extent, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, ManifestRoot, Node, NodeContent, NodeId, NodeKind,
-    NodeWithXattrs, Result, Timestamp, manifest,
+    Extent, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, ManifestRoot, Node, NodeContent, NodeId,
+    NodeKind, NodeWithXattrs, Result, Timestamp, manifest,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -112,7 +113,10 @@ impl WireNode {
             file,
             target,
             device,
-            xattrs: xattrs.iter().map(|(name, value)| (escape_bytes(name), STANDARD.encode(value))).collect(),
+            xattrs: xattrs
+                .iter()
+                .map(|(name, value)| (escape_bytes(name), STANDARD.encode(value)))
+                .collect(),
             damaged_xattrs: Vec::new(),
         }
     }
@@ -146,8 +150,15 @@ impl WireNode {
         if is_root != (node.parent == node.id) || (is_root && !node.is_folder()) {
             return Err(invalid_input("a node outside the tree"));
         }
-        let damaged = self.damaged_xattrs.iter().map(|name| unescape_bytes(name)).collect::<Result<_>>()?;
-        Ok(NodeWithXattrs { damaged, ..NodeWithXattrs::new(node, self.decode_xattrs()?) })
+        let damaged = self
+            .damaged_xattrs
+            .iter()
+            .map(|name| unescape_bytes(name))
+            .collect::<Result<_>>()?;
+        Ok(NodeWithXattrs {
+            damaged,
+            ..NodeWithXattrs::new(node, self.decode_xattrs()?)
+        })
     }
 
     fn decode_xattrs(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
@@ -157,8 +168,13 @@ impl WireNode {
         let decode_xattr = |(name, value): (&String, &String)| {
             let name = unescape_bytes(name)?;
             let value = decode_base64(value)?;
-            let is_valid = (1..=MAX_XATTR_NAME_BYTES).contains(&name.len()) && value.len() <= MAX_XATTR_BYTES;
-            if is_valid { Ok((name, value)) } else { Err(invalid_input("an invalid attribute")) }
+            let is_valid =
+                (1..=MAX_XATTR_NAME_BYTES).contains(&name.len()) && value.len() <= MAX_XATTR_BYTES;
+            if is_valid {
+                Ok((name, value))
+            } else {
+                Err(invalid_input("an invalid attribute"))
+            }
         };
         self.xattrs.iter().map(decode_xattr).collect()
     }
@@ -176,7 +192,9 @@ impl WireNode {
             (NodeKind::CharDevice | NodeKind::BlockDevice, None, None, Some(number)) => {
                 NodeContent::Device(number)
             }
-            (NodeKind::Folder | NodeKind::Fifo | NodeKind::Socket, None, None, None) => NodeContent::None,
+            (NodeKind::Folder | NodeKind::Fifo | NodeKind::Socket, None, None, None) => {
+                NodeContent::None
+            }
             _ => return Err(invalid_input("content that does not match the node's kind")),
         })
     }
@@ -205,13 +223,20 @@ impl WireManifestRoot {
         }
         let size_bytes = parse_number(&self.size)?;
         let allocated_bytes = parse_number(&self.allocated)?;
-        let sum = extents.iter().try_fold(0_u64, |sum, extent| sum.checked_add(extent.len_bytes));
+        let sum = extents
+            .iter()
+            .try_fold(0_u64, |sum, extent| sum.checked_add(extent.len_bytes));
         let is_within_limits =
             extents.len() <= manifest::MAX_ROOT_EXTENTS && self.depth <= manifest::MAX_DEPTH;
         if !is_within_limits || sum != Some(size_bytes) || allocated_bytes > size_bytes {
             return Err(invalid_input("an invalid manifest root"));
         }
-        Ok(ManifestRoot { size_bytes, allocated_bytes, depth: self.depth, extents })
+        Ok(ManifestRoot {
+            size_bytes,
+            allocated_bytes,
+            depth: self.depth,
+            extents,
+        })
     }
 }
 
@@ -226,7 +251,11 @@ const KINDS: [(NodeKind, &str); 7] = [
 ];
 
 fn kind_name(kind: NodeKind) -> &'static str {
-    KINDS.iter().find(|entry| entry.0 == kind).expect("every kind is listed").1
+    KINDS
+        .iter()
+        .find(|entry| entry.0 == kind)
+        .expect("every kind is listed")
+        .1
 }
 
 fn parse_kind(text: &str) -> Result<NodeKind> {
@@ -244,8 +273,16 @@ mod tests {
     use larder_testkit::fuzz;
 
     fn node() -> Node {
-        let extents = vec![Extent { id: ChunkId([7; 32]), len_bytes: 5 }];
-        let root = ManifestRoot { size_bytes: 5, allocated_bytes: 5, depth: 0, extents };
+        let extents = vec![Extent {
+            id: ChunkId([7; 32]),
+            len_bytes: 5,
+        }];
+        let root = ManifestRoot {
+            size_bytes: 5,
+            allocated_bytes: 5,
+            depth: 0,
+            extents,
+        };
         Node {
             id: NodeId(u64::MAX),
             kind: NodeKind::File,
@@ -282,7 +319,10 @@ mod tests {
             )
         );
         let parsed: WireNode = serde_json::from_str(&json).expect("the JSON parses");
-        assert_eq!(parsed.decode().expect("the node is valid"), NodeWithXattrs::new(node(), xattrs));
+        assert_eq!(
+            parsed.decode().expect("the node is valid"),
+            NodeWithXattrs::new(node(), xattrs)
+        );
     }
 
     #[test]
@@ -300,8 +340,18 @@ mod tests {
             |n| n.parent = n.id.clone(),
             |n| n.id = "1".into(),
             |n| drop(n.xattrs.insert(String::new(), String::new())),
-            |n| drop(n.xattrs.insert("x".repeat(MAX_XATTR_NAME_BYTES + 1), String::new())),
-            |n| drop(n.xattrs.insert("x".into(), STANDARD.encode([0; MAX_XATTR_BYTES + 1]))),
+            |n| {
+                drop(
+                    n.xattrs
+                        .insert("x".repeat(MAX_XATTR_NAME_BYTES + 1), String::new()),
+                )
+            },
+            |n| {
+                drop(
+                    n.xattrs
+                        .insert("x".into(), STANDARD.encode([0; MAX_XATTR_BYTES + 1])),
+                )
+            },
             |n| n.kind = "door".into(),
             |n| n.target = Some("somewhere".into()),
             |n| n.file.as_mut().expect("the node is a file").size = "6".into(),
@@ -321,20 +371,34 @@ mod tests {
     #[test]
     fn the_longest_valid_attribute_is_accepted() {
         let xattrs = vec![(vec![b'x'; MAX_XATTR_NAME_BYTES], vec![0; MAX_XATTR_BYTES])];
-        assert_eq!(WireNode::new(&node(), &xattrs).decode().expect("the node is valid").xattrs, xattrs);
+        assert_eq!(
+            WireNode::new(&node(), &xattrs)
+                .decode()
+                .expect("the node is valid")
+                .xattrs,
+            xattrs
+        );
     }
 
     #[test]
     fn names_of_damaged_attributes_round_trip() {
         let damaged_xattrs = vec!["user.%FF".to_owned()];
-        let wire = WireNode { damaged_xattrs, ..WireNode::new(&node(), &[]) };
-        assert_eq!(wire.decode().expect("the node is valid").damaged, [b"user.\xff"]);
+        let wire = WireNode {
+            damaged_xattrs,
+            ..WireNode::new(&node(), &[])
+        };
+        assert_eq!(
+            wire.decode().expect("the node is valid").damaged,
+            [b"user.\xff"]
+        );
     }
 
     #[test]
     fn fuzzed_nodes_never_panic() {
         let wire = WireNode::new(&node(), &[(b"user.a".to_vec(), vec![0, 255])]);
         let json = serde_json::to_string(&wire).expect("plain values always serialize");
-        fuzz(&[json], |json| serde_json::from_slice::<WireNode>(json).map(|wire| wire.decode()));
+        fuzz(&[json], |json| {
+            serde_json::from_slice::<WireNode>(json).map(|wire| wire.decode())
+        });
     }
 }

@@ -5,7 +5,8 @@
 use crate::{Cancel, FileChunk, HostedFile, RulesRecord, SendingPause, WantedSlices};
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry, Result,
+    ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry,
+    Result,
 };
 use std::time::Duration;
 
@@ -192,7 +193,9 @@ pub trait Origin: Send + Sync {
         _cancel: &Cancel,
         _on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
-        Err(Error::unsupported("the server only sends chunks of one file per request"))
+        Err(Error::unsupported(
+            "the server only sends chunks of one file per request",
+        ))
     }
 
     /// Returns the names of the devices that have published the file at `path`. The list is empty if the
@@ -240,7 +243,9 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `Denied` if the device does not have write access.
     fn register_hosted(&self, _files: &[HostedFile], _keep: KeepHosted) -> Result<()> {
-        Err(Error::unsupported("the server does not support device-hosted content"))
+        Err(Error::unsupported(
+            "the server does not support device-hosted content",
+        ))
     }
 
     /// Serves the server's requests for device-hosted chunks until the connection closes.
@@ -255,7 +260,9 @@ pub trait Origin: Send + Sync {
         _find: &mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>),
         _pause: &dyn Fn() -> Option<SendingPause>,
     ) -> Result<()> {
-        Err(Error::unsupported("the server does not request files from devices"))
+        Err(Error::unsupported(
+            "the server does not request files from devices",
+        ))
     }
 
     /// Requests that the server apply up to [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES) entries in order.
@@ -304,5 +311,10 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `NotFound` as for [`Origin::rules`], `Conflict` if the version has changed, and `Invalid` if `text` is
     /// not a valid list of rules.
-    fn set_rules(&self, device: Option<&str>, expected_version: u64, text: &str) -> Result<RulesRecord>;
+    fn set_rules(
+        &self,
+        device: Option<&str>,
+        expected_version: u64,
+        text: &str,
+    ) -> Result<RulesRecord>;
 }

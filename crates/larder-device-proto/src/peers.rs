@@ -85,7 +85,8 @@ impl WireListener {
         self.addresses.retain(|address| is_allowed(address.ip()));
         self.addresses = self.addresses.iter().copied().take(MAX_ADDRESSES).collect();
         let digits = self.fingerprint.as_bytes();
-        let is_fingerprint = digits.len() == FINGERPRINT_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
+        let is_fingerprint =
+            digits.len() == FINGERPRINT_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
         (is_fingerprint && !self.addresses.is_empty()).then_some(self)
     }
 }
@@ -102,7 +103,10 @@ pub fn listener_name(fingerprint: &[u8]) -> String {
 /// Returns the marker that represents all chunks of a published file in a Bloom filter. Markers are needed
 /// because a folder can have far more chunks than fit in a filter.
 pub fn file_marker(file: NodeId) -> ChunkId {
-    ChunkId(blake3::derive_key("larder 2026 mark of a published file", &file.0.to_le_bytes()))
+    ChunkId(blake3::derive_key(
+        "larder 2026 mark of a published file",
+        &file.0.to_le_bytes(),
+    ))
 }
 
 /// Returns true for private and loopback addresses. See RFC 1918, RFC 4193, and RFC 6598 for the range that
@@ -136,14 +140,34 @@ mod tests {
     #[test]
     fn listener_keeps_only_a_few_local_addresses() {
         let count_valid = |addresses: &[&str], digits: usize| {
-            let addresses = addresses.iter().map(|text| text.parse().expect("it is valid")).collect();
-            let listener = WireListener { addresses, fingerprint: "a".repeat(digits), publishes: false };
-            listener.validated(&is_local).map_or(0, |listener| listener.addresses.len())
+            let addresses = addresses
+                .iter()
+                .map(|text| text.parse().expect("it is valid"))
+                .collect();
+            let listener = WireListener {
+                addresses,
+                fingerprint: "a".repeat(digits),
+                publishes: false,
+            };
+            listener
+                .validated(&is_local)
+                .map_or(0, |listener| listener.addresses.len())
         };
-        for local in ["10.0.0.1:1", "100.127.0.1:1", "127.0.0.1:1", "[fd00::1]:1", "[::ffff:10.0.0.1]:1"] {
+        for local in [
+            "10.0.0.1:1",
+            "100.127.0.1:1",
+            "127.0.0.1:1",
+            "[fd00::1]:1",
+            "[::ffff:10.0.0.1]:1",
+        ] {
             assert_eq!(count_valid(&[local], 64), 1, "{local}");
         }
-        for remote in ["100.128.0.1:1", "198.51.100.7:1", "169.254.169.254:80", "[2001:db8::1]:1"] {
+        for remote in [
+            "100.128.0.1:1",
+            "198.51.100.7:1",
+            "169.254.169.254:80",
+            "[2001:db8::1]:1",
+        ] {
             assert_eq!(count_valid(&[remote], 64), 0, "{remote}");
         }
         assert_eq!(count_valid(&["10.0.0.1:1"; 9], 64), MAX_ADDRESSES);

@@ -30,7 +30,10 @@ impl RulesRecord {
     /// # Errors
     /// `Corrupt` if the record is invalid.
     pub fn decode(record: Option<&[u8]>) -> Result<Self> {
-        let Some(record) = record else { return Ok(Self::default()) };
-        serde_json::from_slice(record).map_err(|e| Error::corrupt("invalid rules record").with_source(e))
+        let Some(record) = record else {
+            return Ok(Self::default());
+        };
+        serde_json::from_slice(record)
+            .map_err(|e| Error::corrupt("invalid rules record").with_source(e))
     }
 }

@@ -47,7 +47,13 @@ impl<'a> SliceRequest<'a> {
     /// Encodes the request body.
     pub fn encode(&self) -> Vec<u8> {
         let count = (self.count as u16).to_le_bytes();
-        [&self.node.0.to_le_bytes()[..], &self.file_id, &count, self.filters].concat()
+        [
+            &self.node.0.to_le_bytes()[..],
+            &self.file_id,
+            &count,
+            self.filters,
+        ]
+        .concat()
     }
 
     /// Decodes a request body, leaving the Bloom filters unparsed. Returns `None` if the body is invalid.
@@ -57,7 +63,12 @@ impl<'a> SliceRequest<'a> {
         let (count, filters) = rest.split_first_chunk()?;
         let count = usize::from(u16::from_le_bytes(*count));
         let node = NodeId(u64::from_le_bytes(*node));
-        (count <= MAX_FETCH_CHUNKS).then_some(Self { node, file_id: *file_id, count, filters })
+        (count <= MAX_FETCH_CHUNKS).then_some(Self {
+            node,
+            file_id: *file_id,
+            count,
+            filters,
+        })
     }
 }
 
@@ -76,15 +87,23 @@ impl SliceCipher {
     /// Derives the id and key from a manifest root.
     pub fn new(manifest_root: &ManifestRoot) -> Self {
         let mut root = blake3::Hasher::new();
-        root.update(&manifest_root.size_bytes.to_le_bytes()).update(&[manifest_root.depth]);
+        root.update(&manifest_root.size_bytes.to_le_bytes())
+            .update(&[manifest_root.depth]);
         for extent in &manifest_root.extents {
-            root.update(&extent.id.0).update(&extent.len_bytes.to_le_bytes());
+            root.update(&extent.id.0)
+                .update(&extent.len_bytes.to_le_bytes());
         }
         let root_hash: [u8; 32] = root.finalize().into();
         let id = blake3::derive_key("larder 2026 id of a sealed file", &root_hash);
-        let cipher =
-            DeterministicCipher::new(&blake3::derive_key("larder 2026 slices of a file", &root_hash));
-        Self { root_hash, id, cipher }
+        let cipher = DeterministicCipher::new(&blake3::derive_key(
+            "larder 2026 slices of a file",
+            &root_hash,
+        ));
+        Self {
+            root_hash,
+            id,
+            cipher,
+        }
     }
 
     /// Returns an identifier for the content that reveals neither the data nor the key.
@@ -105,7 +124,8 @@ impl SliceCipher {
 
     /// Returns the final frame of a response, which is the encrypted root hash.
     pub fn final_frame(&self) -> Vec<u8> {
-        self.cipher.encrypt_bytes(&self.context("root"), &self.root_hash)
+        self.cipher
+            .encrypt_bytes(&self.context("root"), &self.root_hash)
     }
 
     fn context(&self, label: &str) -> String {
@@ -125,8 +145,17 @@ pub struct SliceResponse<'a> {
 
 impl<'a> SliceResponse<'a> {
     /// Creates a reader that expects the `missing` slices of a file made up of `all_slices`.
-    pub fn new(cipher: &'a SliceCipher, all_slices: &'a [ChunkId], missing: HashMap<ChunkId, usize>) -> Self {
-        Self { cipher, all_slices, missing, withheld: None }
+    pub fn new(
+        cipher: &'a SliceCipher,
+        all_slices: &'a [ChunkId],
+        missing: HashMap<ChunkId, usize>,
+    ) -> Self {
+        Self {
+            cipher,
+            all_slices,
+            missing,
+            withheld: None,
+        }
     }
 
     /// Decrypts a slice and returns it with its index. Returns `None` if the slice was not missing, or if it
@@ -135,7 +164,11 @@ impl<'a> SliceResponse<'a> {
     /// # Errors
     /// `Corrupt` if the data is not a slice of this file.
     pub fn accept_slice(&mut self, encrypted: Vec<u8>) -> Result<Option<(usize, Bytes)>> {
-        let body = Bytes::from(self.cipher.decrypt(encrypted).ok_or_else(wrong_file_error)?);
+        let body = Bytes::from(
+            self.cipher
+                .decrypt(encrypted)
+                .ok_or_else(wrong_file_error)?,
+        );
         let id = ChunkId::from_body(&body);
         match self.missing.remove(&id) {
             Some(index) if self.missing.is_empty() => self.withheld = Some((index, body)),
@@ -172,7 +205,10 @@ mod tests {
 
     fn file(body: &[u8]) -> SliceCipher {
         let len_bytes = body.len() as u64;
-        let extents = vec![Extent { id: ChunkId::from_body(body), len_bytes }];
+        let extents = vec![Extent {
+            id: ChunkId::from_body(body),
+            len_bytes,
+        }];
         SliceCipher::new(&ManifestRoot {
             size_bytes: len_bytes,
             allocated_bytes: len_bytes,
@@ -195,9 +231,18 @@ mod tests {
             (cipher.id(), encrypted.clone()),
             "on each device"
         );
-        assert_eq!(cipher.decrypt(encrypted.clone()).as_deref(), Some(&slice[..]));
+        assert_eq!(
+            cipher.decrypt(encrypted.clone()).as_deref(),
+            Some(&slice[..])
+        );
         assert!(other.id() != cipher.id() && other.final_frame() != cipher.final_frame());
-        assert_eq!([other.decrypt(encrypted.clone()), cipher.decrypt(cipher.final_frame())], [None, None]);
+        assert_eq!(
+            [
+                other.decrypt(encrypted.clone()),
+                cipher.decrypt(cipher.final_frame())
+            ],
+            [None, None]
+        );
         for index in 0..encrypted.len() {
             let mut changed = encrypted.clone();
             changed[index] ^= 1;
@@ -212,24 +257,49 @@ mod tests {
         // "2 KB file (5 slices)"
         let content = random.bytes(2 << 10);
         let slices: Vec<&[u8]> = content.chunks(450).collect();
-        let all: Vec<ChunkId> = slices.iter().map(|slice| ChunkId::from_body(slice)).collect();
+        let all: Vec<ChunkId> = slices
+            .iter()
+            .map(|slice| ChunkId::from_body(slice))
+            .collect();
         let cipher = file(&content);
         for _ in 0..100 {
             // The first slice is already present.
-            let mut response =
-                SliceResponse::new(&cipher, &all, all.iter().copied().zip(0..).skip(1).collect());
-            let mut sent: Vec<usize> =
-                (0..5).chain((0..random.below(9)).map(|_| random.below(5) as usize)).collect();
+            let mut response = SliceResponse::new(
+                &cipher,
+                &all,
+                all.iter().copied().zip(0..).skip(1).collect(),
+            );
+            let mut sent: Vec<usize> = (0..5)
+                .chain((0..random.below(9)).map(|_| random.below(5) as usize))
+                .collect();
             sent.sort_by_cached_key(|_| random.next());
             let arrived = sent.iter().map(|index| {
-                response.accept_slice(cipher.encrypt(slices[*index])).expect("it belongs to the file")
+                response
+                    .accept_slice(cipher.encrypt(slices[*index]))
+                    .expect("it belongs to the file")
             });
             let mut arrived: Vec<(usize, Bytes)> = arrived.flatten().collect();
-            assert_eq!(arrived.len(), 3, "the file is not complete before its root hash");
-            assert!(response.accept_slice(cipher.encrypt(b"a lie with the right key")).is_err());
-            assert!(response.accept_slice(file(b"other").encrypt(slices[1])).is_err());
+            assert_eq!(
+                arrived.len(),
+                3,
+                "the file is not complete before its root hash"
+            );
+            assert!(
+                response
+                    .accept_slice(cipher.encrypt(b"a lie with the right key"))
+                    .is_err()
+            );
+            assert!(
+                response
+                    .accept_slice(file(b"other").encrypt(slices[1]))
+                    .is_err()
+            );
             assert!(response.finish(&file(b"other").final_frame()).is_err());
-            arrived.extend(response.finish(&cipher.final_frame()).expect("it is the root hash"));
+            arrived.extend(
+                response
+                    .finish(&cipher.final_frame())
+                    .expect("it is the root hash"),
+            );
             arrived.sort();
             assert!(
                 arrived
@@ -242,10 +312,17 @@ mod tests {
 
     #[test]
     fn fuzzed_slice_requests_never_panic() {
-        let request = SliceRequest { node: NodeId(7), file_id: [1; 32], count: 3, filters: &[2; 80] };
+        let request = SliceRequest {
+            node: NodeId(7),
+            file_id: [1; 32],
+            count: 3,
+            filters: &[2; 80],
+        };
         assert_eq!(request.encode().len(), SliceRequest::HEADER_BYTES + 80);
         fuzz(&[request.encode()], |body| {
-            let Some(read) = SliceRequest::decode(body) else { return };
+            let Some(read) = SliceRequest::decode(body) else {
+                return;
+            };
             assert!(read.count <= MAX_FETCH_CHUNKS && read.encode() == body);
         });
     }

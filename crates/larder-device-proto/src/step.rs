@@ -2,14 +2,15 @@
 //! `larder-store/src/catalog/entry_ops.rs` for how the server applies each step.
 
 use crate::text::{
-    decode_base64, escape_bytes, invalid_input, parse_name, parse_node_id, parse_number, unescape_bytes,
+    decode_base64, escape_bytes, invalid_input, parse_name, parse_node_id, parse_number,
+    unescape_bytes,
 };
 use crate::{WireManifestRoot, WireNode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_core::{
-    Attrs, Location, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, ManifestRoot, NodeId, OutboxStep, Removal,
-    Result, Timestamp,
+    Attrs, Location, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, ManifestRoot, NodeId, OutboxStep,
+    Removal, Result, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +112,11 @@ pub enum WireRemoval {
 impl WireLocation {
     fn new((parent, name): &Location, node: Option<NodeId>) -> Self {
         let node = node.map(|node| node.to_string());
-        Self { parent: parent.to_string(), name: escape_bytes(name.as_bytes()), node }
+        Self {
+            parent: parent.to_string(),
+            name: escape_bytes(name.as_bytes()),
+            node,
+        }
     }
 
     fn decode(&self) -> Result<Location> {
@@ -119,7 +124,11 @@ impl WireLocation {
     }
 
     fn node(&self) -> Result<NodeId> {
-        parse_node_id(self.node.as_deref().ok_or_else(|| invalid_input("a name without a node id"))?)
+        parse_node_id(
+            self.node
+                .as_deref()
+                .ok_or_else(|| invalid_input("a name without a node id"))?,
+        )
     }
 }
 
@@ -128,20 +137,28 @@ fn decode_root(wire: &Option<WireManifestRoot>) -> Result<Option<ManifestRoot>> 
 }
 
 pub(super) fn parse_time(text: &Option<String>) -> Result<Option<Timestamp>> {
-    text.as_deref().map(|text| parse_number(text).map(Timestamp)).transpose()
+    text.as_deref()
+        .map(|text| parse_number(text).map(Timestamp))
+        .transpose()
 }
 
 impl WireStep {
     /// Encodes `step`.
     pub fn new(step: &OutboxStep) -> Self {
         let was = |root: &Option<ManifestRoot>| root.as_ref().map(WireManifestRoot::new);
-        let nanos = |timestamp: Option<Timestamp>| timestamp.map(|timestamp| timestamp.0.to_string());
+        let nanos =
+            |timestamp: Option<Timestamp>| timestamp.map(|timestamp| timestamp.0.to_string());
         match step {
             OutboxStep::Create { at, node } => WireStep::Create {
                 at: WireLocation::new(at, None),
                 node: Box::new(WireNode::new(&node.node, &node.xattrs)),
             },
-            OutboxStep::Content { node, was: expected, head: root, mtime } => WireStep::Content {
+            OutboxStep::Content {
+                node,
+                was: expected,
+                head: root,
+                mtime,
+            } => WireStep::Content {
                 node: node.to_string(),
                 was: was(expected),
                 file: WireManifestRoot::new(root),
@@ -161,10 +178,16 @@ impl WireStep {
                 name: escape_bytes(name),
                 value: value.as_ref().map(|value| STANDARD.encode(value)),
             },
-            OutboxStep::Link { node, at } => {
-                WireStep::Link { node: node.to_string(), at: WireLocation::new(at, None) }
-            }
-            OutboxStep::Unlink { at, node, was: expected, what } => WireStep::Unlink {
+            OutboxStep::Link { node, at } => WireStep::Link {
+                node: node.to_string(),
+                at: WireLocation::new(at, None),
+            },
+            OutboxStep::Unlink {
+                at,
+                node,
+                was: expected,
+                what,
+            } => WireStep::Unlink {
                 at: WireLocation::new(at, Some(*node)),
                 was: was(expected),
                 what: match what {
@@ -173,20 +196,27 @@ impl WireStep {
                     Removal::Tree => WireRemoval::Tree,
                 },
             },
-            OutboxStep::Rename { node, from, to, over } => WireStep::Rename {
+            OutboxStep::Rename {
+                node,
+                from,
+                to,
+                over,
+            } => WireStep::Rename {
                 from: WireLocation::new(from, Some(*node)),
                 to: WireLocation::new(to, None),
-                over: over
-                    .as_ref()
-                    .map(|(node, root)| WireReplacedNode { node: node.to_string(), was: was(root) }),
+                over: over.as_ref().map(|(node, root)| WireReplacedNode {
+                    node: node.to_string(),
+                    was: was(root),
+                }),
             },
             OutboxStep::Exchange { a, b } => WireStep::Exchange {
                 a: WireLocation::new(&a.0, Some(a.1)),
                 b: WireLocation::new(&b.0, Some(b.1)),
             },
-            OutboxStep::Undelete { node, to } => {
-                WireStep::Undelete { node: node.to_string(), to: WireLocation::new(to, None) }
-            }
+            OutboxStep::Undelete { node, to } => WireStep::Undelete {
+                node: node.to_string(),
+                to: WireLocation::new(to, None),
+            },
         }
     }
 
@@ -201,15 +231,31 @@ impl WireStep {
                 if node.node.id == NodeId::ROOT {
                     return Err(invalid_input("a second root"));
                 }
-                OutboxStep::Create { at: at.decode()?, node: Box::new(node) }
+                OutboxStep::Create {
+                    at: at.decode()?,
+                    node: Box::new(node),
+                }
             }
-            WireStep::Content { node, was, file, mtime } => OutboxStep::Content {
+            WireStep::Content {
+                node,
+                was,
+                file,
+                mtime,
+            } => OutboxStep::Content {
                 node: parse_node_id(node)?,
                 was: decode_root(was)?,
                 head: file.decode()?,
                 mtime: Timestamp(parse_number(mtime)?),
             },
-            WireStep::Attrs { node, mode, uid, gid, atime, mtime, btime } => {
+            WireStep::Attrs {
+                node,
+                mode,
+                uid,
+                gid,
+                atime,
+                mtime,
+                btime,
+            } => {
                 let uid = *uid;
                 let gid = *gid;
                 let mode = mode.map(|mode| mode & 0o7777);
@@ -218,20 +264,36 @@ impl WireStep {
                 let btime = parse_time(btime)?;
                 OutboxStep::Attrs {
                     node: parse_node_id(node)?,
-                    attrs: Attrs { mode, uid, gid, atime, mtime, btime },
+                    attrs: Attrs {
+                        mode,
+                        uid,
+                        gid,
+                        atime,
+                        mtime,
+                        btime,
+                    },
                 }
             }
             WireStep::Xattr { node, name, value } => {
                 let name = unescape_bytes(name)?;
                 let value = value.as_deref().map(decode_base64).transpose()?;
                 let is_valid = (1..=MAX_XATTR_NAME_BYTES).contains(&name.len())
-                    && value.as_ref().is_none_or(|value| value.len() <= MAX_XATTR_BYTES);
+                    && value
+                        .as_ref()
+                        .is_none_or(|value| value.len() <= MAX_XATTR_BYTES);
                 if !is_valid {
                     return Err(invalid_input("an invalid attribute"));
                 }
-                OutboxStep::Xattr { node: parse_node_id(node)?, name, value }
+                OutboxStep::Xattr {
+                    node: parse_node_id(node)?,
+                    name,
+                    value,
+                }
             }
-            WireStep::Link { node, at } => OutboxStep::Link { node: parse_node_id(node)?, at: at.decode()? },
+            WireStep::Link { node, at } => OutboxStep::Link {
+                node: parse_node_id(node)?,
+                at: at.decode()?,
+            },
             WireStep::Unlink { at, was, what } => OutboxStep::Unlink {
                 at: at.decode()?,
                 node: at.node()?,
@@ -251,12 +313,14 @@ impl WireStep {
                     .map(|over| Ok((parse_node_id(&over.node)?, decode_root(&over.was)?)))
                     .transpose()?,
             },
-            WireStep::Exchange { a, b } => {
-                OutboxStep::Exchange { a: (a.decode()?, a.node()?), b: (b.decode()?, b.node()?) }
-            }
-            WireStep::Undelete { node, to } => {
-                OutboxStep::Undelete { node: parse_node_id(node)?, to: to.decode()? }
-            }
+            WireStep::Exchange { a, b } => OutboxStep::Exchange {
+                a: (a.decode()?, a.node()?),
+                b: (b.decode()?, b.node()?),
+            },
+            WireStep::Undelete { node, to } => OutboxStep::Undelete {
+                node: parse_node_id(node)?,
+                to: to.decode()?,
+            },
         })
     }
 }
@@ -292,37 +356,89 @@ mod tests {
             draft: false,
             content: NodeContent::File(ManifestRoot::default()),
         };
-        Box::new(NodeWithXattrs::new(node, vec![(b"user.a".to_vec(), vec![255])]))
+        Box::new(NodeWithXattrs::new(
+            node,
+            vec![(b"user.a".to_vec(), vec![255])],
+        ))
     }
 
     fn entry() -> OutboxEntry {
         let node = NodeId(9);
         let root = ManifestRoot::default();
         let was = Some(ManifestRoot::default());
-        let attrs = Attrs { mode: Some(0o600), mtime: Some(Timestamp(5)), ..Attrs::default() };
+        let attrs = Attrs {
+            mode: Some(0o600),
+            mtime: Some(Timestamp(5)),
+            ..Attrs::default()
+        };
         let steps = vec![
-            OutboxStep::Create { at: location("a%"), node: file() },
-            OutboxStep::Content { node, was: was.clone(), head: root, mtime: Timestamp(6) },
+            OutboxStep::Create {
+                at: location("a%"),
+                node: file(),
+            },
+            OutboxStep::Content {
+                node,
+                was: was.clone(),
+                head: root,
+                mtime: Timestamp(6),
+            },
             OutboxStep::Attrs { node, attrs },
-            OutboxStep::Xattr { node, name: b"user.b".to_vec(), value: None },
-            OutboxStep::Link { node, at: location("b") },
-            OutboxStep::Unlink { at: location("b"), node, was: was.clone(), what: Removal::Tree },
-            OutboxStep::Rename { node, from: location("a"), to: location("c"), over: Some((NodeId(8), was)) },
-            OutboxStep::Exchange { a: (location("c"), node), b: (location("d"), NodeId(8)) },
-            OutboxStep::Undelete { node, to: location("e") },
+            OutboxStep::Xattr {
+                node,
+                name: b"user.b".to_vec(),
+                value: None,
+            },
+            OutboxStep::Link {
+                node,
+                at: location("b"),
+            },
+            OutboxStep::Unlink {
+                at: location("b"),
+                node,
+                was: was.clone(),
+                what: Removal::Tree,
+            },
+            OutboxStep::Rename {
+                node,
+                from: location("a"),
+                to: location("c"),
+                over: Some((NodeId(8), was)),
+            },
+            OutboxStep::Exchange {
+                a: (location("c"), node),
+                b: (location("d"), NodeId(8)),
+            },
+            OutboxStep::Undelete {
+                node,
+                to: location("e"),
+            },
         ];
         let base_ctime = Some(Timestamp(7));
         let times = vec![
-            NodeTimes { node, base_ctime, mtime: Some(Timestamp(-8)), ctime: Timestamp(9) },
-            NodeTimes { node: NodeId(8), base_ctime: None, mtime: None, ctime: Timestamp(9) },
+            NodeTimes {
+                node,
+                base_ctime,
+                mtime: Some(Timestamp(-8)),
+                ctime: Timestamp(9),
+            },
+            NodeTimes {
+                node: NodeId(8),
+                base_ctime: None,
+                mtime: None,
+                ctime: Timestamp(9),
+            },
         ];
-        OutboxEntry { op_id: OpId(0xab), steps, times }
+        OutboxEntry {
+            op_id: OpId(0xab),
+            steps,
+            times,
+        }
     }
 
     #[test]
     fn entry_round_trips() {
-        let json =
-            serde_json::to_string(&WireOutboxEntry::new(&entry())).expect("plain values always serialize");
+        let json = serde_json::to_string(&WireOutboxEntry::new(&entry()))
+            .expect("plain values always serialize");
         let parsed: WireOutboxEntry = serde_json::from_str(&json).expect("the JSON parses");
         assert_eq!(parsed.decode().expect("the entry is valid"), entry());
     }
@@ -330,8 +446,9 @@ mod tests {
     #[test]
     fn steps_match_golden_json() {
         let steps = WireOutboxEntry::new(&entry()).steps;
-        let json =
-            |index: usize| serde_json::to_string(&steps[index]).expect("plain values always serialize");
+        let json = |index: usize| {
+            serde_json::to_string(&steps[index]).expect("plain values always serialize")
+        };
         let root = r#"{"size":"0","allocated":"0","depth":0,"extents":""}"#;
         assert_eq!(
             json(1),
@@ -386,10 +503,12 @@ mod tests {
 
     #[test]
     fn fuzzed_entries_never_panic_and_valid_ones_stay_valid() {
-        let json =
-            serde_json::to_string(&WireOutboxEntry::new(&entry())).expect("plain values always serialize");
+        let json = serde_json::to_string(&WireOutboxEntry::new(&entry()))
+            .expect("plain values always serialize");
         fuzz(&[json], |json| {
-            let Ok(wire) = serde_json::from_slice::<WireOutboxEntry>(json) else { return };
+            let Ok(wire) = serde_json::from_slice::<WireOutboxEntry>(json) else {
+                return;
+            };
             let Ok(entry) = wire.decode() else { return };
             assert!(WireOutboxEntry::new(&entry).decode().is_ok());
         });

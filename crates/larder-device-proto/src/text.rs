@@ -16,7 +16,10 @@ pub fn escape_bytes(bytes: &[u8]) -> String {
                 character => text.push(character),
             }
         }
-        chunk.invalid().iter().for_each(|byte| text.push_str(&format!("%{byte:02X}")));
+        chunk
+            .invalid()
+            .iter()
+            .for_each(|byte| text.push_str(&format!("%{byte:02X}")));
     }
     text
 }
@@ -35,7 +38,8 @@ pub fn unescape_bytes(text: &str) -> Result<Vec<u8>> {
 /// # Errors
 /// `Corrupt` for an invalid name: `..`, a slash, NUL, or more than 255 bytes.
 pub fn parse_name(text: &str) -> Result<Name> {
-    Name::new(unescape_bytes(text)?).map_err(|error| invalid_input("an invalid name").with_source(error))
+    Name::new(unescape_bytes(text)?)
+        .map_err(|error| invalid_input("an invalid name").with_source(error))
 }
 
 /// Decodes a node id.
@@ -43,9 +47,13 @@ pub fn parse_name(text: &str) -> Result<Name> {
 /// # Errors
 /// `Corrupt` if the id is invalid.
 pub(super) fn parse_node_id(text: &str) -> Result<NodeId> {
-    parse_number(text)
-        .map(NodeId)
-        .and_then(|id| if id.0 == 0 { Err(invalid_input("an invalid node id")) } else { Ok(id) })
+    parse_number(text).map(NodeId).and_then(|id| {
+        if id.0 == 0 {
+            Err(invalid_input("an invalid node id"))
+        } else {
+            Ok(id)
+        }
+    })
 }
 
 /// Decodes a hex-encoded hash.
@@ -76,7 +84,9 @@ pub fn encode_cursor(cursor: &Cursor) -> String {
 /// `Corrupt` if `text` is not unpadded URL-safe base64.
 pub fn parse_cursor(text: &str) -> Result<Cursor> {
     let bytes = URL_SAFE_NO_PAD.decode(text);
-    bytes.map(Cursor).map_err(|error| invalid_input("an invalid cursor").with_source(error))
+    bytes
+        .map(Cursor)
+        .map_err(|error| invalid_input("an invalid cursor").with_source(error))
 }
 
 /// Decodes padded base64.
@@ -84,7 +94,9 @@ pub fn parse_cursor(text: &str) -> Result<Cursor> {
 /// # Errors
 /// `Corrupt` if `text` is not valid base64.
 pub(super) fn decode_base64(text: &str) -> Result<Vec<u8>> {
-    STANDARD.decode(text).map_err(|error| invalid_input("invalid base64").with_source(error))
+    STANDARD
+        .decode(text)
+        .map_err(|error| invalid_input("invalid base64").with_source(error))
 }
 
 /// Returns the error for input that no Larder client or server would send.
@@ -99,8 +111,18 @@ mod tests {
 
     #[test]
     fn arbitrary_bytes_round_trip() {
-        for bytes in [&b""[..], b"%", b"%41", b"\xff%\xc3\xa4\xc3", "ä€%".as_bytes(), &[0, 255, 254]] {
-            assert_eq!(unescape_bytes(&escape_bytes(bytes)).expect("the text is valid"), bytes);
+        for bytes in [
+            &b""[..],
+            b"%",
+            b"%41",
+            b"\xff%\xc3\xa4\xc3",
+            "ä€%".as_bytes(),
+            &[0, 255, 254],
+        ] {
+            assert_eq!(
+                unescape_bytes(&escape_bytes(bytes)).expect("the text is valid"),
+                bytes
+            );
         }
     }
 
@@ -108,7 +130,10 @@ mod tests {
     fn fuzzed_names_never_panic_and_bytes_round_trip() {
         let texts = ["50%25 %C3%A4%FF", "\u{e4}/%2F"];
         fuzz(&texts, |bytes| {
-            assert_eq!(unescape_bytes(&escape_bytes(bytes)).expect("the text is valid"), bytes)
+            assert_eq!(
+                unescape_bytes(&escape_bytes(bytes)).expect("the text is valid"),
+                bytes
+            )
         });
         fuzz_text(&texts, parse_name);
     }

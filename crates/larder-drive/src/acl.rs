@@ -69,7 +69,12 @@ impl Acl {
     /// Encodes the value of an extended attribute.
     pub fn encode(&self) -> Vec<u8> {
         let mut value = VERSION.to_vec();
-        for Entry { tag, permissions, id } in &self.0 {
+        for Entry {
+            tag,
+            permissions,
+            id,
+        } in &self.0
+        {
             value.extend([tag.to_le_bytes(), permissions.to_le_bytes()].concat());
             value.extend(id.to_le_bytes());
         }
@@ -81,20 +86,29 @@ impl Acl {
         let count = |tag| self.0.iter().filter(|entry| entry.tag == tag).count();
         let has_named = count(USER) + count(GROUP) > 0;
         self.0.is_sorted_by_key(|entry| entry.tag)
-            && self
-                .0
-                .iter()
-                .all(|entry| entry.permissions <= 7 && entry.tag.is_power_of_two() && entry.tag <= OTHERS)
-            && [OWNER, OWNING_GROUP, OTHERS].into_iter().all(|tag| count(tag) == 1)
+            && self.0.iter().all(|entry| {
+                entry.permissions <= 7 && entry.tag.is_power_of_two() && entry.tag <= OTHERS
+            })
+            && [OWNER, OWNING_GROUP, OTHERS]
+                .into_iter()
+                .all(|tag| count(tag) == 1)
             && (usize::from(has_named)..=1).contains(&count(MASK))
     }
 
     /// Returns the mode permission bits that correspond to this ACL.
     pub fn permissions(&self) -> u16 {
-        let permissions = |tag| self.0.iter().find(|entry| entry.tag == tag).map(|entry| entry.permissions);
-        let [owner, group, others] =
-            [permissions(OWNER), permissions(MASK).or(permissions(OWNING_GROUP)), permissions(OTHERS)]
-                .map(Option::unwrap_or_default);
+        let permissions = |tag| {
+            self.0
+                .iter()
+                .find(|entry| entry.tag == tag)
+                .map(|entry| entry.permissions)
+        };
+        let [owner, group, others] = [
+            permissions(OWNER),
+            permissions(MASK).or(permissions(OWNING_GROUP)),
+            permissions(OTHERS),
+        ]
+        .map(Option::unwrap_or_default);
         owner << 6 | group << 3 | others
     }
 
@@ -106,14 +120,21 @@ impl Acl {
     /// Returns the mode for a copy that does not keep the ACL. The group bits are limited to the permissions
     /// of the owning group's entry.
     pub fn mode_for_copy(&self, mode: u16) -> u16 {
-        let group =
-            self.0.iter().find(|entry| entry.tag == OWNING_GROUP).map_or(0, |entry| entry.permissions);
+        let group = self
+            .0
+            .iter()
+            .find(|entry| entry.tag == OWNING_GROUP)
+            .map_or(0, |entry| entry.permissions);
         mode & !0o070 | mode & group << 3
     }
 
     /// Returns the ACL with its owner, mask (or group) and others entries taken from `mode`.
     pub fn with_mode(mut self, mode: u16) -> Self {
-        let group = if self.is_minimal() { OWNING_GROUP } else { MASK };
+        let group = if self.is_minimal() {
+            OWNING_GROUP
+        } else {
+            MASK
+        };
         for entry in &mut self.0 {
             entry.permissions = match entry.tag {
                 OWNER => mode >> 6 & 7,
@@ -147,7 +168,11 @@ pub(crate) fn create_ops_without_mode(
     mut node: NewNode,
 ) -> Result<Vec<Op>> {
     let umask = !node.mode;
-    node.mode |= if node.kind == NodeKind::Folder { 0o777 } else { 0o666 };
+    node.mode |= if node.kind == NodeKind::Folder {
+        0o777
+    } else {
+        0o666
+    };
     let default = default_acl(catalog, to.0)?;
     let acls = inherit(default.as_deref(), &mut node, umask)?;
     Ok(create_ops_with_acls(to, node, acls))
@@ -191,18 +216,34 @@ fn create_ops_with_acls(
     acls: Vec<(&'static [u8], Vec<u8>)>,
 ) -> Vec<Op> {
     let id = node.id;
-    let mut ops = vec![Op::Create { parent, name, node: Box::new(node) }];
-    ops.extend(acls.into_iter().map(|(name, value)| set_xattr_op(id, name, value)));
+    let mut ops = vec![Op::Create {
+        parent,
+        name,
+        node: Box::new(node),
+    }];
+    ops.extend(
+        acls.into_iter()
+            .map(|(name, value)| set_xattr_op(id, name, value)),
+    );
     ops
 }
 
 fn set_xattr_op(node: NodeId, name: &[u8], value: Vec<u8>) -> Op {
-    Op::SetXattr { node, name: name.to_vec(), value: Some(value), mode: XattrMode::Any }
+    Op::SetXattr {
+        node,
+        name: name.to_vec(),
+        value: Some(value),
+        mode: XattrMode::Any,
+    }
 }
 
 /// Applies the parent's default ACL to the permissions of `node`, and returns the inherited ACLs. Follows the
 /// kernel's `posix_acl_create`.
-fn inherit(default: Option<&[u8]>, node: &mut NewNode, umask: u16) -> Result<Vec<(&'static [u8], Vec<u8>)>> {
+fn inherit(
+    default: Option<&[u8]>,
+    node: &mut NewNode,
+    umask: u16,
+) -> Result<Vec<(&'static [u8], Vec<u8>)>> {
     if node.kind == NodeKind::Symlink {
         return Ok(Vec::new());
     }
@@ -231,7 +272,15 @@ mod tests {
     const NO_ID: u32 = u32::MAX;
 
     fn acl(entries: &[(u16, u16, u32)]) -> Vec<u8> {
-        Acl(entries.iter().map(|&(tag, permissions, id)| Entry { tag, permissions, id }).collect()).encode()
+        Acl(entries
+            .iter()
+            .map(|&(tag, permissions, id)| Entry {
+                tag,
+                permissions,
+                id,
+            })
+            .collect())
+        .encode()
     }
 
     /// Returns the ACL `user::rwx,user:5:rw-,group::r-x,mask::rwx,other::---`.
@@ -247,9 +296,16 @@ mod tests {
 
     #[test]
     fn encoding_matches_the_kernel_format() {
-        let value = acl(&[(OWNER, 6, NO_ID), (OWNING_GROUP, 4, NO_ID), (OTHERS, 4, NO_ID)]);
+        let value = acl(&[
+            (OWNER, 6, NO_ID),
+            (OWNING_GROUP, 4, NO_ID),
+            (OTHERS, 4, NO_ID),
+        ]);
         let entry = |tag, permissions| [tag, 0, permissions, 0, 255, 255, 255, 255];
-        assert_eq!(value, [&[2, 0, 0, 0][..], &entry(1, 6), &entry(4, 4), &entry(32, 4)].concat());
+        assert_eq!(
+            value,
+            [&[2, 0, 0, 0][..], &entry(1, 6), &entry(4, 4), &entry(32, 4)].concat()
+        );
         let decoded = Acl::decode(&value).expect("the ACL is valid");
         assert!(decoded.is_minimal());
         assert_eq!((decoded.permissions(), decoded.encode()), (0o644, value));
@@ -263,13 +319,25 @@ mod tests {
         let restricted = sample_acl.with_mode(0o2641);
         assert_eq!(restricted.permissions(), 0o641);
         let permissions: Vec<u16> = restricted.0.iter().map(|entry| entry.permissions).collect();
-        assert_eq!(permissions, [6, 6, 5, 4, 1], "named users and the group keep their entries");
-        assert_eq!(restricted.mode_for_copy(0o2661), 0o2641, "the group has r-x, of which the mask leaves r");
+        assert_eq!(
+            permissions,
+            [6, 6, 5, 4, 1],
+            "named users and the group keep their entries"
+        );
+        assert_eq!(
+            restricted.mode_for_copy(0o2661),
+            0o2641,
+            "the group has r-x, of which the mask leaves r"
+        );
     }
 
     #[test]
     fn rejects_acls_that_the_kernel_rejects() {
-        let base = [(OWNER, 7, NO_ID), (OWNING_GROUP, 5, NO_ID), (OTHERS, 0, NO_ID)];
+        let base = [
+            (OWNER, 7, NO_ID),
+            (OWNING_GROUP, 5, NO_ID),
+            (OTHERS, 0, NO_ID),
+        ];
         let base_with = |extra_entries: &[(u16, u16, u32)]| {
             let mut entries = [&base[..], extra_entries].concat();
             entries.sort_by_key(|entry| entry.0);

@@ -75,7 +75,11 @@ impl Actor {
     /// name of `uid`.
     pub fn for_mount(mount: u64, uid: u32, gid: u32) -> Self {
         let device = Some(SERVER_MACHINE.to_owned());
-        Self { mount, device, ..Self::new(Frontend::Mount, uid, gid, String::new()) }
+        Self {
+            mount,
+            device,
+            ..Self::new(Frontend::Mount, uid, gid, String::new())
+        }
     }
 }
 
@@ -92,27 +96,44 @@ pub(crate) struct Authors {
 
 impl Authors {
     pub(crate) fn new(local_name: fn(u32) -> String, is_enabled: bool) -> Self {
-        Self { local_name, last_resolved: Mutex::default(), is_enabled }
+        Self {
+            local_name,
+            last_resolved: Mutex::default(),
+            is_enabled,
+        }
     }
 
     /// Appends the author to the operations of a commit.
     pub(crate) fn append_author(&self, actor: &Actor, mut ops: Vec<Op>) -> Vec<Op> {
-        ops.extend(self.is_enabled.then(|| Op::SetAuthor(Box::new(self.get(actor)))));
+        ops.extend(
+            self.is_enabled
+                .then(|| Op::SetAuthor(Box::new(self.get(actor)))),
+        );
         ops
     }
 
     /// Returns the author of a commit by `actor`.
     pub(crate) fn get(&self, actor: &Actor) -> Author {
         let is_local = actor.frontend == Frontend::Mount && actor.user.is_empty();
-        let user = if is_local { self.user_name(actor.uid) } else { actor.user.clone() };
-        Author { user: Some(user).filter(|user| !user.is_empty()), device: actor.device.clone() }
+        let user = if is_local {
+            self.user_name(actor.uid)
+        } else {
+            actor.user.clone()
+        };
+        Author {
+            user: Some(user).filter(|user| !user.is_empty()),
+            device: actor.device.clone(),
+        }
     }
 
     fn user_name(&self, uid: u32) -> String {
         let mut last_resolved = self.last_resolved.lock();
         match &*last_resolved {
             Some((user, name)) if *user == uid => name.clone(),
-            _ => last_resolved.insert((uid, (self.local_name)(uid))).1.clone(),
+            _ => last_resolved
+                .insert((uid, (self.local_name)(uid)))
+                .1
+                .clone(),
         }
     }
 }

@@ -74,7 +74,10 @@ impl Caches {
         }
         *capacity_bytes -= bytes;
         self.chunks.set_capacity(*capacity_bytes as u64);
-        Some(CacheLoan { caches: self.clone(), bytes })
+        Some(CacheLoan {
+            caches: self.clone(),
+            bytes,
+        })
     }
 
     pub(crate) fn counts(&self) -> CacheCounts {
@@ -89,7 +92,9 @@ impl Caches {
     }
 
     pub(crate) fn peek(&self, id: &ChunkId) -> Option<Bytes> {
-        self.chunks.get(id).inspect(|_| _ = self.hits.fetch_add(1, Ordering::Relaxed))
+        self.chunks
+            .get(id)
+            .inspect(|_| _ = self.hits.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(crate) fn insert(&self, id: &ChunkId, chunk: &Bytes) {
@@ -97,7 +102,11 @@ impl Caches {
     }
 
     /// Returns the chunk. Concurrent calls for one id share a single `load`.
-    pub(crate) fn chunk(&self, id: &ChunkId, load: impl FnOnce() -> Result<Bytes>) -> Result<Bytes> {
+    pub(crate) fn chunk(
+        &self,
+        id: &ChunkId,
+        load: impl FnOnce() -> Result<Bytes>,
+    ) -> Result<Bytes> {
         let mut is_hit = true;
         let chunk = self.chunks.get_or_insert_with(id, || {
             is_hit = false;

@@ -44,7 +44,10 @@ impl Clock {
     }
 
     /// Returns the wall-clock time.
-    #[expect(clippy::disallowed_methods, reason = "all other code reads the time here")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "all other code reads the time here"
+    )]
     pub fn now(&self) -> Timestamp {
         match &self.0 {
             TimeSource::Manual(time) => Timestamp(time.wall_ns.load(Ordering::Acquire)),

@@ -40,22 +40,38 @@ impl Conflict {
     /// # Errors
     /// `Corrupt` for an invalid record.
     pub fn decode(record: &[u8]) -> Result<Conflict> {
-        serde_json::from_slice(record).map_err(|e| Error::corrupt("invalid conflict record").with_source(e))
+        serde_json::from_slice(record)
+            .map_err(|e| Error::corrupt("invalid conflict record").with_source(e))
     }
 
     /// Returns the operation that records the conflict.
     pub fn record_op(&self) -> Op {
         let value = Some(serde_json::to_vec(self).expect("plain values always serialize"));
-        Op::SetRecord { table: RawTable::Conflicts, key: self.ours.0.to_be_bytes().to_vec(), value }
+        Op::SetRecord {
+            table: RawTable::Conflicts,
+            key: self.ours.0.to_be_bytes().to_vec(),
+            value,
+        }
     }
 
     /// Returns true if `op` records a conflict.
     pub fn is_record_op(op: &Op) -> bool {
-        matches!(op, Op::SetRecord { table: RawTable::Conflicts, value: Some(_), .. })
+        matches!(
+            op,
+            Op::SetRecord {
+                table: RawTable::Conflicts,
+                value: Some(_),
+                ..
+            }
+        )
     }
 
     /// Returns the operation that deletes the record.
     pub fn delete_op(&self) -> Op {
-        Op::SetRecord { table: RawTable::Conflicts, key: self.ours.0.to_be_bytes().to_vec(), value: None }
+        Op::SetRecord {
+            table: RawTable::Conflicts,
+            key: self.ours.0.to_be_bytes().to_vec(),
+            value: None,
+        }
     }
 }

@@ -23,7 +23,10 @@ pub fn hide_in(drive: &Drive) -> Arc<Drive> {
     static RULES: LazyLock<Arc<Placements>> = LazyLock::new(|| {
         // The brackets make these patterns wildcards, which match at any depth.
         let text = "exclude .Tras[h]\nexclude .Trashe[s]\nexclude .Trash-[0-9]*\n".to_owned();
-        Arc::new(Placements::fixed(RulesRecord { text, ..RulesRecord::default() }))
+        Arc::new(Placements::fixed(RulesRecord {
+            text,
+            ..RulesRecord::default()
+        }))
     });
     drive.filtered_for_request(RULES.clone())
 }
@@ -58,7 +61,11 @@ fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location
     let names: Vec<&[u8]> = path.names().iter().map(Name::as_bytes).collect();
     let (volume, uid, needs_info) = match names.as_slice() {
         [volume @ .., b".Trash", uid, b"files"] => (volume, *uid, true),
-        [volume @ .., trash, b"files"] => (volume, trash.strip_prefix(b".Trash-").unwrap_or_default(), true),
+        [volume @ .., trash, b"files"] => (
+            volume,
+            trash.strip_prefix(b".Trash-").unwrap_or_default(),
+            true,
+        ),
         [volume @ .., b".Trashes", uid] => (volume, *uid, false),
         _ => return Ok(false),
     };
@@ -68,10 +75,16 @@ fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location
     if !is_uid(uid) || !is_own_trash || existing(catalog.lookup(to.0, &to.1))?.is_some() {
         return Ok(false);
     }
-    if drive.path_of(from.0)?.names().iter().any(|name| is_trash_name(name.as_bytes())) {
+    if drive
+        .path_of(from.0)?
+        .names()
+        .iter()
+        .any(|name| is_trash_name(name.as_bytes()))
+    {
         return Ok(false);
     }
-    Ok(!needs_info || info_location(catalog, to)?.is_some_and(|info| catalog.lookup(info.0, &info.1).is_ok()))
+    Ok(!needs_info
+        || info_location(catalog, to)?.is_some_and(|info| catalog.lookup(info.0, &info.1).is_ok()))
 }
 
 /// Returns true if the actor may delete everything at and below `from`, and the server could restore it.
@@ -107,8 +120,15 @@ fn is_safe_to_delete(
         }
     }
     // Check as another frontend would, to find files that are still being written through this mount.
-    let other = Actor { frontend: Frontend::Api, ..actor.clone() };
-    let unlink = Op::Unlink { parent: from.0, name: from.1.clone(), mode: Unlink::Tree };
+    let other = Actor {
+        frontend: Frontend::Api,
+        ..actor.clone()
+    };
+    let unlink = Op::Unlink {
+        parent: from.0,
+        name: from.1.clone(),
+        mode: Unlink::Tree,
+    };
     Ok(drive.commits().check_locks(&other, &[unlink]).is_ok())
 }
 
@@ -116,5 +136,8 @@ fn is_safe_to_delete(
 pub(crate) fn info_location(catalog: &dyn Catalog, trashed: &Location) -> Result<Option<Location>> {
     let folder = existing(catalog.lookup(catalog.node(trashed.0)?.parent, &Name::new("info")?))?;
     let name = Name::new([trashed.1.as_bytes(), INFO_SUFFIX].concat()).ok();
-    Ok(folder.filter(Node::is_folder).map(|folder| folder.id).zip(name))
+    Ok(folder
+        .filter(Node::is_folder)
+        .map(|folder| folder.id)
+        .zip(name))
 }

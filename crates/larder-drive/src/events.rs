@@ -75,15 +75,26 @@ impl Subscribers {
         let mut list = self.0.write();
         list.last_number += 1;
         let number = list.last_number;
-        list.subscribers.push(Subscriber { number, callback, settle, expect_attrs });
-        Subscription { number, subscribers: Arc::downgrade(&self.0) }
+        list.subscribers.push(Subscriber {
+            number,
+            callback,
+            settle,
+            expect_attrs,
+        });
+        Subscription {
+            number,
+            subscribers: Arc::downgrade(&self.0),
+        }
     }
 
     /// Tells all mounts except `mount` about the attributes that `ops` are about to set. Otherwise, a mount
     /// that later commits writes it had buffered before would overwrite those attributes.
     pub(crate) fn expect_attrs(&self, mount: u64, ops: &[Op]) {
         let list = self.0.read();
-        let others = list.subscribers.iter().filter(|subscriber| subscriber.number != mount);
+        let others = list
+            .subscribers
+            .iter()
+            .filter(|subscriber| subscriber.number != mount);
         for expect in others.filter_map(|subscriber| subscriber.expect_attrs.as_ref()) {
             for op in ops {
                 if let Op::SetAttrs { node, attrs } = op {
@@ -114,22 +125,39 @@ impl Subscribers {
     /// Notifies all subscribers of changes received from a server, without waiting for the notifications to
     /// take effect.
     pub fn notify(&self, changes: &[CatalogChange]) {
-        self.notify_commit(CommitEvent { frontend: Frontend::Api, mount: 0, changes });
+        self.notify_commit(CommitEvent {
+            frontend: Frontend::Api,
+            mount: 0,
+            changes,
+        });
     }
 
     /// Notifies all subscribers of a change to records that a device may be waiting for.
     pub fn notify_records(&self) {
-        self.broadcast(CommitEvent { frontend: Frontend::Api, mount: 0, changes: &[] });
+        self.broadcast(CommitEvent {
+            frontend: Frontend::Api,
+            mount: 0,
+            changes: &[],
+        });
     }
 
     fn broadcast(&self, event: CommitEvent<'_>) {
-        self.0.read().subscribers.iter().for_each(|subscriber| (subscriber.callback)(&event));
+        self.0
+            .read()
+            .subscribers
+            .iter()
+            .for_each(|subscriber| (subscriber.callback)(&event));
     }
 
     /// Returns once all earlier notifications have taken effect.
     pub(crate) fn flush(&self) {
-        let settle: Vec<SettleFn> =
-            self.0.read().subscribers.iter().filter_map(|subscriber| subscriber.settle.clone()).collect();
+        let settle: Vec<SettleFn> = self
+            .0
+            .read()
+            .subscribers
+            .iter()
+            .filter_map(|subscriber| subscriber.settle.clone())
+            .collect();
         settle.iter().for_each(|settle| settle());
     }
 }
@@ -156,7 +184,10 @@ impl Drop for PendingNotification<'_> {
 impl Drop for Subscription {
     fn drop(&mut self) {
         if let Some(subscribers) = self.subscribers.upgrade() {
-            subscribers.write().subscribers.retain(|subscriber| subscriber.number != self.number);
+            subscribers
+                .write()
+                .subscribers
+                .retain(|subscriber| subscriber.number != self.number);
         }
     }
 }

@@ -24,7 +24,10 @@ impl FilesInUse {
     /// Marks `node` as open for writing.
     pub fn mark_writing(&self, node: NodeId) -> WriteGuard {
         self.writers.lock().add(node);
-        WriteGuard { node, writers: self.writers.clone() }
+        WriteGuard {
+            node,
+            writers: self.writers.clone(),
+        }
     }
 
     /// Registers a callback that reports whether a process holds a lock on a file. It runs before another
@@ -45,7 +48,8 @@ impl FilesInUse {
 
     /// Returns true if a mount has the file open for writing or locked.
     pub fn is_busy(&self, node: NodeId) -> bool {
-        self.writers.lock().contains(&node) || self.lock_probes.read().iter().any(|probe| probe(node))
+        self.writers.lock().contains(&node)
+            || self.lock_probes.read().iter().any(|probe| probe(node))
     }
 }
 

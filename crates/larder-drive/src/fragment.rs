@@ -12,7 +12,11 @@ pub(crate) enum BackingStore {
     /// In the staging file, at the same offset as in the file.
     Staged,
     /// In a chunk of `chunk_len` bytes, after its first `skip` bytes.
-    Chunk { id: ChunkId, skip: u32, chunk_len: u32 },
+    Chunk {
+        id: ChunkId,
+        skip: u32,
+        chunk_len: u32,
+    },
 }
 
 impl BackingStore {
@@ -22,16 +26,26 @@ impl BackingStore {
         match id {
             ChunkId::HOLE => BackingStore::Hole,
             ChunkId::UNWRITTEN => BackingStore::Unwritten,
-            id => BackingStore::Chunk { id, skip, chunk_len },
+            id => BackingStore::Chunk {
+                id,
+                skip,
+                chunk_len,
+            },
         }
     }
 
     /// Returns the backing of the range without its first `bytes` bytes.
     pub(crate) fn advanced(self, bytes: u64) -> BackingStore {
         match self {
-            BackingStore::Chunk { id, skip, chunk_len } => {
-                BackingStore::Chunk { id, skip: skip.saturating_add(bytes as u32), chunk_len }
-            }
+            BackingStore::Chunk {
+                id,
+                skip,
+                chunk_len,
+            } => BackingStore::Chunk {
+                id,
+                skip: skip.saturating_add(bytes as u32),
+                chunk_len,
+            },
             other => other,
         }
     }
@@ -64,7 +78,11 @@ impl Fragment {
     pub(crate) fn from_extent(offset: u64, extent: Extent) -> Self {
         // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length mismatch.
         let chunk_len = u32::try_from(extent.len_bytes).unwrap_or(u32::MAX);
-        Self { offset, len: extent.len_bytes, backing: BackingStore::from_chunk(extent.id, 0, chunk_len) }
+        Self {
+            offset,
+            len: extent.len_bytes,
+            backing: BackingStore::from_chunk(extent.id, 0, chunk_len),
+        }
     }
 
     pub(crate) fn end(&self) -> u64 {
@@ -73,7 +91,11 @@ impl Fragment {
 
     /// Returns the part from `from` to `to`. Both must lie within the fragment.
     pub(crate) fn slice(&self, from: u64, to: u64) -> Fragment {
-        Fragment { offset: from, len: to - from, backing: self.backing.advanced(from - self.offset) }
+        Fragment {
+            offset: from,
+            len: to - from,
+            backing: self.backing.advanced(from - self.offset),
+        }
     }
 
     /// Returns the chunk that holds the bytes.

@@ -43,7 +43,12 @@ impl HorizonState {
     /// Moves pins back so that they protect the versions replaced by a commit at `at`. A commit can be
     /// earlier than a pin if the clock was set back.
     fn cover(&mut self, at: Timestamp) {
-        while let Some((_, id)) = self.pins_by_time.last().copied().filter(|(time, _)| *time > at) {
+        while let Some((_, id)) = self
+            .pins_by_time
+            .last()
+            .copied()
+            .filter(|(time, _)| *time > at)
+        {
             self.unpin(id);
             self.pin(id, at);
         }
@@ -77,10 +82,16 @@ impl Horizon {
     pub(crate) fn pin(&self, now: impl FnOnce() -> Timestamp) -> SnapshotPin {
         let mut state = self.0.lock();
         let now = now();
-        let at = state.pending.first().map_or(now, |(oldest, _)| now.min(*oldest));
+        let at = state
+            .pending
+            .first()
+            .map_or(now, |(oldest, _)| now.min(*oldest));
         let id = state.next_id();
         state.pin(id, at);
-        SnapshotPin { horizon: self.clone(), id }
+        SnapshotPin {
+            horizon: self.clone(),
+            id,
+        }
     }
 
     /// Assigns a commit its timestamp, and registers it as in progress until the guard is dropped.
@@ -94,13 +105,20 @@ impl Horizon {
 
     /// Returns true if a commit with a timestamp up to `time` is in progress.
     pub(crate) fn has_pending_until(&self, time: Timestamp) -> bool {
-        self.0.lock().pending.first().is_some_and(|(oldest, _)| *oldest <= time)
+        self.0
+            .lock()
+            .pending
+            .first()
+            .is_some_and(|(oldest, _)| *oldest <= time)
     }
 
     /// Returns the earlier of `limit` and the start of the oldest pin.
     pub(crate) fn cap(&self, limit: Timestamp) -> Timestamp {
         let state = self.0.lock();
-        state.pins_by_time.first().map_or(limit, |(oldest, _)| limit.min(*oldest))
+        state
+            .pins_by_time
+            .first()
+            .map_or(limit, |(oldest, _)| limit.min(*oldest))
     }
 }
 
@@ -126,10 +144,16 @@ mod tests {
         let end = Timestamp(10);
         let slow = horizon.begin(|| Timestamp(3));
         assert_eq!((slow.at(), horizon.cap(end)), (Timestamp(3), end));
-        assert!(horizon.has_pending_until(Timestamp(3)) && !horizon.has_pending_until(Timestamp(2)));
+        assert!(
+            horizon.has_pending_until(Timestamp(3)) && !horizon.has_pending_until(Timestamp(2))
+        );
         let hold = horizon.pin(|| Timestamp(5));
         drop(slow);
-        assert_eq!(horizon.cap(end), Timestamp(3), "the pin protects the replaced version");
+        assert_eq!(
+            horizon.cap(end),
+            Timestamp(3),
+            "the pin protects the replaced version"
+        );
         drop(hold);
         let hold = horizon.pin(|| Timestamp(6));
         assert_eq!(horizon.cap(end), Timestamp(6));
@@ -145,7 +169,11 @@ mod tests {
         drop(horizon.begin(|| Timestamp(6)));
         assert_eq!(horizon.cap(Timestamp(10)), Timestamp(5));
         drop(first);
-        assert_eq!(horizon.cap(Timestamp(10)), Timestamp(6), "the second pin protects the replaced version");
+        assert_eq!(
+            horizon.cap(Timestamp(10)),
+            Timestamp(6),
+            "the second pin protects the replaced version"
+        );
         drop(horizon.begin(|| Timestamp(-3)));
         assert_eq!(horizon.cap(Timestamp(10)), Timestamp(-3));
         drop(second);

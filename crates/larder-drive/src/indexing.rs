@@ -56,7 +56,10 @@ impl<I: EvictableIndex> Default for IndexMemory<I> {
 
 impl<I: EvictableIndex> IndexMemory<I> {
     pub(crate) fn new(max_bytes: usize) -> Self {
-        Self { max_bytes, lru: Mutex::default() }
+        Self {
+            max_bytes,
+            lru: Mutex::default(),
+        }
     }
 
     /// Marks an index as most recently used, and evicts the least recently used indexes until the rest fit.
@@ -70,7 +73,11 @@ impl<I: EvictableIndex> IndexMemory<I> {
         let mut size_bytes =
             current.size_bytes() + others.iter().map(|index| index.size_bytes()).sum::<usize>();
         others.retain(|index| {
-            let freed_bytes = if size_bytes > self.max_bytes { index.evict() } else { None };
+            let freed_bytes = if size_bytes > self.max_bytes {
+                index.evict()
+            } else {
+                None
+            };
             size_bytes = size_bytes.saturating_sub(freed_bytes.unwrap_or_default());
             freed_bytes.is_none()
         });

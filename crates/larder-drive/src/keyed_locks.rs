@@ -33,13 +33,19 @@ impl KeyedLocks {
             stop::check()?;
             self.released.wait_for(&mut locked, CANCEL_CHECK_INTERVAL);
         }
-        Ok(KeyedLock { locks: self, name: name.to_owned() })
+        Ok(KeyedLock {
+            locks: self,
+            name: name.to_owned(),
+        })
     }
 
     /// Acquires the lock for `name` without blocking. Returns `None` if it is held.
     pub fn try_lock(&self, name: &str) -> Option<KeyedLock<'_>> {
         let is_free = self.locked.lock().insert(name.to_owned());
-        is_free.then(|| KeyedLock { locks: self, name: name.to_owned() })
+        is_free.then(|| KeyedLock {
+            locks: self,
+            name: name.to_owned(),
+        })
     }
 
     /// Returns true if the lock for `name` is held.
@@ -71,7 +77,10 @@ mod tests {
         let stop = Stop::new();
         stop.set();
         let second = stop.scope(|| locks.lock("ann").map(drop));
-        assert_eq!(second.expect_err("the wait is canceled").kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            second.expect_err("the wait is canceled").kind(),
+            ErrorKind::Unavailable
+        );
         drop(first);
         locks.lock("ann").expect("the first guard was dropped");
     }

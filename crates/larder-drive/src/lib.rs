@@ -84,7 +84,9 @@ pub use drive::losses::{LossObserver, Losses};
 pub use drive::media::timeline::Timeline;
 pub use drive::media::{Media, MediaInfo, is_media_name};
 pub use drive::purge::{Purged, Retention};
-pub use drive::quota::{Audience, NO_QUOTA, Quota, QuotaExcess, SharedQuota, UploadReservation, Usage};
+pub use drive::quota::{
+    Audience, NO_QUOTA, Quota, QuotaExcess, SharedQuota, UploadReservation, Usage,
+};
 pub use drive::read::FileReader;
 pub use drive::rules_update::RulesUpdate;
 pub use drive::search::{Search, SearchHit, SearchPage};
@@ -92,14 +94,15 @@ pub use drive::services::{Drive, FetchMeter, ProjectSettings};
 pub use drive::sorted::{ListStart, Listing, SortBy, SortOrder, SortedPage};
 pub use drive::tree::{Tree, retry_on_conflict};
 pub use drive::upload::{
-    FileUpload, FinalizedUpload, Published, WriteTarget, expect_unchanged, preconditions_if_disconnected,
+    FileUpload, FinalizedUpload, Published, WriteTarget, expect_unchanged,
+    preconditions_if_disconnected,
 };
 pub use events::{CommitEvent, Subscribers, Subscription};
 pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
 pub use files_in_use::{FilesInUse, WriteGuard};
 pub use history::{
-    BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage, Problem,
-    Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,
+    BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage,
+    Problem, Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};

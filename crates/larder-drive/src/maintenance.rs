@@ -136,7 +136,12 @@ impl PacedJob<'_> {
             self.reported_bytes = self.done_bytes;
             let done = self.done_bytes;
             let total = self.total_bytes.max(self.done_bytes);
-            (self.progress)(TaskProgress { step: self.label.into(), done, total, bytes: true });
+            (self.progress)(TaskProgress {
+                step: self.label.into(),
+                done,
+                total,
+                bytes: true,
+            });
         }
         if let Some(rate) = self.rate {
             let due = Duration::from_secs_f64(self.done_bytes as f64 / rate.bytes_per_s() as f64);
@@ -158,7 +163,10 @@ impl Maintenance {
         rate: Option<Rate>,
         progress: &'a dyn Fn(TaskProgress),
     ) -> Result<PacedJob<'a>> {
-        progress(TaskProgress { step: label.into(), ..TaskProgress::default() });
+        progress(TaskProgress {
+            step: label.into(),
+            ..TaskProgress::default()
+        });
         let total_bytes = self.store.stats()?.log_bytes;
         let started = self.now();
         Ok(PacedJob {
@@ -175,7 +183,11 @@ impl Maintenance {
 
     /// Purges old history of the drive, and then collects the garbage of all projects. With `accept_clock`,
     /// the clock is trusted even if it is far ahead of known time.
-    pub fn collect_garbage(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
+    pub fn collect_garbage(
+        &self,
+        accept_clock: bool,
+        progress: &dyn Fn(TaskProgress),
+    ) -> Result<GcReport> {
         let _guard = self.lock.acquire();
         if accept_clock {
             self.drive.retention().accept_clock()?;
@@ -214,8 +226,14 @@ impl Maintenance {
             let shortfall_bytes = garbage.shortfall_bytes;
             tracing::warn!(shortfall_bytes, "disk full; segments not compacted");
         }
-        let freed_bytes = stats_before.log_bytes.saturating_sub(self.store.stats()?.log_bytes);
-        Ok(GcReport { purged, garbage, freed_bytes })
+        let freed_bytes = stats_before
+            .log_bytes
+            .saturating_sub(self.store.stats()?.log_bytes);
+        Ok(GcReport {
+            purged,
+            garbage,
+            freed_bytes,
+        })
     }
 
     /// Waits until a write that found the disk full requests a garbage collection. Returns `false` once the
@@ -238,7 +256,11 @@ impl Maintenance {
         let mut pacer = self.pacer("Scrubbing", rate, progress)?;
         let mut stats = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
         let mut nodes = self.nodes_using(&stats.damaged)?;
-        for project in nodes.iter().map(|(project, _)| *project).collect::<BTreeSet<_>>() {
+        for project in nodes
+            .iter()
+            .map(|(project, _)| *project)
+            .collect::<BTreeSet<_>>()
+        {
             for id in self.store.missing(&stats.damaged)? {
                 stop::check()?;
                 // Only ask the devices of a project that possesses the chunk, because devices must not learn
@@ -262,15 +284,27 @@ impl Maintenance {
         let _guard = self.lock.acquire();
         let recounted = self.recount()?;
         let damaged_chunks = stats.damaged.len();
-        let file = |(project, id)| DamagedFile { project, path: self.display_path(project, id) };
+        let file = |(project, id)| DamagedFile {
+            project,
+            path: self.display_path(project, id),
+        };
         let damaged = nodes.into_iter().map(file).collect();
-        Ok(ScrubReport { stats, healed_chunks, damaged_chunks, damaged, recounted })
+        Ok(ScrubReport {
+            stats,
+            healed_chunks,
+            damaged_chunks,
+            damaged,
+            recounted,
+        })
     }
 
     /// Returns the files that use chunks which are already known to be damaged. Verifies nothing.
     pub fn damaged_files(&self) -> Result<Vec<DamagedFile>> {
         let nodes = self.nodes_using(&self.store.quarantined()?)?;
-        let file = |(project, id)| DamagedFile { project, path: self.display_path(project, id) };
+        let file = |(project, id)| DamagedFile {
+            project,
+            path: self.display_path(project, id),
+        };
         Ok(nodes.into_iter().map(file).collect())
     }
 
@@ -281,7 +315,8 @@ impl Maintenance {
         }
         let _guard = self.lock.acquire();
         let ids: HashSet<&ChunkId> = ids.iter().collect();
-        self.catalog.find_referencing_nodes(&*self.store, |id| ids.contains(id))
+        self.catalog
+            .find_referencing_nodes(&*self.store, |id| ids.contains(id))
     }
 
     /// Returns the path of a node, which may be deleted.
@@ -293,7 +328,13 @@ impl Maintenance {
         }
         match self.drive.path_of(id) {
             Ok(path) => path.to_string(),
-            Err(_) => match self.drive.catalog().node(id).ok().and_then(|node| node.name) {
+            Err(_) => match self
+                .drive
+                .catalog()
+                .node(id)
+                .ok()
+                .and_then(|node| node.name)
+            {
                 Some(name) => format!("{name} (deleted)"),
                 None => format!("node {id}"),
             },
@@ -305,11 +346,19 @@ impl Maintenance {
     pub fn rebuild(&self, accept_loss: bool) -> Result<RebuildReport> {
         let _guard = self.lock.acquire();
         let started = self.now();
-        if accept_loss { self.store.rebuild_accepting_loss() } else { self.store.rebuild() }?;
+        if accept_loss {
+            self.store.rebuild_accepting_loss()
+        } else {
+            self.store.rebuild()
+        }?;
         stop::start_phase("Counting files", 0);
         let recounted = self.recount()?;
         let elapsed = self.now().saturating_sub(started);
-        Ok(RebuildReport { chunks: self.store.stats()?.chunks, elapsed, recounted })
+        Ok(RebuildReport {
+            chunks: self.store.stats()?.chunks,
+            elapsed,
+            recounted,
+        })
     }
 
     /// Counts the nodes and bytes of each project again.
@@ -332,20 +381,52 @@ impl Maintenance {
         let measured_at = self.drive.now();
         let mut inventory = self.store.inventory()?;
         let referenced =
-            self.catalog.referenced_space(&*self.store, deleted_projects, &mut |id| inventory.claim(id))?;
-        let ReferencedSpace { current_bytes, version_bytes, deleted_bytes, upload_bytes, .. } = referenced;
+            self.catalog
+                .referenced_space(&*self.store, deleted_projects, &mut |id| {
+                    inventory.claim(id)
+                })?;
+        let ReferencedSpace {
+            current_bytes,
+            version_bytes,
+            deleted_bytes,
+            upload_bytes,
+            ..
+        } = referenced;
         let referenced_bytes = current_bytes + version_bytes + deleted_bytes + upload_bytes;
-        let log::Inventory { log_bytes, metadata_bytes, offloaded_bytes, disk_bytes, .. } = inventory;
+        let log::Inventory {
+            log_bytes,
+            metadata_bytes,
+            offloaded_bytes,
+            disk_bytes,
+            ..
+        } = inventory;
         let garbage_bytes = log_bytes.saturating_sub(referenced_bytes + metadata_bytes);
-        let overhead_bytes = (disk_bytes + offloaded_bytes).saturating_sub(referenced_bytes + garbage_bytes);
-        Ok(SpaceReport { measured_at, referenced, garbage_bytes, overhead_bytes, offloaded_bytes })
+        let overhead_bytes =
+            (disk_bytes + offloaded_bytes).saturating_sub(referenced_bytes + garbage_bytes);
+        Ok(SpaceReport {
+            measured_at,
+            referenced,
+            garbage_bytes,
+            overhead_bytes,
+            offloaded_bytes,
+        })
     }
 
     /// Returns the usage of all projects together, and of the log.
     pub fn stats(&self) -> Result<(Usage, log::StoreStats)> {
-        let Counts { nodes, allocated_bytes } = self.projects.counts()?;
+        let Counts {
+            nodes,
+            allocated_bytes,
+        } = self.projects.counts()?;
         let available_bytes = self.drive.quota().free_bytes()?;
-        Ok((Usage { used_bytes: allocated_bytes, available_bytes, nodes }, self.store.stats()?))
+        Ok((
+            Usage {
+                used_bytes: allocated_bytes,
+                available_bytes,
+                nodes,
+            },
+            self.store.stats()?,
+        ))
     }
 }
 

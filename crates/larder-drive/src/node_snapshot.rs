@@ -22,12 +22,19 @@ impl<'a> NodeSnapshot<'a> {
     pub fn new(drive: &'a Drive, node: Node, location: Location) -> Result<Self> {
         // A folder's version does not reflect changes in its subfolders, but its change token does.
         let change_tokens = drive.change_tokens(&[node.id])?;
-        Ok(Self { drive, node, location, change_tokens })
+        Ok(Self {
+            drive,
+            node,
+            location,
+            change_tokens,
+        })
     }
 
     /// Returns true if the node is still at its original location.
     pub fn still_exists(&self) -> bool {
-        self.drive.lookup(self.location.0, &self.location.1).is_ok_and(|current| current.id == self.node.id)
+        self.drive
+            .lookup(self.location.0, &self.location.1)
+            .is_ok_and(|current| current.id == self.node.id)
     }
 
     /// Deletes the node with its contents.
@@ -45,12 +52,26 @@ impl<'a> NodeSnapshot<'a> {
         // The commit checks again. Checking here first catches up with the change feed without blocking
         // others.
         if self.drive.change_tokens(&[id])? != self.change_tokens {
-            return Err(Error::conflict(format!("{name} changed while it was being copied")));
+            return Err(Error::conflict(format!(
+                "{name} changed while it was being copied"
+            )));
         }
-        let expect = vec![Expect::Name(parent, name.clone(), Some(id)), Expect::Version(id, version)];
-        ops.push(Op::Unlink { parent, name, mode: Unlink::Tree });
-        let commits = self.drive.commits().if_unchanged(id, self.change_tokens.clone());
-        commits.commit(actor, expect, ops, Durability::Power).map(drop)
+        let expect = vec![
+            Expect::Name(parent, name.clone(), Some(id)),
+            Expect::Version(id, version),
+        ];
+        ops.push(Op::Unlink {
+            parent,
+            name,
+            mode: Unlink::Tree,
+        });
+        let commits = self
+            .drive
+            .commits()
+            .if_unchanged(id, self.change_tokens.clone());
+        commits
+            .commit(actor, expect, ops, Durability::Power)
+            .map(drop)
     }
 }
 
@@ -66,29 +87,56 @@ mod tests {
     #[test]
     fn remove_fails_if_anything_in_the_folder_changed() {
         let clock = Clock::system();
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let chunks = Arc::new(MemoryChunks::default());
-        let deps = DriveDeps { chunks, catalog: Arc::new(catalog), clock, random: |bytes| bytes.fill(7) };
+        let deps = DriveDeps {
+            chunks,
+            catalog: Arc::new(catalog),
+            clock,
+            random: |bytes| bytes.fill(7),
+        };
         let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
         let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
         let name = Name::new("name").expect("the name is valid");
-        let make = |parent| drive.make_folder(&actor, parent, name.clone(), 0o755).expect("it is created");
+        let make = |parent| {
+            drive
+                .make_folder(&actor, parent, name.clone(), 0o755)
+                .expect("it is created")
+        };
         let top = make(NodeId::ROOT);
         let inner = make(top.id);
         let snapshot = || {
             let current = drive.node(top.id).expect("the folder exists");
-            NodeSnapshot::new(&drive, current, (NodeId::ROOT, name.clone())).expect("the folder is read")
+            NodeSnapshot::new(&drive, current, (NodeId::ROOT, name.clone()))
+                .expect("the folder is read")
         };
         let before = snapshot();
         make(inner.id);
-        assert_eq!(before.remove(&actor).expect_err("it has changed").kind(), ErrorKind::Conflict);
+        assert_eq!(
+            before.remove(&actor).expect_err("it has changed").kind(),
+            ErrorKind::Conflict
+        );
         // A change that arrives just before the commit is caught by the commit itself.
-        let unlink = Op::Unlink { parent: NodeId::ROOT, name: name.clone(), mode: Unlink::Tree };
-        let commits = drive.commits().if_unchanged(top.id, before.change_tokens.clone());
-        let late = commits.commit(&actor, Vec::new(), vec![unlink], Durability::Power).map(drop);
-        assert_eq!(late.expect_err("it has changed").kind(), ErrorKind::Conflict);
+        let unlink = Op::Unlink {
+            parent: NodeId::ROOT,
+            name: name.clone(),
+            mode: Unlink::Tree,
+        };
+        let commits = drive
+            .commits()
+            .if_unchanged(top.id, before.change_tokens.clone());
+        let late = commits
+            .commit(&actor, Vec::new(), vec![unlink], Durability::Power)
+            .map(drop);
+        assert_eq!(
+            late.expect_err("it has changed").kind(),
+            ErrorKind::Conflict
+        );
         assert!(before.still_exists());
-        snapshot().remove(&actor).expect("nothing has changed since");
+        snapshot()
+            .remove(&actor)
+            .expect("nothing has changed since");
         assert!(!before.still_exists());
     }
 }

@@ -54,7 +54,11 @@ const EXECUTE: u16 = 0o0111;
 /// Returns the set-id bits of a file's mode that have an effect when the file is run. A set-gid bit without
 /// group execute permission only marks mandatory locking, so it is not included.
 fn set_id_bits(mode: u16) -> u16 {
-    let set_gid = if mode & GROUP_EXECUTE == 0 { 0 } else { mode & SET_GID };
+    let set_gid = if mode & GROUP_EXECUTE == 0 {
+        0
+    } else {
+        mode & SET_GID
+    };
     mode & SET_UID | set_gid
 }
 
@@ -68,7 +72,11 @@ pub fn mode_without_set_id(node: &Node, is_member: impl FnOnce() -> bool) -> Opt
     }
     let has_set_gid = node.mode & SET_GID != 0;
     let keeps_set_gid = has_set_gid && node.mode & GROUP_EXECUTE == 0 && is_member();
-    let cleared = if keeps_set_gid { SET_UID } else { SET_UID | SET_GID };
+    let cleared = if keeps_set_gid {
+        SET_UID
+    } else {
+        SET_UID | SET_GID
+    };
     (node.mode & cleared != 0).then_some(node.mode & !cleared)
 }
 
@@ -108,11 +116,15 @@ impl Privileges {
             ops.iter().try_for_each(check_name)?;
         }
         let lock = if ops.iter().any(may_grant_privileges) {
-            PrivilegeLock::Exclusive { _guard: self.lock.write() }
+            PrivilegeLock::Exclusive {
+                _guard: self.lock.write(),
+            }
         } else if actor.keeps_privileges {
             PrivilegeLock::Unlocked
         } else {
-            PrivilegeLock::Shared { _guard: self.lock.read() }
+            PrivilegeLock::Shared {
+                _guard: self.lock.read(),
+            }
         };
         if actor.keeps_privileges {
             return Ok((lock, ops));
@@ -120,7 +132,12 @@ impl Privileges {
         let catalog = restored.catalog();
         let allowed_ops = Vec::with_capacity(ops.len());
         let files = HashMap::new();
-        let mut allowed = AllowedOps { catalog, restored, ops: allowed_ops, files };
+        let mut allowed = AllowedOps {
+            catalog,
+            restored,
+            ops: allowed_ops,
+            files,
+        };
         ops.into_iter().try_for_each(|op| allowed.add(op))?;
         Ok((lock, allowed.ops))
     }
@@ -137,22 +154,37 @@ fn may_grant_privileges(op: &Op) -> bool {
 
 /// Rejects extended attributes that a device may not set. The server uses other names for its own data.
 fn check_name(op: &Op) -> Result<()> {
-    let Op::SetXattr { name, value: Some(value), .. } = op else { return Ok(()) };
-    let is_plain =
-        ALLOWED_PREFIXES.iter().any(|namespace| name.len() > namespace.len() && name.starts_with(namespace))
-            && !name.starts_with(VIRTUAL_PREFIX);
+    let Op::SetXattr {
+        name,
+        value: Some(value),
+        ..
+    } = op
+    else {
+        return Ok(());
+    };
+    let is_plain = ALLOWED_PREFIXES
+        .iter()
+        .any(|namespace| name.len() > namespace.len() && name.starts_with(namespace))
+        && !name.starts_with(VIRTUAL_PREFIX);
     let is_acl = [acl::ACCESS, acl::DEFAULT].contains(&&name[..]) && Acl::decode(value).is_ok();
     if is_plain || is_acl || is_dead_property(name, value) {
         return Ok(());
     }
-    Err(Error::invalid(format!("devices may not set attribute {}", String::from_utf8_lossy(name))))
+    Err(Error::invalid(format!(
+        "devices may not set attribute {}",
+        String::from_utf8_lossy(name)
+    )))
 }
 
 /// Returns true if this looks like a dead property: the name is `dav.{NAMESPACE}LOCAL` without markup
 /// characters, and the value is an XML element.
 fn is_dead_property(name: &[u8], value: &[u8]) -> bool {
-    let parts = std::str::from_utf8(name).ok().and_then(|name| name.strip_prefix(DEAD_PROPERTY_PREFIX));
-    let Some((namespace, local)) = parts.and_then(|rest| rest.rsplit_once('}')) else { return false };
+    let parts = std::str::from_utf8(name)
+        .ok()
+        .and_then(|name| name.strip_prefix(DEAD_PROPERTY_PREFIX));
+    let Some((namespace, local)) = parts.and_then(|rest| rest.rsplit_once('}')) else {
+        return false;
+    };
     let is_name = |c: char| !c.is_whitespace() && !c.is_control() && !"<>&\"'/=:".contains(c);
     let is_text = |c: char| !c.is_control() && !"<>".contains(c);
     let is_element = std::str::from_utf8(value).is_ok_and(|text| {
@@ -182,16 +214,24 @@ struct AllowedOps<'a> {
 impl AllowedOps<'_> {
     fn add(&mut self, op: Op) -> Result<()> {
         match op {
-            Op::Create { parent, name, mut node } => {
+            Op::Create {
+                parent,
+                name,
+                mut node,
+            } => {
                 if node.kind == NodeKind::File {
                     node.mode &= !set_id_bits(node.mode);
                 }
                 if let NodeContent::Device(number) = &mut node.content {
                     *number = NO_DEVICE;
                 }
-                let file =
-                    FileSecurity { mode: node.mode, owner: (node.uid, node.gid), has_capabilities: false };
-                self.files.insert(node.id, (node.kind == NodeKind::File).then_some(file));
+                let file = FileSecurity {
+                    mode: node.mode,
+                    owner: (node.uid, node.gid),
+                    has_capabilities: false,
+                };
+                self.files
+                    .insert(node.id, (node.kind == NodeKind::File).then_some(file));
                 self.ops.push(Op::Create { parent, name, node });
             }
             Op::SetContent { node, .. } => {
@@ -201,7 +241,9 @@ impl AllowedOps<'_> {
             Op::SetAttrs { node, attrs } => self.set_attrs(node, attrs)?,
             Op::SetXattr { node, ref name, .. } if name == CAPABILITY => {
                 // Capabilities can only be removed, and only if there are some.
-                let Op::SetXattr { value: None, .. } = op else { return Ok(()) };
+                let Op::SetXattr { value: None, .. } = op else {
+                    return Ok(());
+                };
                 if self.file(node)?.is_some_and(|file| file.has_capabilities) {
                     self.strip_capabilities(node);
                 }
@@ -211,7 +253,8 @@ impl AllowedOps<'_> {
                 self.ops.push(op);
                 self.strip_privileges(node)?;
             }
-            Op::SetXattr { ref name, .. } if PRIVILEGED_PREFIXES.iter().any(|s| name.starts_with(s)) => {}
+            Op::SetXattr { ref name, .. }
+                if PRIVILEGED_PREFIXES.iter().any(|s| name.starts_with(s)) => {}
             Op::Undelete { node, .. } | Op::Revive { node, .. } => {
                 self.ops.push(op);
                 if !is_in_tree(self.catalog, node)? {
@@ -225,7 +268,9 @@ impl AllowedOps<'_> {
                 }
             }
             // A rename within the same folder restores nothing.
-            Op::Rename { ref from, ref to, .. } if from.0 != to.0 => {
+            Op::Rename {
+                ref from, ref to, ..
+            } if from.0 != to.0 => {
                 let restored_node = restored::restored_by_move(self.catalog, from)?;
                 self.ops.push(op);
                 restored_node.map_or(Ok(()), |node| self.strip_subtree(node))?;
@@ -240,27 +285,55 @@ impl AllowedOps<'_> {
             self.ops.push(Op::SetAttrs { node, attrs });
             return Ok(());
         };
-        let owner = (attrs.uid.unwrap_or(file.owner.0), attrs.gid.unwrap_or(file.owner.1));
-        let adds_execute = attrs.mode.is_some_and(|mode| mode & EXECUTE & !file.mode != 0);
+        let owner = (
+            attrs.uid.unwrap_or(file.owner.0),
+            attrs.gid.unwrap_or(file.owner.1),
+        );
+        let adds_execute = attrs
+            .mode
+            .is_some_and(|mode| mode & EXECUTE & !file.mode != 0);
         let drops_privileges = adds_execute || owner != file.owner;
         if let Some(mode) = &mut attrs.mode {
-            let kept_bits = if drops_privileges { 0 } else { set_id_bits(file.mode) };
+            let kept_bits = if drops_privileges {
+                0
+            } else {
+                set_id_bits(file.mode)
+            };
             *mode &= !(set_id_bits(*mode) & !kept_bits);
         }
         let mode = attrs.mode.unwrap_or(file.mode);
-        self.files.insert(node, Some(FileSecurity { mode, owner, ..file }));
+        self.files.insert(
+            node,
+            Some(FileSecurity {
+                mode,
+                owner,
+                ..file
+            }),
+        );
         self.ops.push(Op::SetAttrs { node, attrs });
-        if drops_privileges { self.strip_privileges(node) } else { Ok(()) }
+        if drops_privileges {
+            self.strip_privileges(node)
+        } else {
+            Ok(())
+        }
     }
 
     /// Removes all privileges of a file.
     fn strip_privileges(&mut self, node: NodeId) -> Result<()> {
-        let Some(file) = self.file(node)? else { return Ok(()) };
+        let Some(file) = self.file(node)? else {
+            return Ok(());
+        };
         let bits = set_id_bits(file.mode);
         if bits != 0 {
             let mode = file.mode & !bits;
             self.files.insert(node, Some(FileSecurity { mode, ..file }));
-            self.ops.push(Op::SetAttrs { node, attrs: Attrs { mode: Some(mode), ..Attrs::default() } });
+            self.ops.push(Op::SetAttrs {
+                node,
+                attrs: Attrs {
+                    mode: Some(mode),
+                    ..Attrs::default()
+                },
+            });
         }
         if file.has_capabilities {
             self.strip_capabilities(node);
@@ -273,20 +346,30 @@ impl AllowedOps<'_> {
             file.has_capabilities = false;
         }
         let name = CAPABILITY.to_vec();
-        self.ops.push(Op::SetXattr { node, name, value: None, mode: XattrMode::Any });
+        self.ops.push(Op::SetXattr {
+            node,
+            name,
+            value: None,
+            mode: XattrMode::Any,
+        });
     }
 
     /// Returns true if the node's most recent name is still in the tree. If not, all its other names may be
     /// in deleted folders.
     fn has_live_name(&self, id: NodeId) -> Result<bool> {
         // The commit itself reports a missing node.
-        let Some(node) = existing(self.catalog.node(id))? else { return Ok(true) };
+        let Some(node) = existing(self.catalog.node(id))? else {
+            return Ok(true);
+        };
         Ok(node.name.is_some() && is_in_tree(self.catalog, node.parent)?)
     }
 
     /// Removes the privileges of a restored node and of everything below it.
     fn strip_subtree(&mut self, root: NodeId) -> Result<()> {
-        self.restored.take(root)?.into_iter().try_for_each(|file| self.strip_privileges(file))
+        self.restored
+            .take(root)?
+            .into_iter()
+            .try_for_each(|file| self.strip_privileges(file))
     }
 
     /// Returns the state of a file after the operations so far; `None` if the node is missing or not a file.
@@ -298,7 +381,11 @@ impl AllowedOps<'_> {
         let file = match existing(self.catalog.node(id))? {
             Some(node) if node.is_file() => {
                 let has_capabilities = has_capabilities(self.catalog, id)?;
-                Some(FileSecurity { mode: node.mode, owner: (node.uid, node.gid), has_capabilities })
+                Some(FileSecurity {
+                    mode: node.mode,
+                    owner: (node.uid, node.gid),
+                    has_capabilities,
+                })
             }
             _ => None,
         };
@@ -335,7 +422,11 @@ mod tests {
                 mtime: None,
                 draft: false,
             };
-            new.into_node(NodeId::ROOT, Name::new("x").expect("the name is valid"), Timestamp(0))
+            new.into_node(
+                NodeId::ROOT,
+                Name::new("x").expect("the name is valid"),
+                Timestamp(0),
+            )
         };
         // Each row has the original mode, the result for a member of the file's group, and the result for
         // other users.
@@ -346,22 +437,40 @@ mod tests {
             (0o6666, 0o2666, 0o666),
             (0o1777, 0o1777, 0o1777),
         ];
-        for kind in [NodeKind::File, NodeKind::Fifo, NodeKind::Socket, NodeKind::CharDevice] {
+        for kind in [
+            NodeKind::File,
+            NodeKind::Fifo,
+            NodeKind::Socket,
+            NodeKind::CharDevice,
+        ] {
             for (before, member, other) in modes {
                 let node = node(kind, before);
-                let after =
-                    [true, false].map(|is_member| mode_without_set_id(&node, || is_member).unwrap_or(before));
+                let after = [true, false]
+                    .map(|is_member| mode_without_set_id(&node, || is_member).unwrap_or(before));
                 assert_eq!(after, [member, other], "{kind:?} {before:o}");
             }
         }
-        assert_eq!(mode_without_set_id(&node(NodeKind::Folder, 0o6777), || false), None);
+        assert_eq!(
+            mode_without_set_id(&node(NodeKind::Folder, 0o6777), || false),
+            None
+        );
     }
 
     #[test]
     fn dead_properties_need_a_valid_name_and_an_xml_element() {
-        assert!(is_dead_property(b"dav.{urn:x}color", b"<color xmlns='urn:x'>red</color>"));
+        assert!(is_dead_property(
+            b"dav.{urn:x}color",
+            b"<color xmlns='urn:x'>red</color>"
+        ));
         assert!(is_dead_property(b"dav.{}plain", b"<plain/>"));
-        for name in ["dav.color", "dav.{urn:x}", "dav.{urn:x}a b", "dav.{urn:x}a<b", "dav.{<u>}x", "dav."] {
+        for name in [
+            "dav.color",
+            "dav.{urn:x}",
+            "dav.{urn:x}a b",
+            "dav.{urn:x}a<b",
+            "dav.{<u>}x",
+            "dav.",
+        ] {
             assert!(!is_dead_property(name.as_bytes(), b"<x/>"), "{name}");
         }
         for value in [&b"red"[..], b"", b"<x>\xff</x>"] {

@@ -28,7 +28,9 @@ pub(crate) fn is_reachable(
             return Ok(true);
         }
         walked.push(current);
-        let Some(node) = existing(catalog.node(current))?.filter(|node| node.nlink > 0) else { break };
+        let Some(node) = existing(catalog.node(current))?.filter(|node| node.nlink > 0) else {
+            break;
+        };
         if node.name.is_none() || (!node.is_folder() && node.nlink > 1) {
             return has_name_in_tree(catalog, &node);
         }
@@ -46,7 +48,9 @@ fn has_name_in_tree(catalog: &dyn Catalog, file: &Node) -> Result<bool> {
     if file.name.is_some() && is_reachable(catalog, file.parent, &mut unreachable)? {
         return Ok(true);
     }
-    let Some(names) = existing(catalog.names(file.id))? else { return Ok(false) };
+    let Some(names) = existing(catalog.names(file.id))? else {
+        return Ok(false);
+    };
     // For some files, only the newest name is known.
     if (names.len() as u64) < u64::from(file.nlink) {
         return Ok(true);
@@ -75,11 +79,19 @@ pub fn is_purged(catalog: &dyn Catalog, node: &Node) -> Result<bool> {
     // For some files, only the newest name is known.
     let knows_all_names = !names.is_empty() && names.len() as u64 >= u64::from(node.nlink);
     let mut is_gone = |folder| is_below_purged(catalog, folder, &mut purged);
-    names.iter().try_fold(knows_all_names, |all_gone, (folder, _)| Ok(all_gone && is_gone(*folder)?))
+    names
+        .iter()
+        .try_fold(knows_all_names, |all_gone, (folder, _)| {
+            Ok(all_gone && is_gone(*folder)?)
+        })
 }
 
 /// Returns true if `folder` or one of its ancestors is in `purged`. If so, adds the folders in between.
-fn is_below_purged(catalog: &dyn Catalog, folder: NodeId, purged: &mut HashSet<NodeId>) -> Result<bool> {
+fn is_below_purged(
+    catalog: &dyn Catalog,
+    folder: NodeId,
+    purged: &mut HashSet<NodeId>,
+) -> Result<bool> {
     let mut walked = Vec::new();
     let mut current = folder;
     while !purged.contains(&current) {
@@ -87,7 +99,9 @@ fn is_below_purged(catalog: &dyn Catalog, folder: NodeId, purged: &mut HashSet<N
             return Ok(false);
         }
         walked.push(current);
-        let Some(node) = existing(catalog.node(current))? else { return Ok(false) };
+        let Some(node) = existing(catalog.node(current))? else {
+            return Ok(false);
+        };
         current = node.parent;
     }
     purged.extend(walked);
@@ -136,9 +150,29 @@ mod tests {
 
     fn make(catalog: &dyn Catalog, parent: NodeId, text: &str, content: NodeContent) -> NodeId {
         let id = catalog.new_id().expect("an id is reserved");
-        let kind = if content == NodeContent::None { NodeKind::Folder } else { NodeKind::File };
-        let node = NewNode { id, kind, mode: 0o755, uid: 0, gid: 0, content, mtime: None, draft: false };
-        run(catalog, Op::Create { parent, name: name(text), node: Box::new(node) });
+        let kind = if content == NodeContent::None {
+            NodeKind::Folder
+        } else {
+            NodeKind::File
+        };
+        let node = NewNode {
+            id,
+            kind,
+            mode: 0o755,
+            uid: 0,
+            gid: 0,
+            content,
+            mtime: None,
+            draft: false,
+        };
+        run(
+            catalog,
+            Op::Create {
+                parent,
+                name: name(text),
+                node: Box::new(node),
+            },
+        );
         id
     }
 
@@ -151,11 +185,17 @@ mod tests {
         assert!(is_within(catalog, inner, outer).expect("the folders are readable"));
         // The server moved `inner` to the root and `outer` into it. The device knows only the second change.
         let node = catalog.node(outer).expect("node exists");
-        let moved = Node { parent: inner, version: node.version + 1, ..node };
+        let moved = Node {
+            parent: inner,
+            version: node.version + 1,
+            ..node
+        };
         let store = MirrorStore::new(shared.clone());
         let change = RemoteChange::Node(Box::new(NodeWithXattrs::new(moved, Vec::new())));
         store
-            .edit(Timestamp(1), Durability::Process, |txn| apply_remote(txn, change))
+            .edit(Timestamp(1), Durability::Process, |txn| {
+                apply_remote(txn, change)
+            })
             .expect("the move is stored");
         assert_eq!(catalog.node(outer).expect("node exists").parent, inner);
         assert!(!is_within(catalog, inner, ROOT).expect("the walk terminates"));
@@ -167,12 +207,33 @@ mod tests {
         let faults = Faults::default();
         let catalog = Faulty::new(open(), faults.clone());
         let top = make(&catalog, ROOT, "top", NodeContent::None);
-        let deepest = (1..FOLDERS).fold(top, |current, _| make(&catalog, current, "sub", NodeContent::None));
-        let file = make(&catalog, deepest, "file", NodeContent::File(ManifestRoot::default()));
+        let deepest = (1..FOLDERS).fold(top, |current, _| {
+            make(&catalog, current, "sub", NodeContent::None)
+        });
+        let file = make(
+            &catalog,
+            deepest,
+            "file",
+            NodeContent::File(ManifestRoot::default()),
+        );
         for i in 0..100 {
-            run(&catalog, Op::Link { node: file, parent: deepest, name: name(&i.to_string()) });
+            run(
+                &catalog,
+                Op::Link {
+                    node: file,
+                    parent: deepest,
+                    name: name(&i.to_string()),
+                },
+            );
         }
-        run(&catalog, Op::Unlink { parent: ROOT, name: name("top"), mode: Unlink::Tree });
+        run(
+            &catalog,
+            Op::Unlink {
+                parent: ROOT,
+                name: name("top"),
+                mode: Unlink::Tree,
+            },
+        );
         let before = faults.items_read();
         assert!(!is_in_tree(&catalog, file).expect("the folders are readable"));
         run(&catalog, Op::Expire { node: top });

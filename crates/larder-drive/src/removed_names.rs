@@ -48,7 +48,10 @@ enum Phase {
     #[default]
     Empty,
     /// The history has been read up to `after`. The scan began at `cursor` in the change feed.
-    Scanning { cursor: Cursor, after: Option<Vec<u8>> },
+    Scanning {
+        cursor: Cursor,
+        after: Option<Vec<u8>>,
+    },
     /// The index has all names that were lost up to `cursor` in the change feed.
     Following { cursor: Cursor },
     /// The names did not fit. `retry_at` is a monotonic time.
@@ -56,8 +59,18 @@ enum Phase {
 }
 
 impl RemovedNames {
-    pub(crate) fn new(catalog: Arc<dyn Catalog>, clock: Clock, memory: Arc<RemovedNamesMemory>) -> Arc<Self> {
-        Arc::new(Self { catalog, clock, memory, size_bytes: AtomicUsize::new(0), index: Mutex::default() })
+    pub(crate) fn new(
+        catalog: Arc<dyn Catalog>,
+        clock: Clock,
+        memory: Arc<RemovedNamesMemory>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            catalog,
+            clock,
+            memory,
+            size_bytes: AtomicUsize::new(0),
+            index: Mutex::default(),
+        })
     }
 
     /// Returns at least the names that `node` has lost according to the history.
@@ -75,7 +88,10 @@ impl RemovedNames {
             }
         }
         let names = index.names.range((node, None)..);
-        Ok(names.take_while(|(id, _)| *id == node).filter_map(|(_, name)| name.clone()).collect())
+        Ok(names
+            .take_while(|(id, _)| *id == node)
+            .filter_map(|(_, name)| name.clone())
+            .collect())
     }
 
     /// Reads a page of the history or of the change feed. Returns true if the index is up to date.
@@ -86,10 +102,15 @@ impl RemovedNames {
             }
             Phase::Empty | Phase::TooLarge { .. } => {
                 // Take the cursor first, so that no change is missed.
-                index.phase = Phase::Scanning { cursor: self.catalog.latest_cursor()?, after: None };
+                index.phase = Phase::Scanning {
+                    cursor: self.catalog.latest_cursor()?,
+                    after: None,
+                };
             }
             Phase::Scanning { cursor, after } => {
-                let page = self.catalog.removed_names_page(after.as_deref(), PAGE_SIZE)?;
+                let page = self
+                    .catalog
+                    .removed_names_page(after.as_deref(), PAGE_SIZE)?;
                 let cursor = cursor.clone();
                 if self.add(index, page.names)? {
                     index.phase = match page.next {
@@ -98,13 +119,18 @@ impl RemovedNames {
                     };
                 } else {
                     self.clear(index);
-                    index.phase = Phase::TooLarge { retry_at: self.clock.monotonic() + RESCAN_DELAY };
+                    index.phase = Phase::TooLarge {
+                        retry_at: self.clock.monotonic() + RESCAN_DELAY,
+                    };
                 }
             }
             Phase::Following { cursor } => {
                 if let Some((changes, cursor)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? {
                     let is_end = changes.len() < PAGE_SIZE;
-                    if self.add(index, changes.into_iter().filter_map(removed_name).collect())? {
+                    if self.add(
+                        index,
+                        changes.into_iter().filter_map(removed_name).collect(),
+                    )? {
                         index.phase = Phase::Following { cursor };
                         return Ok(is_end);
                     }
@@ -153,7 +179,9 @@ impl EvictableIndex for RemovedNames {
     }
 
     fn evict(&self) -> Option<usize> {
-        self.index.try_lock().map(|mut index| self.clear(&mut index))
+        self.index
+            .try_lock()
+            .map(|mut index| self.clear(&mut index))
     }
 
     fn too_large_error() -> Error {
@@ -186,31 +214,73 @@ mod tests {
     const NAME_BYTES: usize = ENTRY_OVERHEAD_BYTES + 200;
 
     fn project(memory: &Arc<RemovedNamesMemory>) -> Arc<RemovedNames> {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
-        RemovedNames::new(Arc::new(catalog), Clock::manual(Timestamp(0)), memory.clone())
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
+        RemovedNames::new(
+            Arc::new(catalog),
+            Clock::manual(Timestamp(0)),
+            memory.clone(),
+        )
     }
 
     fn commit(names: &RemovedNames, ops: Vec<Op>) {
         let (at, durability) = (Timestamp(1), Durability::Process);
-        let commit = Commit { at, op_id: None, preconditions: Vec::new(), ops, durability };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability,
+        };
         names.catalog.commit(commit).expect("it is committed");
     }
 
     /// Creates and deletes folders, and returns their ids.
     fn delete_folders(names: &RemovedNames, count: usize) -> Vec<NodeId> {
-        let ids: Vec<_> = (0..count).map(|_| names.catalog.new_id().expect("an id is reserved")).collect();
+        let ids: Vec<_> = (0..count)
+            .map(|_| names.catalog.new_id().expect("an id is reserved"))
+            .collect();
         for &id in &ids {
             let (kind, content) = (NodeKind::Folder, NodeContent::None);
-            let node = NewNode { id, kind, mode: 0o755, uid: 0, gid: 0, content, mtime: None, draft: false };
-            let (parent, name) = (NodeId::ROOT, Name::new(format!("{:0200}", id.0)).expect("it is valid"));
-            commit(names, vec![Op::Create { parent, name: name.clone(), node: Box::new(node) }]);
-            commit(names, vec![Op::Unlink { parent, name, mode: Unlink::Tree }]);
+            let node = NewNode {
+                id,
+                kind,
+                mode: 0o755,
+                uid: 0,
+                gid: 0,
+                content,
+                mtime: None,
+                draft: false,
+            };
+            let (parent, name) = (
+                NodeId::ROOT,
+                Name::new(format!("{:0200}", id.0)).expect("it is valid"),
+            );
+            commit(
+                names,
+                vec![Op::Create {
+                    parent,
+                    name: name.clone(),
+                    node: Box::new(node),
+                }],
+            );
+            commit(
+                names,
+                vec![Op::Unlink {
+                    parent,
+                    name,
+                    mode: Unlink::Tree,
+                }],
+            );
         }
         ids
     }
 
     fn count(names: &Arc<RemovedNames>, node: NodeId) -> Result<usize, ErrorKind> {
-        names.of(node).map(|found| found.len()).map_err(|error| error.kind())
+        names
+            .of(node)
+            .map(|found| found.len())
+            .map_err(|error| error.kind())
     }
 
     fn canceled<T>(work: impl FnOnce() -> T) -> T {
@@ -237,7 +307,10 @@ mod tests {
     fn a_canceled_request_stops_waiting_for_the_index() {
         let names = project(&Arc::default());
         let _busy = names.index.lock();
-        assert_eq!(canceled(|| count(&names, NodeId::ROOT)), Err(ErrorKind::Unavailable));
+        assert_eq!(
+            canceled(|| count(&names, NodeId::ROOT)),
+            Err(ErrorKind::Unavailable)
+        );
     }
 
     #[test]
@@ -250,7 +323,11 @@ mod tests {
         assert_eq!(names.size_bytes(), 0);
 
         commit(&names, vec![Op::Expire { node: ids[1] }]);
-        assert_eq!(count(&names, ids[0]), Err(ErrorKind::Unsupported), "a scan would have succeeded");
+        assert_eq!(
+            count(&names, ids[0]),
+            Err(ErrorKind::Unsupported),
+            "a scan would have succeeded"
+        );
         names.clock.advance(larder_core::HOUR_NS);
         assert_eq!(count(&names, ids[0]), Ok(1));
     }
@@ -260,7 +337,11 @@ mod tests {
         let memory = Arc::new(IndexMemory::new(3 * NAME_BYTES));
         let projects = [project(&memory), project(&memory)];
         let ids = projects.each_ref().map(|names| delete_folders(names, 2)[0]);
-        let sizes = || projects.each_ref().map(|names| names.size_bytes() / NAME_BYTES);
+        let sizes = || {
+            projects
+                .each_ref()
+                .map(|names| names.size_bytes() / NAME_BYTES)
+        };
         assert_eq!(count(&projects[0], ids[0]), Ok(1));
 
         let busy = projects[0].index.lock();

@@ -49,11 +49,21 @@ struct Run {
 
 impl Runs {
     pub(crate) fn new(caches: Arc<Caches>) -> Self {
-        Self { caches, turn: Mutex::default(), chunk_count: AtomicU64::new(0) }
+        Self {
+            caches,
+            turn: Mutex::default(),
+            chunk_count: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn writer(self: &Arc<Self>) -> RunWriter {
-        RunWriter { runs: self.clone(), direct_bytes: 0, seen_count: None, is_contended: false, run: None }
+        RunWriter {
+            runs: self.clone(),
+            direct_bytes: 0,
+            seen_count: None,
+            is_contended: false,
+            run: None,
+        }
     }
 }
 
@@ -79,7 +89,11 @@ impl RunWriter {
             && self.run.is_none()
             && let Some(loan) = self.runs.caches.lend(RUN_BYTES)
         {
-            self.run = Some(Run { bytes: Vec::with_capacity(RUN_BYTES), chunks: Vec::new(), _loan: loan });
+            self.run = Some(Run {
+                bytes: Vec::with_capacity(RUN_BYTES),
+                chunks: Vec::new(),
+                _loan: loan,
+            });
         }
         if let Some(Run { bytes, chunks, .. }) = &mut self.run
             && bytes.len() + body.len() <= RUN_BYTES
@@ -101,7 +115,9 @@ impl RunWriter {
 
     /// Passes the remaining chunks to `store`, and returns its first error.
     pub fn finish(&mut self, store: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<()> {
-        let Some(mut run) = self.run.take() else { return Ok(()) };
+        let Some(mut run) = self.run.take() else {
+            return Ok(());
+        };
         let _turn = self.runs.turn.try_lock_for(TURN_TIMEOUT);
         run.drain(store)
     }
@@ -135,7 +151,10 @@ mod tests {
     impl Uploads {
         fn new(count: usize) -> Self {
             let runs = Arc::new(Runs::new(Arc::new(Caches::new(64 << 20))));
-            Self { writers: (0..count).map(|_| runs.writer()).collect(), log: Vec::new() }
+            Self {
+                writers: (0..count).map(|_| runs.writer()).collect(),
+                log: Vec::new(),
+            }
         }
 
         /// Gives each upload `count` chunks, in rotation.
@@ -147,7 +166,9 @@ mod tests {
                         self.log.push(body[0]);
                         Ok(())
                     };
-                    writer.put(&ChunkId([number; 32]), &vec![number; CHUNK_BYTES], store).expect("it fits");
+                    writer
+                        .put(&ChunkId([number; 32]), &vec![number; CHUNK_BYTES], store)
+                        .expect("it fits");
                 }
             }
         }
@@ -159,7 +180,11 @@ mod tests {
         uploads.write(5);
         uploads.log.clear();
         uploads.write(99);
-        let lengths: Vec<usize> = uploads.log.chunk_by(|a, b| a == b).map(<[u8]>::len).collect();
+        let lengths: Vec<usize> = uploads
+            .log
+            .chunk_by(|a, b| a == b)
+            .map(<[u8]>::len)
+            .collect();
         assert_eq!(lengths, [33; 15]);
     }
 
@@ -173,7 +198,10 @@ mod tests {
         uploads.write(20);
         uploads.writers.pop();
         uploads.write(70);
-        assert!(uploads.writers[0].run.is_none(), "the memory is returned once the other upload is gone");
+        assert!(
+            uploads.writers[0].run.is_none(),
+            "the memory is returned once the other upload is gone"
+        );
     }
 
     #[test]
@@ -183,13 +211,22 @@ mod tests {
         assert_eq!(uploads.log.len(), 6 * 5 + 6 * 10);
         uploads.writers.drain(..6);
         uploads.write(1);
-        assert!(uploads.writers.iter().all(|writer| writer.run.is_some()), "aborted uploads return memory");
+        assert!(
+            uploads.writers.iter().all(|writer| writer.run.is_some()),
+            "aborted uploads return memory"
+        );
     }
 
     #[test]
     fn failure_to_store_the_last_run_fails_the_upload() {
         let mut uploads = Uploads::new(2);
         uploads.write(10);
-        assert!(uploads.writers.remove(0).finish(|_, _| Err(Error::unavailable("no disk"))).is_err());
+        assert!(
+            uploads
+                .writers
+                .remove(0)
+                .finish(|_, _| Err(Error::unavailable("no disk")))
+                .is_err()
+        );
     }
 }

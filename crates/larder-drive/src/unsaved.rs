@@ -30,13 +30,21 @@ impl UnsavedFiles {
 
     /// Returns true if this file has bytes that are not stored.
     pub fn contains(&self, id: NodeId) -> bool {
-        self.files.lock().range((id, 0)..=(id, usize::MAX)).next().is_some()
+        self.files
+            .lock()
+            .range((id, 0)..=(id, usize::MAX))
+            .next()
+            .is_some()
     }
 
     /// Returns the files, each with the error that kept it from being stored.
     pub fn list(&self) -> Vec<(NodeId, String)> {
-        let mut files: Vec<_> =
-            self.files.lock().iter().map(|((id, _), error)| (*id, error.clone())).collect();
+        let mut files: Vec<_> = self
+            .files
+            .lock()
+            .iter()
+            .map(|((id, _), error)| (*id, error.clone()))
+            .collect();
         files.dedup_by_key(|(id, _)| *id);
         files
     }

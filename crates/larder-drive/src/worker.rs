@@ -28,7 +28,11 @@ pub struct Worker<T: Stoppable> {
 
 impl<T: Stoppable + Send + Sync + 'static> Worker<T> {
     /// Calls `run` with `state` on a new thread. `run` must return soon after [`Stoppable::stop`].
-    pub fn spawn(name: &'static str, state: &Arc<T>, run: impl FnOnce(&T) + Send + 'static) -> Result<Self> {
+    pub fn spawn(
+        name: &'static str,
+        state: &Arc<T>,
+        run: impl FnOnce(&T) + Send + 'static,
+    ) -> Result<Self> {
         let shared = state.clone();
         let run = move || {
             if catch_unwind(AssertUnwindSafe(|| run(&shared))).is_err() {
@@ -37,7 +41,10 @@ impl<T: Stoppable + Send + Sync + 'static> Worker<T> {
         };
         let started = std::thread::Builder::new().name(name.into()).spawn(run);
         let thread = started.map_err(|e| Error::io("starting a thread", e))?;
-        Ok(Self { state: state.clone(), thread: Mutex::new(Some(thread)) })
+        Ok(Self {
+            state: state.clone(),
+            thread: Mutex::new(Some(thread)),
+        })
     }
 }
 
@@ -93,13 +100,18 @@ mod tests {
         let state = Arc::new(TestState::default());
         drop(Worker::spawn("test", &state, TestState::run).expect("thread starts"));
         assert_eq!(state.exited.load(Ordering::Relaxed), 1);
-        assert_eq!(Arc::strong_count(&state), 1, "nothing else refers to the state");
+        assert_eq!(
+            Arc::strong_count(&state),
+            1,
+            "nothing else refers to the state"
+        );
     }
 
     #[test]
     fn workers_that_share_state_stop_together() {
         let state = Arc::new(TestState::default());
-        let workers = [0; 3].map(|_| Worker::spawn("test", &state, TestState::run).expect("thread starts"));
+        let workers =
+            [0; 3].map(|_| Worker::spawn("test", &state, TestState::run).expect("thread starts"));
         state.stop();
         workers.iter().for_each(Worker::shut_down);
         assert_eq!(state.exited.load(Ordering::Relaxed), 3);
@@ -114,7 +126,9 @@ mod tests {
             drop(receiver.recv());
             done_sender.send(()).expect("the test waits");
         };
-        sender.send(Worker::spawn("test", &state, run).expect("thread starts")).expect("the thread runs");
+        sender
+            .send(Worker::spawn("test", &state, run).expect("thread starts"))
+            .expect("the thread runs");
         done_receiver.recv().expect("the thread did not panic");
         assert!(*state.stopped.lock());
     }
@@ -122,9 +136,14 @@ mod tests {
     #[test]
     fn panicked_worker_can_be_shut_down() {
         let state = Arc::new(TestState::default());
-        let worker = Worker::spawn("test", &state, |_| panic!("on purpose")).expect("thread starts");
+        let worker =
+            Worker::spawn("test", &state, |_| panic!("on purpose")).expect("thread starts");
         worker.shut_down();
         worker.shut_down();
-        assert_eq!(Arc::strong_count(&state), 2, "the thread has released the state");
+        assert_eq!(
+            Arc::strong_count(&state),
+            2,
+            "the thread has released the state"
+        );
     }
 }

@@ -11,10 +11,11 @@ use crate::requests::Op;
 use crate::view::View;
 use crate::xattrs::SetxattrArgs;
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow,
+    WriteFlags,
 };
 use larder_drive::{Handle, MakeKind, Mount};
 use std::ffi::OsStr;
@@ -29,7 +30,11 @@ pub(crate) struct Adapter(pub(crate) Dispatcher);
 
 impl Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        kernel::configure(config, self.0.view.owners.are_checked(), self.0.view.allows_idmap);
+        kernel::configure(
+            config,
+            self.0.view.owners.are_checked(),
+            self.0.view.allows_idmap,
+        );
         Ok(())
     }
 
@@ -37,7 +42,10 @@ impl Filesystem for Adapter {
         let owned_name = name.to_owned();
         let op = self.0.operation(Op::Lookup, parent, req);
         let fast_path = |view: &View| view.try_look_up(parent.0, name);
-        self.0.reply_with_fast_path(op, reply, fast_path, move |view| view.look_up(parent.0, &owned_name));
+        self.0
+            .reply_with_fast_path(op, reply, fast_path, move |view| {
+                view.look_up(parent.0, &owned_name)
+            });
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, _: u64) {
@@ -81,11 +89,20 @@ impl Filesystem for Adapter {
         _: bool,
         reply: ReplyAttr,
     ) {
-        let args = SetattrArgs { mode, uid, gid, size, atime, mtime };
+        let args = SetattrArgs {
+            mode,
+            uid,
+            gid,
+            size,
+            atime,
+            mtime,
+        };
         let caller = self.0.caller(req);
         let fh = fh.map(u64::from);
         let op = self.0.operation(Op::Setattr, ino, req);
-        self.0.reply(op, reply, move |view| view.set_attributes(&caller, ino.0, args, fh));
+        self.0.reply(op, reply, move |view| {
+            view.set_attributes(&caller, ino.0, args, fh)
+        });
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -105,9 +122,14 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
-        let args = MknodArgs { mode, umask, device: rdev };
+        let args = MknodArgs {
+            mode,
+            umask,
+            device: rdev,
+        };
         let op = self.0.operation(Op::Mknod, parent, req);
-        self.0.reply(op, reply, move |view| view.make_node(&entry, args));
+        self.0
+            .reply(op, reply, move |view| view.make_node(&entry, args));
     }
 
     fn mkdir(
@@ -123,7 +145,9 @@ impl Filesystem for Adapter {
         let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
         let mode = new_mode(mode, umask);
         let op = self.0.operation(Op::Mkdir, parent, req);
-        self.0.reply(op, reply, move |view| view.make(&entry, MakeKind::Folder, mode));
+        self.0.reply(op, reply, move |view| {
+            view.make(&entry, MakeKind::Folder, mode)
+        });
     }
 
     fn symlink(
@@ -139,13 +163,15 @@ impl Filesystem for Adapter {
         let kind = MakeKind::Symlink(target.as_os_str().as_bytes().to_vec());
         let op = self.0.operation(Op::Symlink, ino, req);
         let mode = new_mode(0o777, 0);
-        self.0.reply(op, reply, move |view| view.make(&entry, kind, mode));
+        self.0
+            .reply(op, reply, move |view| view.make(&entry, kind, mode));
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = self.0.name_args(req, parent, name);
         let op = self.0.operation(Op::Link, parent, req);
-        self.0.reply(op, reply, move |view| view.link(&entry, ino.0));
+        self.0
+            .reply(op, reply, move |view| view.link(&entry, ino.0));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -175,7 +201,9 @@ impl Filesystem for Adapter {
         let new_name = new_name.to_owned();
         let op = self.0.operation(Op::Rename, from, req);
         let flags = flags.bits();
-        self.0.reply(op, reply, move |view| view.rename(&entry, to.0, &new_name, flags));
+        self.0.reply(op, reply, move |view| {
+            view.rename(&entry, to.0, &new_name, flags)
+        });
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -207,7 +235,8 @@ impl Filesystem for Adapter {
         let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
         let op = self.0.operation(Op::Create, parent, req);
         let mode = new_mode(mode, umask);
-        self.0.reply(op, reply, move |view| view.create(&entry, mode, flags));
+        self.0
+            .reply(op, reply, move |view| view.create(&entry, mode, flags));
     }
 
     fn read(
@@ -223,7 +252,10 @@ impl Filesystem for Adapter {
     ) {
         let pending_read = self.0.begin_read(ino);
         let op = self.0.operation(Op::Read, ino, req);
-        let read = ReadRequest { at: Handle(fh.0).at(offset), len: size as usize };
+        let read = ReadRequest {
+            at: Handle(fh.0).at(offset),
+            len: size as usize,
+        };
         self.0.read(op, read, move |parts| {
             reply.send(parts);
             drop(pending_read);
@@ -243,11 +275,21 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let caller = self.0.caller(req);
-        let write = WriteRequest { ino: ino.0, at: Handle(fh.0).at(offset), write_flags, flags: flags.0 };
+        let write = WriteRequest {
+            ino: ino.0,
+            at: Handle(fh.0).at(offset),
+            write_flags,
+            flags: flags.0,
+        };
         let may_wait = |mount: &Mount| write.may_wait(mount);
-        self.0.write(self.0.operation(Op::Write, ino, req), may_wait, data, move |view, op, data| {
-            reply.send(op.run(|| view.write(&caller, &write, data)));
-        });
+        self.0.write(
+            self.0.operation(Op::Write, ino, req),
+            may_wait,
+            data,
+            move |view, op, data| {
+                reply.send(op.run(|| view.write(&caller, &write, data)));
+            },
+        );
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
@@ -267,7 +309,8 @@ impl Filesystem for Adapter {
     ) {
         let op = self.0.operation(Op::Release, ino, req);
         let fast_path = |view: &View| view.try_release_reader(ino.0, fh.0);
-        self.0.reply_with_fast_path(op, reply, fast_path, move |view| view.release(ino.0, fh.0));
+        self.0
+            .reply_with_fast_path(op, reply, fast_path, move |view| view.release(ino.0, fh.0));
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -277,14 +320,24 @@ impl Filesystem for Adapter {
 
     fn opendir(&self, req: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let op = self.0.operation(Op::Opendir, ino, req);
-        self.0.reply(op, reply, move |view| Ok(view.open_folder(ino.0)));
+        self.0
+            .reply(op, reply, move |view| Ok(view.open_folder(ino.0)));
     }
 
-    fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         let op = self.0.operation(Op::Readdir, ino, req);
-        self.0.run(op, move |view, op| match op.run(|| view.list(fh.0, offset, &mut reply)) {
-            Ok(()) => reply.ok(),
-            Err(errno) => reply.error(errno),
+        self.0.run(op, move |view, op| {
+            match op.run(|| view.list(fh.0, offset, &mut reply)) {
+                Ok(()) => reply.ok(),
+                Err(errno) => reply.error(errno),
+            }
         });
     }
 
@@ -297,25 +350,38 @@ impl Filesystem for Adapter {
         mut reply: ReplyDirectoryPlus,
     ) {
         let op = self.0.operation(Op::Readdirplus, ino, req);
-        self.0.run(op, move |view, op| match op.run(|| view.list(fh.0, offset, &mut reply)) {
-            Ok(()) => reply.ok(),
-            Err(errno) => reply.error(errno),
+        self.0.run(op, move |view, op| {
+            match op.run(|| view.list(fh.0, offset, &mut reply)) {
+                Ok(()) => reply.ok(),
+                Err(errno) => reply.error(errno),
+            }
         });
     }
 
-    fn releasedir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+    fn releasedir(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
         let op = self.0.operation(Op::Releasedir, ino, req);
-        self.0.reply(op, reply, move |view| view.close_folder(ino.0, fh.0));
+        self.0
+            .reply(op, reply, move |view| view.close_folder(ino.0, fh.0));
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         let op = self.0.operation(Op::Fsyncdir, ino, req);
-        self.0.reply(op, reply, move |view| view.fsync_folder(ino.0));
+        self.0
+            .reply(op, reply, move |view| view.fsync_folder(ino.0));
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let op = self.0.operation(Op::Statfs, ino, req);
-        self.0.run(op, |view, op| reply.send(op.run(|| Ok(view.mount.stats()?))));
+        self.0.run(op, |view, op| {
+            reply.send(op.run(|| Ok(view.mount.stats()?)))
+        });
     }
 
     fn setxattr(
@@ -329,28 +395,39 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let caller = self.0.caller(req);
-        let args = SetxattrArgs { name: name.to_owned(), value: data.to_vec(), flags };
+        let args = SetxattrArgs {
+            name: name.to_owned(),
+            value: data.to_vec(),
+            flags,
+        };
         let op = self.0.operation(Op::Setxattr, ino, req);
-        self.0.reply(op, reply, move |view| view.set_xattr(&caller, ino.0, &args));
+        self.0
+            .reply(op, reply, move |view| view.set_xattr(&caller, ino.0, &args));
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let op = self.0.operation(Op::for_xattr(name), ino, req);
         let name = name.to_owned();
         let caller = self.0.caller(req);
-        self.0.run(op, move |view, op| bytes(reply, size, op.run(|| view.xattr(&caller, ino.0, &name))));
+        self.0.run(op, move |view, op| {
+            bytes(reply, size, op.run(|| view.xattr(&caller, ino.0, &name)))
+        });
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let op = self.0.operation(Op::Listxattr, ino, req);
         let is_root = self.0.actor(req).uid == 0;
-        self.0.run(op, move |view, op| bytes(reply, size, op.run(|| view.xattrs(ino.0, is_root))));
+        self.0.run(op, move |view, op| {
+            bytes(reply, size, op.run(|| view.xattrs(ino.0, is_root)))
+        });
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let entry = self.0.name_args(req, ino, name);
         let op = self.0.operation(Op::Removexattr, ino, req);
-        self.0.reply(op, reply, move |view| view.remove_xattr(&entry.actor, entry.ino, &entry.name));
+        self.0.reply(op, reply, move |view| {
+            view.remove_xattr(&entry.actor, entry.ino, &entry.name)
+        });
     }
 
     fn fallocate(
@@ -364,7 +441,9 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let op = self.0.operation(Op::Fallocate, ino, req);
-        self.0.reply(op, reply, move |view| view.allocate(Handle(fh.0).at(offset), length, mode));
+        self.0.reply(op, reply, move |view| {
+            view.allocate(Handle(fh.0).at(offset), length, mode)
+        });
     }
 
     fn lseek(
@@ -378,7 +457,9 @@ impl Filesystem for Adapter {
     ) {
         let op = self.0.operation(Op::Lseek, ino, req);
         let context = op.context();
-        self.0.reply(op, reply, move |view| view.seek(fh.0, offset, whence, context));
+        self.0.reply(op, reply, move |view| {
+            view.seek(fh.0, offset, whence, context)
+        });
     }
 
     fn copy_file_range(
@@ -397,7 +478,8 @@ impl Filesystem for Adapter {
         let from = Handle(from.0).at(from_offset);
         let to = Handle(to.0).at(to_offset);
         let op = self.0.operation(Op::CopyFileRange, ino, req);
-        self.0.reply(op, reply, move |view| view.copy(from, to, len));
+        self.0
+            .reply(op, reply, move |view| view.copy(from, to, len));
     }
 
     fn ioctl(

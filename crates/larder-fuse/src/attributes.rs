@@ -45,15 +45,19 @@ impl SetattrArgs {
     /// privileges to be removed before a write. Source: include/uapi/linux/fuse.h.
     fn clears_privileges(&self, is_root: bool) -> bool {
         let changes_owner = self.uid.is_some() || self.gid.is_some();
-        let is_empty =
-            self.mode.is_none() && self.size.is_none() && self.atime.is_none() && self.mtime.is_none();
+        let is_empty = self.mode.is_none()
+            && self.size.is_none()
+            && self.atime.is_none()
+            && self.mtime.is_none();
         changes_owner || is_empty || (self.size.is_some() && !is_root)
     }
 }
 
 /// Returns the requested time, or the nearest one that the drive can store.
 fn timestamp(time: TimeOrNow, now: Timestamp) -> Timestamp {
-    let TimeOrNow::SpecificTime(time) = time else { return now };
+    let TimeOrNow::SpecificTime(time) = time else {
+        return now;
+    };
     Timestamp(match time.duration_since(UNIX_EPOCH) {
         Ok(since) => i64::try_from(since.as_nanos()).unwrap_or(i64::MAX),
         Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
@@ -65,14 +69,20 @@ impl View {
     /// are looked up in /proc. A user who cannot be identified gets no rights beyond the rights that the
     /// kernel has checked.
     pub(crate) fn actor(&self, req: &Request) -> Actor {
-        let ids = req.uid().zip(req.gid()).or_else(|| procfs::fs_ids(req.pid()));
+        let ids = req
+            .uid()
+            .zip(req.gid())
+            .or_else(|| procfs::fs_ids(req.pid()));
         let (uid, gid) = ids.unwrap_or((NO_ID, NO_ID));
         Actor::for_mount(self.mount.number(), uid, gid)
     }
 
     /// Returns the process that makes the request.
     pub(crate) fn caller(&self, req: &Request) -> CallingProcess {
-        CallingProcess { actor: self.actor(req), thread: req.pid() }
+        CallingProcess {
+            actor: self.actor(req),
+            thread: req.pid(),
+        }
     }
 
     /// Drops the state of an inode that the kernel has forgotten.
@@ -138,8 +148,12 @@ impl View {
             return Ok(());
         }
         let node = self.mount.node(self.node_for_write(id)?)?;
-        if let Some(mode) = privileges::mode_without_set_id(&node, || caller.is_in_group(node.gid)) {
-            let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
+        if let Some(mode) = privileges::mode_without_set_id(&node, || caller.is_in_group(node.gid))
+        {
+            let attrs = Attrs {
+                mode: Some(mode),
+                ..Attrs::default()
+            };
             self.mount.set_attrs(&caller.actor, node.id, attrs)?;
         }
         self.clear_capabilities(&caller.actor, node.id)
@@ -170,10 +184,19 @@ mod tests {
     #[test]
     fn times_before_1970_survive_the_round_trip() {
         let time = Timestamp::new(-5, 250);
-        assert_eq!(system_time(time), UNIX_EPOCH - Duration::new(4, 999_999_750));
-        assert_eq!(timestamp(TimeOrNow::SpecificTime(system_time(time)), Timestamp(0)), time);
+        assert_eq!(
+            system_time(time),
+            UNIX_EPOCH - Duration::new(4, 999_999_750)
+        );
+        assert_eq!(
+            timestamp(TimeOrNow::SpecificTime(system_time(time)), Timestamp(0)),
+            time
+        );
         let early = UNIX_EPOCH - Duration::from_secs(1 << 40);
-        assert_eq!(timestamp(TimeOrNow::SpecificTime(early), Timestamp(0)), Timestamp(i64::MIN));
+        assert_eq!(
+            timestamp(TimeOrNow::SpecificTime(early), Timestamp(0)),
+            Timestamp(i64::MIN)
+        );
     }
 
     #[test]

@@ -139,7 +139,12 @@ impl View {
         let is_exclusive = flags & libc::O_EXCL != 0;
         let flags = parse_open_flags(flags);
         let (actor, mode) = self.creator_and_mode(args, mode);
-        let created = self.mount.create(&actor, (self.folder(args.ino), to_name(&args.name)?), mode, flags);
+        let created = self.mount.create(
+            &actor,
+            (self.folder(args.ino), to_name(&args.name)?),
+            mode,
+            flags,
+        );
         let (node, handle) = created.map_err(|error| match error.kind() {
             // Another frontend created the file after the kernel's lookup. ESTALE makes the kernel look it up
             // again, check permissions, and open it.
@@ -158,7 +163,11 @@ impl View {
         data: &[u8],
     ) -> FuseResult<u32> {
         let FileOffset { handle, offset } = request.at;
-        if request.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) && self.may_have_privileges() {
+        if request
+            .write_flags
+            .contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
+            && self.may_have_privileges()
+        {
             self.clear_privileges(caller, request.ino)?;
         }
         let written = if request.appends() {
@@ -183,7 +192,9 @@ impl View {
 
     /// Closes a handle without waiting for a server. Returns `None` if only [`View::release`] can do it.
     pub(crate) fn try_release_reader(&self, id: u64, handle: u64) -> Option<()> {
-        self.mount.try_close_reader(Handle(handle)).then(|| self.on_close(id, handle))
+        self.mount
+            .try_close_reader(Handle(handle))
+            .then(|| self.on_close(id, handle))
     }
 
     fn on_close(&self, id: u64, handle: u64) {
@@ -259,7 +270,9 @@ mod tests {
         let (id, handle) = create(&view, 0o644);
         let is_committed_after = |flags| {
             write(&view, (id, handle), libc::O_WRONLY | flags);
-            view.drive.resolve(&DrivePath::parse("/file").expect("the path is valid")).is_ok()
+            view.drive
+                .resolve(&DrivePath::parse("/file").expect("the path is valid"))
+                .is_ok()
         };
         assert_eq!(
             [0, libc::O_DSYNC].map(is_committed_after),
@@ -274,12 +287,21 @@ mod tests {
         let (id, handle) = create(&view, 0o4755);
         write(&view, (id, handle), libc::O_WRONLY);
         view.release(id, handle).expect("the file is published");
-        let user = CallingProcess { actor: Actor::for_mount(view.mount.number(), 1000, 1000), thread: 0 };
+        let user = CallingProcess {
+            actor: Actor::for_mount(view.mount.number(), 1000, 1000),
+            thread: 0,
+        };
         // Opening clears the set-id bit in a separate commit, which fails.
         faults.fail(StoreCall::Commit, 0, 1, ErrorKind::NoSpace);
         let opened = view.open(&user, id, libc::O_WRONLY | libc::O_TRUNC);
         assert_eq!(opened.expect_err("the disk is full").errno, Errno::ENOSPC);
-        assert_eq!(view.mount.node(NodeId(id)).expect("node exists").size_bytes(), 5);
+        assert_eq!(
+            view.mount
+                .node(NodeId(id))
+                .expect("node exists")
+                .size_bytes(),
+            5
+        );
     }
 
     #[test]
@@ -290,7 +312,10 @@ mod tests {
         // Unlink may read twice (the lookup, and preparing the commit), so fail the third read.
         faults.fail(StoreCall::Read, 2, 1, ErrorKind::NoSpace);
         view.unlink(&root_args(&view)).expect("the name is removed");
-        let next = view.mount.node(NodeId::ROOT).expect_err("the third read fails");
+        let next = view
+            .mount
+            .node(NodeId::ROOT)
+            .expect_err("the third read fails");
         assert_eq!(next.kind(), ErrorKind::NoSpace);
     }
 
@@ -298,18 +323,40 @@ mod tests {
     fn open_gets_new_content_before_the_kernel_is_notified() {
         let (view, _) = view();
         put(&view, b"old");
-        let reader = CallingProcess { actor: Actor::for_mount(view.mount.number(), 0, 0), thread: 7 };
-        let look_up = || view.look_up(NodeId::ROOT.0, OsStr::new("file")).expect("the file exists").ino.0;
-        let open = |ino| view.open(&reader, ino, libc::O_RDONLY).map(|(handle, _)| handle);
-        let read = |handle| view.mount.read(handle, 0, 100).expect("the file is read").concat();
+        let reader = CallingProcess {
+            actor: Actor::for_mount(view.mount.number(), 0, 0),
+            thread: 7,
+        };
+        let look_up = || {
+            view.look_up(NodeId::ROOT.0, OsStr::new("file"))
+                .expect("the file exists")
+                .ino
+                .0
+        };
+        let open = |ino| {
+            view.open(&reader, ino, libc::O_RDONLY)
+                .map(|(handle, _)| handle)
+        };
+        let read = |handle| {
+            view.mount
+                .read(handle, 0, 100)
+                .expect("the file is read")
+                .concat()
+        };
         let old = look_up();
         let old_handle = open(old).expect("the file opens");
         put(&view, b"new");
         // The kernel still has the old inode for the name.
-        assert_eq!(open(old).expect_err("the content was replaced").errno, Errno::ESTALE);
+        assert_eq!(
+            open(old).expect_err("the content was replaced").errno,
+            Errno::ESTALE
+        );
         assert_eq!(read(open(look_up()).expect("the file opens")), b"new");
         // Opening through a descriptor leads to the same inode when the kernel retries.
-        assert_eq!(open(old).expect_err("the content was replaced").errno, Errno::ESTALE);
+        assert_eq!(
+            open(old).expect_err("the content was replaced").errno,
+            Errno::ESTALE
+        );
         assert_eq!(read(open(old).expect("the old content opens")), b"old");
         assert_eq!(read(old_handle), b"old");
     }
@@ -319,27 +366,52 @@ mod tests {
         let (view, _) = view();
         let result = view.make(&root_args(&view), MakeKind::Folder, 0o755_u16.into());
         let id = result.expect("the folder is created").ino.0;
-        let in_folder = NameArgs { ino: id, ..root_args(&view) };
+        let in_folder = NameArgs {
+            ino: id,
+            ..root_args(&view)
+        };
         let look_up = || view.look_up(id, OsStr::new("file")).map(|stat| stat.ino.0);
         let change = [CatalogChange::Attrs(NodeId(id))];
-        view.invalidator.record_commit(&CommitEvent { frontend: Frontend::Dav, mount: 0, changes: &change });
+        view.invalidator.record_commit(&CommitEvent {
+            frontend: Frontend::Dav,
+            mount: 0,
+            changes: &change,
+        });
         assert_eq!(look_up().expect("the folder is there"), 0);
-        view.rmdir(&root_args(&view)).expect("the folder is removed");
-        assert_eq!(look_up().expect_err("the path may lead to another folder").errno, Errno::ESTALE);
+        view.rmdir(&root_args(&view))
+            .expect("the folder is removed");
+        assert_eq!(
+            look_up()
+                .expect_err("the path may lead to another folder")
+                .errno,
+            Errno::ESTALE
+        );
         let result = view.make(&in_folder, MakeKind::Folder, 0o755_u16.into());
-        assert_eq!(result.expect_err("the folder is deleted").errno, Errno::ESTALE);
+        assert_eq!(
+            result.expect_err("the folder is deleted").errno,
+            Errno::ESTALE
+        );
         let created = view.create(&in_folder, 0o644_u16.into(), libc::O_WRONLY);
-        assert_eq!(created.map(drop).expect_err("the folder is deleted").errno, Errno::ESTALE);
+        assert_eq!(
+            created.map(drop).expect_err("the folder is deleted").errno,
+            Errno::ESTALE
+        );
     }
 
     /// Returns a view of an empty drive without a kernel, and the fault injector of its catalog.
     fn view() -> (View, Faults) {
         let clock = Clock::manual(Timestamp(0));
         let faults = Faults::default();
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
         let chunks = Arc::new(MemoryChunks::default());
-        let deps = DriveDeps { chunks, catalog, clock, random: |_| {} };
+        let deps = DriveDeps {
+            chunks,
+            catalog,
+            clock,
+            random: |_| {},
+        };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         (View::new(drive, &FuseOptions::default()), faults)
     }
@@ -347,7 +419,11 @@ mod tests {
     /// Returns `NameArgs` for `/file`, as uid 0.
     fn root_args(view: &View) -> NameArgs {
         let actor = Actor::for_mount(view.mount.number(), 0, 0);
-        NameArgs { actor, ino: NodeId::ROOT.0, name: "file".into() }
+        NameArgs {
+            actor,
+            ino: NodeId::ROOT.0,
+            name: "file".into(),
+        }
     }
 
     /// Stores the file through another frontend, without notifying a kernel.
@@ -355,8 +431,16 @@ mod tests {
         let mut upload = view.drive.upload();
         upload.write(bytes).expect("the bytes are written");
         let name = to_name(OsStr::new("file")).expect("the name is valid");
-        let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-        upload.finish(&Actor::new(Frontend::Dav, 0, 0, "ann"), target).expect("the upload is published");
+        let target = WriteTarget {
+            parent: NodeId::ROOT,
+            name,
+            expect: Vec::new(),
+            mtime: None,
+            mode: 0o644,
+        };
+        upload
+            .finish(&Actor::new(Frontend::Dav, 0, 0, "ann"), target)
+            .expect("the upload is published");
     }
 
     /// Creates and opens a file as root.
@@ -367,16 +451,32 @@ mod tests {
     }
 
     fn write(view: &View, file: (u64, u64), flags: i32) {
-        let root = CallingProcess { actor: Actor::for_mount(view.mount.number(), 0, 0), thread: 0 };
+        let root = CallingProcess {
+            actor: Actor::for_mount(view.mount.number(), 0, 0),
+            thread: 0,
+        };
         let (ino, handle) = file;
-        let request = WriteRequest { ino, at: Handle(handle).at(0), write_flags: WriteFlags::empty(), flags };
-        view.write(&root, &request, b"bytes").expect("the file is written");
+        let request = WriteRequest {
+            ino,
+            at: Handle(handle).at(0),
+            write_flags: WriteFlags::empty(),
+            flags,
+        };
+        view.write(&root, &request, b"bytes")
+            .expect("the file is written");
     }
 
     #[test]
     fn direct_writes_append_and_cached_pages_keep_their_offset() {
-        let appends =
-            |write_flags, flags| WriteRequest { ino: 1, at: Handle(1).at(0), write_flags, flags }.appends();
+        let appends = |write_flags, flags| {
+            WriteRequest {
+                ino: 1,
+                at: Handle(1).at(0),
+                write_flags,
+                flags,
+            }
+            .appends()
+        };
         let call = WriteFlags::empty();
         let page = WriteFlags::FUSE_WRITE_CACHE;
         assert!(appends(call, libc::O_WRONLY | libc::O_APPEND));
@@ -392,7 +492,12 @@ mod tests {
         assert_eq!(flags(libc::O_RDONLY), (true, false));
         assert_eq!(flags(libc::O_WRONLY), (false, true));
         assert_eq!(flags(libc::O_RDWR | libc::O_APPEND), (true, true));
-        let reads = [libc::O_RDONLY | libc::O_NONBLOCK, libc::O_TRUNC, libc::O_WRONLY, libc::O_RDWR];
+        let reads = [
+            libc::O_RDONLY | libc::O_NONBLOCK,
+            libc::O_TRUNC,
+            libc::O_WRONLY,
+            libc::O_RDWR,
+        ];
         assert_eq!(reads.map(is_read_only), [true, false, false, false]);
     }
 }

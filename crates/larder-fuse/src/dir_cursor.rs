@@ -41,7 +41,13 @@ pub(crate) struct Folder {
 impl OpenFolders {
     pub(crate) fn open(&self, id: NodeId) -> u64 {
         let fh = self.next_handle.fetch_add(1, Ordering::Relaxed);
-        self.open.lock().insert(fh, Arc::new(Folder { id, cursor: Mutex::default() }));
+        self.open.lock().insert(
+            fh,
+            Arc::new(Folder {
+                id,
+                cursor: Mutex::default(),
+            }),
+        );
         fh
     }
 
@@ -50,7 +56,11 @@ impl OpenFolders {
     }
 
     pub(crate) fn find(&self, fh: u64) -> FuseResult<Arc<Folder>> {
-        self.open.lock().get(&fh).cloned().ok_or_else(|| fuser::Errno::EBADF.into())
+        self.open
+            .lock()
+            .get(&fh)
+            .cloned()
+            .ok_or_else(|| fuser::Errno::EBADF.into())
     }
 }
 
@@ -66,23 +76,34 @@ pub(crate) struct DirCursor {
 /// Returns the cookie for the position after `name`.
 pub(crate) fn cookie(name: &Name) -> u64 {
     // A 64-bit FNV-1a hash, whose two halves are then combined.
-    let hash = name.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    });
+    let hash = name
+        .as_bytes()
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        });
     FIRST_NAME_COOKIE + (hash ^ (hash >> 32)) % (MAX_COOKIE - FIRST_NAME_COOKIE)
 }
 
 impl DirCursor {
     /// Returns the name for a cookie, if it was listed recently.
     pub(crate) fn find(&self, cookie: u64) -> Option<&Name> {
-        self.names.iter().rev().find(|(listed, _)| *listed == cookie).map(|(_, name)| name)
+        self.names
+            .iter()
+            .rev()
+            .find(|(listed, _)| *listed == cookie)
+            .map(|(_, name)| name)
     }
 
     /// Records a reply with these `names`.
     pub(crate) fn record_reply(&mut self, names: Vec<Name>) {
         self.last_reply_len = names.len();
-        self.names.extend(names.into_iter().map(|name| (cookie(&name), name)));
-        let surplus = self.names.len().saturating_sub(MAX_REMEMBERED_NAMES.max(self.last_reply_len));
+        self.names
+            .extend(names.into_iter().map(|name| (cookie(&name), name)));
+        let surplus = self
+            .names
+            .len()
+            .saturating_sub(MAX_REMEMBERED_NAMES.max(self.last_reply_len));
         self.names.drain(..surplus);
     }
 }
@@ -114,13 +135,21 @@ mod tests {
         }
         assert_eq!(cursor.find(cookie(&name(0))), None);
         cursor.record_reply((0..5000).map(name).collect());
-        assert_eq!(cursor.find(cookie(&name(0))), Some(&name(0)), "the last reply is kept in full");
+        assert_eq!(
+            cursor.find(cookie(&name(0))),
+            Some(&name(0)),
+            "the last reply is kept in full"
+        );
     }
 
     #[test]
     fn cookies_fit_in_31_bits() {
         let cookies: HashSet<u64> = (0..20_000).map(|i| cookie(&name(i))).collect();
-        assert!(cookies.iter().all(|cookie| !DOT_COOKIES.contains(cookie) && (3..1 << 31).contains(cookie)));
+        assert!(
+            cookies
+                .iter()
+                .all(|cookie| !DOT_COOKIES.contains(cookie) && (3..1 << 31).contains(cookie))
+        );
         assert!(cookies.len() > 19_990, "{}", cookies.len());
     }
 }

@@ -33,7 +33,10 @@ impl From<Errno> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self { errno: from_error(&error), cause: Some(error) }
+        Self {
+            errno: from_error(&error),
+            cause: Some(error),
+        }
     }
 }
 
@@ -41,7 +44,11 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.cause {
             Some(error) => write!(f, "{error}"),
-            None => write!(f, "{}", std::io::Error::from_raw_os_error(self.errno.into())),
+            None => write!(
+                f,
+                "{}",
+                std::io::Error::from_raw_os_error(self.errno.into())
+            ),
         }
     }
 }
@@ -67,7 +74,10 @@ pub(crate) fn from_seek_error(error: Error) -> Failure {
 /// because the file itself exists.
 pub(crate) fn from_read_error(error: Error) -> Failure {
     match error.kind() {
-        ErrorKind::NotFound => Failure { errno: Errno::EIO, cause: Some(error) },
+        ErrorKind::NotFound => Failure {
+            errno: Errno::EIO,
+            cause: Some(error),
+        },
         _ => error.into(),
     }
 }
@@ -126,21 +136,28 @@ mod tests {
             (ErrorKind::Internal, libc::EIO),
             (ErrorKind::Unsupported, libc::EOPNOTSUPP),
         ];
-        expected.iter().for_each(|(kind, errno)| assert_eq!(errno_for(*kind), *errno, "{kind:?}"));
+        expected
+            .iter()
+            .for_each(|(kind, errno)| assert_eq!(errno_for(*kind), *errno, "{kind:?}"));
     }
 
     #[test]
     fn a_read_never_reports_that_the_name_is_missing() {
         let failure = from_read_error(Error::not_found("chunk"));
         assert!(i32::from(failure.errno) == libc::EIO && failure.is_fault());
-        assert_eq!(i32::from(from_read_error(Error::denied("an indexer")).errno), libc::EACCES);
+        assert_eq!(
+            i32::from(from_read_error(Error::denied("an indexer")).errno),
+            libc::EACCES
+        );
     }
 
     #[test]
     fn already_logged_error_is_not_a_fault() {
         let is_fault = |error: Error| Failure::from(error).is_fault();
         assert!(is_fault(Error::unavailable("the server is silent")));
-        assert!(!is_fault(Error::unavailable("the server has granted no ids yet").logged()));
+        assert!(!is_fault(
+            Error::unavailable("the server has granted no ids yet").logged()
+        ));
     }
 
     #[test]
@@ -151,7 +168,13 @@ mod tests {
 
     #[test]
     fn disk_errnos_are_passed_through() {
-        for errno in [libc::ENOMEM, libc::EDQUOT, libc::EFBIG, libc::EROFS, libc::ENOSPC] {
+        for errno in [
+            libc::ENOMEM,
+            libc::EDQUOT,
+            libc::EFBIG,
+            libc::EROFS,
+            libc::ENOSPC,
+        ] {
             let source = std::io::Error::from_raw_os_error(errno);
             assert_eq!(i32::from(from_error(&Error::io("x", source))), errno);
         }
@@ -159,6 +182,9 @@ mod tests {
 
     #[test]
     fn a_missing_attribute_is_enodata() {
-        assert_eq!(i32::from(from_xattr_error(Error::not_found("user.x")).errno), libc::ENODATA);
+        assert_eq!(
+            i32::from(from_xattr_error(Error::not_found("user.x")).errno),
+            libc::ENODATA
+        );
     }
 }

@@ -55,7 +55,8 @@ mod xattrs;
 pub use mount::attach::{is_available, may_mount};
 pub use mount::bind::bind_mount;
 pub use mount::mount_stack::{
-    MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned, is_cover, mount_cover, resolve_mount_point,
+    MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned, is_cover, mount_cover,
+    resolve_mount_point,
 };
 pub use mount::mountinfo::{FS_TYPE, unescape_path};
 pub use mount::passed_mount::{MountRequest, PassedMount, credentials};
@@ -137,7 +138,10 @@ pub struct FuseOptions {
 impl FuseOptions {
     /// Returns the default options with this source.
     pub fn new(source: impl Into<String>) -> Self {
-        Self { source: source.into(), ..Self::default() }
+        Self {
+            source: source.into(),
+            ..Self::default()
+        }
     }
 }
 
@@ -184,7 +188,9 @@ pub fn remount(mountpoint: &std::path::Path, options: &FuseOptions) -> larder_co
 /// `Denied`; errors from umount(2).
 pub fn unmount(mountpoint: &std::path::Path) -> larder_core::Result<()> {
     match attach::unmount(mountpoint, false) {
-        Err(error) if error.kind() == larder_core::ErrorKind::Conflict => attach::unmount(mountpoint, true)?,
+        Err(error) if error.kind() == larder_core::ErrorKind::Conflict => {
+            attach::unmount(mountpoint, true)?
+        }
         result => result?,
     }
     mount_stack::remove_dead_mounts(mountpoint);

@@ -36,7 +36,12 @@ impl View {
     }
 
     /// Fills `sink` with the entries that follow the cookie `after`. 0 starts from the beginning.
-    pub(crate) fn list(&self, fh: u64, after: u64, sink: &mut dyn DirectoryReply) -> FuseResult<()> {
+    pub(crate) fn list(
+        &self,
+        fh: u64,
+        after: u64,
+        sink: &mut dyn DirectoryReply,
+    ) -> FuseResult<()> {
         let folder = self.folders.find(fh)?;
         let mut cursor = folder.cursor.lock();
         if after == 0 {
@@ -66,7 +71,11 @@ impl View {
                 break;
             }
             after = names.last().cloned();
-            batch_size = if has_previous_reply { INITIAL_BATCH } else { (batch_size * 2).min(MAX_BATCH) };
+            batch_size = if has_previous_reply {
+                INITIAL_BATCH
+            } else {
+                (batch_size * 2).min(MAX_BATCH)
+            };
         }
         cursor.record_reply(names);
         Ok(())
@@ -79,7 +88,12 @@ impl View {
     }
 
     /// Adds `.` and `..` if the listing starts before them. Returns true if the reply is complete.
-    fn add_dots(&self, folder: &Folder, after: u64, sink: &mut dyn DirectoryReply) -> FuseResult<bool> {
+    fn add_dots(
+        &self,
+        folder: &Folder,
+        after: u64,
+        sink: &mut dyn DirectoryReply,
+    ) -> FuseResult<bool> {
         let [dot_cookie, dot_dot_cookie] = DOT_COOKIES;
         if after >= dot_dot_cookie {
             return Ok(false);
@@ -116,10 +130,17 @@ impl View {
 
     /// Returns true if the folder has lost its name, but a process still uses it.
     fn is_removed(&self, folder: NodeId) -> bool {
-        self.unlinked_inodes.stat(self.mount.inodes().current(folder).0).is_some()
+        self.unlinked_inodes
+            .stat(self.mount.inodes().current(folder).0)
+            .is_some()
     }
 
-    fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> FuseResult<Vec<DirEntry>> {
+    fn entries(
+        &self,
+        folder: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> FuseResult<Vec<DirEntry>> {
         match self.mount.list(folder, after, limit) {
             Ok(entries) => Ok(entries),
             Err(_) if self.is_removed(folder) => Ok(Vec::new()),

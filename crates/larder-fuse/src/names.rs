@@ -21,7 +21,10 @@ pub(crate) fn to_name(name: &OsStr) -> FuseResult<Name> {
 
 /// Converts the permissions that a process requests. The mode may contain the file type, too.
 pub(crate) fn new_mode(mode: u32, umask: u32) -> NewMode {
-    NewMode { mode: (mode & 0o7777) as u16, umask: (umask & 0o777) as u16 }
+    NewMode {
+        mode: (mode & 0o7777) as u16,
+        umask: (umask & 0o777) as u16,
+    }
 }
 
 /// The arguments of a request about a name: the calling user, and the name to create or remove.
@@ -37,7 +40,11 @@ impl NameArgs {
     /// mount.
     pub(crate) fn owned_by(mut self, owner: Option<Owner>) -> Self {
         if let Some(Owner { uid, gid }) = owner {
-            self.actor = Actor { uid, gid, ..self.actor };
+            self.actor = Actor {
+                uid,
+                gid,
+                ..self.actor
+            };
         }
         self
     }
@@ -65,7 +72,10 @@ impl View {
         }
         let parent = self.folder(parent);
         let found = match name.as_bytes() {
-            b".." => self.mount.node(parent).and_then(|node| self.mount.node(node.parent)),
+            b".." => self
+                .mount
+                .node(parent)
+                .and_then(|node| self.mount.node(node.parent)),
             _ => self.mount.lookup(parent, &to_name(name)?),
         };
         match found {
@@ -82,7 +92,9 @@ impl View {
         if is_dot(name) {
             return None;
         }
-        let node = self.mount.lookup_local(self.folder(parent), &to_name(name).ok()?)?;
+        let node = self
+            .mount
+            .lookup_local(self.folder(parent), &to_name(name).ok()?)?;
         Some(self.attr(&node))
     }
 
@@ -91,24 +103,38 @@ impl View {
         if self.owners == Owners::Stored {
             return (args.actor.clone(), mode);
         }
-        match (self.mount.node(self.folder(args.ino)), self.mount.node(NodeId::ROOT)) {
+        match (
+            self.mount.node(self.folder(args.ino)),
+            self.mount.node(NodeId::ROOT),
+        ) {
             (Ok(folder), Ok(root)) => self.owners.for_new_node(&args.actor, mode, &folder, &root),
             // The creation itself will fail and report the error.
             _ => (args.actor.clone(), mode),
         }
     }
 
-    pub(crate) fn make(&self, args: &NameArgs, kind: MakeKind, mode: NewMode) -> FuseResult<FileAttr> {
+    pub(crate) fn make(
+        &self,
+        args: &NameArgs,
+        kind: MakeKind,
+        mode: NewMode,
+    ) -> FuseResult<FileAttr> {
         let folder = self.folder(args.ino);
         let (actor, mode) = self.creator_and_mode(args, mode);
-        let created = self.mount.make(&actor, (folder, to_name(&args.name)?), kind, mode);
+        let created = self
+            .mount
+            .make(&actor, (folder, to_name(&args.name)?), kind, mode);
         let created = created.map_err(|error| self.creation_failure(folder, error))?;
         Ok(self.attr(&created))
     }
 
     /// Implements mknod(2).
     pub(crate) fn make_node(&self, args: &NameArgs, mknod: MknodArgs) -> FuseResult<FileAttr> {
-        let MknodArgs { mode, umask, device } = mknod;
+        let MknodArgs {
+            mode,
+            umask,
+            device,
+        } = mknod;
         let kind = match mode & libc::S_IFMT {
             libc::S_IFREG | 0 => MakeKind::File,
             libc::S_IFIFO => MakeKind::Fifo,
@@ -129,23 +155,38 @@ impl View {
 
     pub(crate) fn link(&self, args: &NameArgs, id: u64) -> FuseResult<FileAttr> {
         let node = self.node_for_write(id)?;
-        let linked = self.mount.link(&args.actor, node, self.folder(args.ino), to_name(&args.name)?)?;
+        let linked = self.mount.link(
+            &args.actor,
+            node,
+            self.folder(args.ino),
+            to_name(&args.name)?,
+        )?;
         Ok(self.attr(&linked))
     }
 
     pub(crate) fn unlink(&self, args: &NameArgs) -> FuseResult<()> {
-        let removed = self.mount.unlink(&args.actor, self.folder(args.ino), &to_name(&args.name)?)?;
+        let removed =
+            self.mount
+                .unlink(&args.actor, self.folder(args.ino), &to_name(&args.name)?)?;
         self.remember_unlinked(removed);
         Ok(())
     }
 
     pub(crate) fn rmdir(&self, args: &NameArgs) -> FuseResult<()> {
-        let removed = self.mount.rmdir(&args.actor, self.folder(args.ino), &to_name(&args.name)?)?;
+        let removed =
+            self.mount
+                .rmdir(&args.actor, self.folder(args.ino), &to_name(&args.name)?)?;
         self.remember_unlinked(removed);
         Ok(())
     }
 
-    pub(crate) fn rename(&self, args: &NameArgs, to: u64, new_name: &OsStr, flags: u32) -> FuseResult<()> {
+    pub(crate) fn rename(
+        &self,
+        args: &NameArgs,
+        to: u64,
+        new_name: &OsStr,
+        flags: u32,
+    ) -> FuseResult<()> {
         const NOREPLACE_WHITEOUT: u32 = libc::RENAME_NOREPLACE | libc::RENAME_WHITEOUT;
         let flags = match flags {
             0 => RenameFlags::Replace,
@@ -159,18 +200,26 @@ impl View {
         let to = (self.folder(to), to_name(new_name)?);
         if matches!(flags, RenameFlags::Replace | RenameFlags::NoReplace)
             && should_delete(&self.drive, &args.actor, &from, &to, |folder| {
-                self.owners.may_empty(args.actor.uid, folder.uid, folder.mode)
+                self.owners
+                    .may_empty(args.actor.uid, folder.uid, folder.mode)
             })
         {
             return self.trash(&args.actor, &from, to);
         }
-        let replaced = if flags.replace() { self.mount.lookup(to.0, &to.1).ok() } else { None };
+        let replaced = if flags.replace() {
+            self.mount.lookup(to.0, &to.1).ok()
+        } else {
+            None
+        };
         let (parent, name) = to.clone();
         self.mount.rename(&args.actor, from, to, flags)?;
         if let Some(node) = replaced {
             self.remember_unlinked(node);
         }
-        let is_file = self.mount.lookup(parent, &name).is_ok_and(|node| !node.is_folder());
+        let is_file = self
+            .mount
+            .lookup(parent, &name)
+            .is_ok_and(|node| !node.is_folder());
         if !is_file || flags == RenameFlags::Exchange {
             self.invalidator.on_folder_moved();
         }
@@ -181,7 +230,11 @@ impl View {
     /// so it is notified as if another frontend had then emptied the trash.
     fn trash(&self, actor: &Actor, from: &Location, to: Location) -> FuseResult<()> {
         for ((parent, name), node) in self.mount.trash(actor, from, to)? {
-            let changes = [CatalogChange::Unlinked { parent, name, node: node.id }];
+            let changes = [CatalogChange::Unlinked {
+                parent,
+                name,
+                node: node.id,
+            }];
             self.invalidator.record_commit(&CommitEvent {
                 frontend: Frontend::Api,
                 mount: 0,
@@ -195,7 +248,8 @@ impl View {
     /// Keeps the attributes of a node that has just lost a name, in case it was the last one.
     fn remember_unlinked(&self, node: Node) {
         if node.nlink <= 1 || node.is_folder() {
-            self.unlinked_inodes.add(self.attr(&node), self.drive.clock().now());
+            self.unlinked_inodes
+                .add(self.attr(&node), self.drive.clock().now());
         }
     }
 }

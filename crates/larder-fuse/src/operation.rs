@@ -66,7 +66,11 @@ impl Operation {
         }
         let outcome = work();
         // A write that may have missed the final commit must not be acknowledged.
-        if is_rejected() { Err(Errno::ENOTCONN.into()) } else { outcome }
+        if is_rejected() {
+            Err(Errno::ENOTCONN.into())
+        } else {
+            outcome
+        }
     }
 
     /// Runs the first part of a request that [`Operation::run`] completes later. A panic becomes an error.
@@ -103,7 +107,13 @@ impl Operation {
             }
             Err(panic) => {
                 counts.failed.fetch_add(1, Ordering::Relaxed);
-                tracing::error!(op, ino, pid, panic = panic_message(&*panic), "mount request panicked");
+                tracing::error!(
+                    op,
+                    ino,
+                    pid,
+                    panic = panic_message(&*panic),
+                    "mount request panicked"
+                );
                 Err(Errno::EIO)
             }
         }
@@ -113,7 +123,9 @@ impl Operation {
 /// Returns the message of a panic.
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let message = panic.downcast_ref::<String>().map(String::as_str);
-    message.or(panic.downcast_ref::<&str>().copied()).unwrap_or("unknown")
+    message
+        .or(panic.downcast_ref::<&str>().copied())
+        .unwrap_or("unknown")
 }
 
 impl Drop for Operation {
@@ -132,8 +144,16 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     /// Creates the dispatcher for a mount whose requests are read by `readers`.
-    pub(crate) fn new(view: Arc<View>, readers: Arc<RequestReaders>, poller: Option<Poller>) -> Self {
-        Self { view, readers, poller }
+    pub(crate) fn new(
+        view: Arc<View>,
+        readers: Arc<RequestReaders>,
+        poller: Option<Poller>,
+    ) -> Self {
+        Self {
+            view,
+            readers,
+            poller,
+        }
     }
 
     /// Registers a request that this thread has just read. Pass the result to one of the methods below as the
@@ -146,7 +166,16 @@ impl Dispatcher {
         let arrived_at = clock.monotonic();
         let user = req.uid().unwrap_or(u32::MAX);
         let is_disconnected = self.view.is_disconnected.clone();
-        Operation { op, ino: ino.0, user, pid: req.pid(), requests, clock, arrived_at, is_disconnected }
+        Operation {
+            op,
+            ino: ino.0,
+            user,
+            pid: req.pid(),
+            requests,
+            clock,
+            arrived_at,
+            is_disconnected,
+        }
     }
 
     /// Records that the kernel forgot an inode. This request has no reply.
@@ -161,7 +190,11 @@ impl Dispatcher {
 
     /// Copies the arguments of a request for `name` in `ino`, so that the request can run on another thread.
     pub(crate) fn name_args(&self, req: &Request, ino: INodeNo, name: &OsStr) -> NameArgs {
-        NameArgs { actor: self.actor(req), ino: ino.0, name: name.to_owned() }
+        NameArgs {
+            actor: self.actor(req),
+            ino: ino.0,
+            name: name.to_owned(),
+        }
     }
 
     /// Returns the process that makes the request.
@@ -252,7 +285,11 @@ impl Dispatcher {
         work: impl FnOnce(&View) -> FuseResult<T> + Send + 'static,
     ) {
         // If everything is local, `work` runs on this thread anyway.
-        match self.view.may_fetch().then(|| op.begin(|| Ok(fast_path(&self.view)))) {
+        match self
+            .view
+            .may_fetch()
+            .then(|| op.begin(|| Ok(fast_path(&self.view))))
+        {
             Some(Ok(Some(response))) => reply.send(op.run(|| Ok(response))),
             _ => self.dispatch(op, move |view, op| reply.send(op.run(|| work(view)))),
         }
@@ -284,11 +321,17 @@ impl Dispatcher {
         request: ReadRequest,
         reply: impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static,
     ) {
-        let ReadRequest { at: FileOffset { handle, offset }, len } = request;
+        let ReadRequest {
+            at: FileOffset { handle, offset },
+            len,
+        } = request;
         let context = op.context();
         let reply = self.with_thumbnail(&op, reply);
         match op.begin(|| {
-            self.view.mount.start_read(handle, offset, len, context).map_err(errno::from_read_error)
+            self.view
+                .mount
+                .start_read(handle, offset, len, context)
+                .map_err(errno::from_read_error)
         }) {
             Ok(StartedRead::Done(parts)) => reply(op.run(|| Ok(parts))),
             Ok(StartedRead::Partial(read)) => {
@@ -298,7 +341,9 @@ impl Dispatcher {
             }
             Ok(StartedRead::Blocked) => self.dispatch(op, move |view, op| {
                 reply(op.run(|| {
-                    view.mount.read_with_context(handle, offset, len, context).map_err(errno::from_read_error)
+                    view.mount
+                        .read_with_context(handle, offset, len, context)
+                        .map_err(errno::from_read_error)
                 }));
             }),
             Err(failure) => reply(op.run(|| Err(failure))),
@@ -318,7 +363,9 @@ impl Dispatcher {
         move |result: Result<Vec<Bytes>, Errno>| {
             if result.as_ref().is_err_and(|errno| *errno == Errno::EACCES)
                 && user == rustix::process::geteuid().as_raw()
-                && PROCFS.process(pid).is_some_and(|process| process.is_thumbnailer())
+                && PROCFS
+                    .process(pid)
+                    .is_some_and(|process| process.is_thumbnailer())
                 && let Some(view) = view.upgrade()
                 && let Some(thumbnails) = view.thumbnails.clone()
                 && let Ok(file) = view.node_id(ino)
@@ -409,7 +456,10 @@ mod tests {
         assert_eq!(running.run(work), Err(Errno::ENOTCONN));
         let (later, ..) = read();
         later.is_disconnected.store(true, Ordering::SeqCst);
-        assert_eq!(later.run(|| -> FuseResult<()> { panic!("must not run") }), Err(Errno::ENOTCONN));
+        assert_eq!(
+            later.run(|| -> FuseResult<()> { panic!("must not run") }),
+            Err(Errno::ENOTCONN)
+        );
     }
 
     #[test]
@@ -417,7 +467,10 @@ mod tests {
         let (op, ..) = read();
         let work = || -> FuseResult<()> { Err(Error::corrupt("damaged chunk").into()) };
         let log = capture_logs(Level::WARN, || assert_eq!(op.run(work), Err(Errno::EIO)));
-        assert!(log.contains(r#"op="read" ino=7 pid=42 error=damaged chunk"#), "{log}");
+        assert!(
+            log.contains(r#"op="read" ino=7 pid=42 error=damaged chunk"#),
+            "{log}"
+        );
     }
 
     #[test]
@@ -440,14 +493,19 @@ mod tests {
         let (op, ..) = read();
         let work = || -> FuseResult<()> { panic!("on purpose") };
         let log = capture_logs(Level::WARN, || assert_eq!(op.run(work), Err(Errno::EIO)));
-        assert!(log.contains(r#"op="read" ino=7 pid=42 panic="on purpose""#), "{log}");
+        assert!(
+            log.contains(r#"op="read" ino=7 pid=42 panic="on purpose""#),
+            "{log}"
+        );
     }
 
     #[test]
     fn a_missing_file_is_not_logged() {
         let (op, ..) = read();
         let work = || -> FuseResult<()> { Err(Error::not_found("x").into()) };
-        let log = capture_logs(Level::DEBUG, || assert_eq!(op.run(work), Err(Errno::ENOENT)));
+        let log = capture_logs(Level::DEBUG, || {
+            assert_eq!(op.run(work), Err(Errno::ENOENT))
+        });
         assert_eq!(log, "");
     }
 
@@ -458,8 +516,13 @@ mod tests {
             tracing::debug!("inside");
             Ok(())
         };
-        let log = capture_logs(Level::DEBUG, || op.run(work).expect("the operation succeeds"));
-        assert!(log.contains(r#"request{op="read" ino=7 user=1000 pid=42}"#), "{log}");
+        let log = capture_logs(Level::DEBUG, || {
+            op.run(work).expect("the operation succeeds")
+        });
+        assert!(
+            log.contains(r#"request{op="read" ino=7 user=1000 pid=42}"#),
+            "{log}"
+        );
     }
 
     #[test]
@@ -469,15 +532,32 @@ mod tests {
             let read = metrics.counts_for(Op::Read);
             let [rejected, failed] =
                 [&read.rejected, &read.failed].map(|count| count.load(Ordering::Relaxed));
-            (read.durations.counts().total(), rejected, failed, metrics.in_flight())
+            (
+                read.durations.counts().total(),
+                rejected,
+                failed,
+                metrics.in_flight(),
+            )
         };
         assert_eq!(counts(), (0, 0, 0, 1));
         test_clock.advance(3_000_000);
-        assert_eq!(op.run(|| -> FuseResult<()> { Err(Errno::ENOENT.into()) }), Err(Errno::ENOENT));
+        assert_eq!(
+            op.run(|| -> FuseResult<()> { Err(Errno::ENOENT.into()) }),
+            Err(Errno::ENOENT)
+        );
         assert_eq!(counts(), (1, 1, 0, 0));
-        assert_eq!(metrics.counts_for(Op::Read).durations.counts().sum, Duration::from_millis(3));
+        assert_eq!(
+            metrics.counts_for(Op::Read).durations.counts().sum,
+            Duration::from_millis(3)
+        );
         let (dropped, metrics, _) = read();
         drop(dropped);
-        assert_eq!((metrics.in_flight(), metrics.counts_for(Op::Read).durations.counts().total()), (0, 0));
+        assert_eq!(
+            (
+                metrics.in_flight(),
+                metrics.counts_for(Op::Read).durations.counts().total()
+            ),
+            (0, 0)
+        );
     }
 }

@@ -29,7 +29,11 @@ impl Owners {
     /// Returns the owners for a mount that this process makes.
     pub(crate) fn from_options(options: &FuseOptions) -> Self {
         let (uid, gid) = own_ids();
-        if options.default_permissions { Self::Stored } else { Self::Mounter { uid, gid } }
+        if options.default_permissions {
+            Self::Stored
+        } else {
+            Self::Mounter { uid, gid }
+        }
     }
 
     /// Returns the owners for a mount that root makes for this process.
@@ -54,8 +58,15 @@ impl Owners {
         match self {
             Self::Shared { uid, gid } if (stat.uid, stat.gid) == (uid, gid) => {
                 // Writing in a folder also requires search permission.
-                let search_bit = if stat.kind == fuser::FileType::Directory { 0o010 } else { 0 };
-                FileAttr { perm: stat.perm | GROUP_READ | GROUP_WRITE | search_bit, ..stat }
+                let search_bit = if stat.kind == fuser::FileType::Directory {
+                    0o010
+                } else {
+                    0
+                };
+                FileAttr {
+                    perm: stat.perm | GROUP_READ | GROUP_WRITE | search_bit,
+                    ..stat
+                }
             }
             Self::Stored | Self::Shared { .. } => stat,
             Self::Mounter { uid, gid } => FileAttr { uid, gid, ..stat },
@@ -76,20 +87,43 @@ impl Owners {
             Self::Shared { uid, gid }
                 if folder.gid == gid && (folder.uid == uid || folder.mode & GROUP_WRITE != 0) =>
             {
-                let actor = Actor { gid, ..actor.clone() };
+                let actor = Actor {
+                    gid,
+                    ..actor.clone()
+                };
                 // Do not add group write permission if the umask, such as 077, keeps files private.
-                let unmasked_bits = if mode.umask & GROUP_READ == 0 { GROUP_WRITE } else { 0 };
-                (actor, NewMode { umask: mode.umask & !unmasked_bits, ..mode })
+                let unmasked_bits = if mode.umask & GROUP_READ == 0 {
+                    GROUP_WRITE
+                } else {
+                    0
+                };
+                (
+                    actor,
+                    NewMode {
+                        umask: mode.umask & !unmasked_bits,
+                        ..mode
+                    },
+                )
             }
             Self::Stored | Self::Shared { .. } => (actor.clone(), mode),
             // The node gets the owner of the root folder, like files that arrive over the REST API.
-            Self::Mounter { .. } => (Actor { uid: root.uid, gid: root.gid, ..actor.clone() }, mode),
+            Self::Mounter { .. } => (
+                Actor {
+                    uid: root.uid,
+                    gid: root.gid,
+                    ..actor.clone()
+                },
+                mode,
+            ),
         }
     }
 }
 
 fn own_ids() -> (u32, u32) {
-    (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
+    (
+        rustix::process::getuid().as_raw(),
+        rustix::process::getgid().as_raw(),
+    )
 }
 
 #[cfg(test)]

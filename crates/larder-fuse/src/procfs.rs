@@ -16,7 +16,9 @@ const MAX_CACHED_THREADS: usize = 64;
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The processes of this machine.
-pub(crate) static PROCFS: Procfs = Procfs { cached: Mutex::new(VecDeque::new()) };
+pub(crate) static PROCFS: Procfs = Procfs {
+    cached: Mutex::new(VecDeque::new()),
+};
 
 /// Looks up processes in /proc. A lookup takes about 40 µs, so recent results are cached.
 pub(crate) struct Procfs {
@@ -48,15 +50,23 @@ impl ProcessLookup for Procfs {
         if cached.len() >= MAX_CACHED_THREADS {
             cached.pop_front();
         }
-        cached.push_back(CachedThread { thread, name, process: program.clone(), cached_at: now });
+        cached.push_back(CachedThread {
+            thread,
+            name,
+            process: program.clone(),
+            cached_at: now,
+        });
         Some(program)
     }
 
     fn has_exited(&self, process: u32) -> bool {
-        let Some(pid) = i32::try_from(process).ok().and_then(Pid::from_raw) else { return false };
+        let Some(pid) = i32::try_from(process).ok().and_then(Pid::from_raw) else {
+            return false;
+        };
         // /proc may hide other users' processes, but ESRCH is conclusive.
         test_kill_process(pid) == Err(Errno::SRCH)
-            || std::fs::read_to_string(proc_dir(process).join("status")).is_ok_and(|status| is_dying(&status))
+            || std::fs::read_to_string(proc_dir(process).join("status"))
+                .is_ok_and(|status| is_dying(&status))
     }
 }
 
@@ -71,25 +81,39 @@ fn process_name(id: u32) -> Option<String> {
 
 fn process(thread: u32) -> Option<ReadingProcess> {
     let status = std::fs::read_to_string(proc_dir(thread).join("status")).ok()?;
-    let pid = field(&status, "Tgid:").and_then(|id| id.parse().ok()).unwrap_or(thread);
+    let pid = field(&status, "Tgid:")
+        .and_then(|id| id.parse().ok())
+        .unwrap_or(thread);
     // The `exe` link is not readable for processes of other users.
     let file = std::fs::read_link(proc_dir(pid).join("exe")).ok();
     let executable = file.and_then(|file| Some(file.file_name()?.to_string_lossy().into_owned()));
-    Some(ReadingProcess { pid, name: process_name(pid)?, executable })
+    Some(ReadingProcess {
+        pid,
+        name: process_name(pid)?,
+        executable,
+    })
 }
 
 /// Returns true if thread `tid` has the supplementary group `group`. False if the thread is not visible here.
 pub(crate) fn has_group(tid: u32, group: u32) -> bool {
     let status = std::fs::read_to_string(proc_dir(tid).join("status")).unwrap_or_default();
     let groups = field(&status, "Groups:").unwrap_or_default();
-    groups.split_ascii_whitespace().any(|listed| listed.parse() == Ok(group))
+    groups
+        .split_ascii_whitespace()
+        .any(|listed| listed.parse() == Ok(group))
 }
 
 /// Returns the file system uid and gid of thread `tid`, or `None` if the thread is not visible.
 pub(crate) fn fs_ids(tid: u32) -> Option<(u32, u32)> {
     let status = std::fs::read_to_string(proc_dir(tid).join("status")).ok()?;
     // The file system id is the fourth value, after the real, effective and saved ids.
-    let id = |name| field(&status, name)?.split_ascii_whitespace().nth(3)?.parse().ok();
+    let id = |name| {
+        field(&status, name)?
+            .split_ascii_whitespace()
+            .nth(3)?
+            .parse()
+            .ok()
+    };
     id("Uid:").zip(id("Gid:"))
 }
 
@@ -105,12 +129,17 @@ pub(crate) fn is_dead(pid: u32) -> bool {
 
 fn process_state(pid: u32) -> Option<char> {
     let status = std::fs::read(proc_dir(pid).join("status")).ok()?;
-    field(&String::from_utf8_lossy(&status), "State:")?.chars().next()
+    field(&String::from_utf8_lossy(&status), "State:")?
+        .chars()
+        .next()
 }
 
 /// Returns a field of the status of a process.
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
-    status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .map(str::trim)
 }
 
 /// Returns true if the process has been killed, or has exited with all its threads. A killed process that is
@@ -121,7 +150,9 @@ fn is_dying(status: &str) -> bool {
         signals.is_some_and(|signals| signals >> (libc::SIGKILL - 1) & 1 == 1)
     };
     let is_zombie = field(status, "State:").is_some_and(|state| state.starts_with('Z'));
-    is_killed("SigPnd:") || is_killed("ShdPnd:") || (is_zombie && field(status, "Threads:") == Some("1"))
+    is_killed("SigPnd:")
+        || is_killed("ShdPnd:")
+        || (is_zombie && field(status, "Threads:") == Some("1"))
 }
 
 #[cfg(test)]
@@ -132,9 +163,18 @@ mod tests {
     #[test]
     fn thread_is_reported_as_its_process() {
         let builder = std::thread::Builder::new().name("something else".into());
-        let tid = || rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned();
+        let tid = || {
+            rustix::thread::gettid()
+                .as_raw_nonzero()
+                .get()
+                .cast_unsigned()
+        };
         let look_up = move || [PROCFS.process(tid()), PROCFS.process(tid())];
-        let found = builder.spawn(look_up).expect("the thread starts").join().expect("no panic");
+        let found = builder
+            .spawn(look_up)
+            .expect("the thread starts")
+            .join()
+            .expect("no panic");
         for found in found {
             let found = found.expect("the thread is alive");
             assert_eq!(found.pid, std::process::id());
@@ -146,12 +186,18 @@ mod tests {
     #[test]
     fn killed_processes_count_as_exited() {
         assert!(!PROCFS.has_exited(std::process::id()) && !PROCFS.has_exited(1));
-        let mut child = Command::new("sleep").arg("600").spawn().expect("the process starts");
+        let mut child = Command::new("sleep")
+            .arg("600")
+            .spawn()
+            .expect("the process starts");
         assert!(!PROCFS.has_exited(child.id()) && !is_stopped(child.id()) && !is_dead(child.id()));
         child.kill().expect("the process is killed");
         let started = Instant::now();
         while !PROCFS.has_exited(child.id()) {
-            assert!(started.elapsed() < Duration::from_secs(30), "the exit is never reported");
+            assert!(
+                started.elapsed() < Duration::from_secs(30),
+                "the exit is never reported"
+            );
             std::thread::yield_now();
         }
         child.wait().expect("it has exited");
@@ -161,18 +207,30 @@ mod tests {
     #[test]
     fn pending_signals_and_threads_are_considered() {
         let status = |state: &str, threads: u32, signals: &str| {
-            format!("Name:\tcat\nState:\t{state}\nThreads:\t{threads}\nSigPnd:\t0\nShdPnd:\t{signals}\n")
+            format!(
+                "Name:\tcat\nState:\t{state}\nThreads:\t{threads}\nSigPnd:\t0\nShdPnd:\t{signals}\n"
+            )
         };
         assert!(is_dying(&status("D (disk sleep)", 1, "0000000000000100")));
-        assert!(!is_dying(&status("D (disk sleep)", 1, "0000000000004002")), "SIGTERM may be ignored");
+        assert!(
+            !is_dying(&status("D (disk sleep)", 1, "0000000000004002")),
+            "SIGTERM may be ignored"
+        );
         assert!(is_dying(&status("Z (zombie)", 1, "0")));
-        assert!(!is_dying(&status("Z (zombie)", 3, "0")), "its other threads are still running");
+        assert!(
+            !is_dying(&status("Z (zombie)", 3, "0")),
+            "its other threads are still running"
+        );
     }
 
     #[test]
     fn supplementary_groups_are_found() {
         let own_groups = rustix::process::getgroups().expect("the process has groups");
-        assert!(own_groups.iter().all(|group| has_group(std::process::id(), group.as_raw())));
+        assert!(
+            own_groups
+                .iter()
+                .all(|group| has_group(std::process::id(), group.as_raw()))
+        );
         assert!(!has_group(std::process::id(), u32::MAX - 1) && !has_group(u32::MAX, 0));
     }
 }

@@ -64,7 +64,11 @@ operations! {
 impl Op {
     /// Returns the operation that reads the extended attribute `name`.
     pub(crate) fn for_xattr(name: &OsStr) -> Self {
-        if name == "user.larder.held_by" || name == COMMAND_XATTR { Op::RemoteGetxattr } else { Op::Getxattr }
+        if name == "user.larder.held_by" || name == COMMAND_XATTR {
+            Op::RemoteGetxattr
+        } else {
+            Op::Getxattr
+        }
     }
 
     /// Returns the name of the operation as it appears in the log and in metrics.
@@ -95,7 +99,11 @@ pub struct OperationCounts {
 impl Default for RequestMetrics {
     fn default() -> Self {
         let operations = std::array::from_fn(|_| OperationCounts::default());
-        Self { in_flight: AtomicU64::new(0), operations, last_timeout_log_s: AtomicU64::new(u64::MAX) }
+        Self {
+            in_flight: AtomicU64::new(0),
+            operations,
+            last_timeout_log_s: AtomicU64::new(u64::MAX),
+        }
     }
 }
 
@@ -120,7 +128,9 @@ impl RequestMetrics {
     /// Returns true for the first timeout in each second. This rate limits logging, because a device that has
     /// lost its server can fail thousands of reads per second.
     pub(crate) fn should_log_timeout(&self, now: Duration) -> bool {
-        self.last_timeout_log_s.swap(now.as_secs(), Ordering::Relaxed) != now.as_secs()
+        self.last_timeout_log_s
+            .swap(now.as_secs(), Ordering::Relaxed)
+            != now.as_secs()
     }
 
     pub(crate) fn counts_for(&self, op: Op) -> &OperationCounts {

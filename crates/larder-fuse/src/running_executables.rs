@@ -32,6 +32,11 @@ impl RunningExecutables {
     /// opens for writing.
     pub(crate) fn would_truncate(&self, inode: Inode, flags: i32) -> bool {
         let truncates = flags & (libc::O_TRUNC | libc::O_ACCMODE) == libc::O_TRUNC;
-        truncates && self.0.lock().values().any(|executable| *executable == inode)
+        truncates
+            && self
+                .0
+                .lock()
+                .values()
+                .any(|executable| *executable == inode)
     }
 }

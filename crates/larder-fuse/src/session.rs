@@ -76,7 +76,8 @@ impl ClosedFlag {
         match timeout {
             None => self.changed.wait_while(&mut closed, |closed| !*closed),
             Some(timeout) => {
-                self.changed.wait_while_for(&mut closed, |closed| !*closed, timeout);
+                self.changed
+                    .wait_while_for(&mut closed, |closed| !*closed, timeout);
             }
         }
         *closed
@@ -93,8 +94,14 @@ pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Re
     let attached = mount_stack::mount(&point, options)?;
     let mountpoint = point.path().to_path_buf();
     drop(point);
-    serve(attached, None, View::new(drive.clone(), options), mountpoint.clone(), options)
-        .inspect_err(|_| drop(attach::unmount(&mountpoint, true)))
+    serve(
+        attached,
+        None,
+        View::new(drive.clone(), options),
+        mountpoint.clone(),
+        options,
+    )
+    .inspect_err(|_| drop(attach::unmount(&mountpoint, true)))
 }
 
 /// Serves a mount of `drive` that root made at `mountpoint`, a path without symbolic links.
@@ -119,14 +126,23 @@ fn serve(
     mountpoint: PathBuf,
     options: &FuseOptions,
 ) -> Result<FuseMount> {
-    let Attached { connection, underlying } = attached;
+    let Attached {
+        connection,
+        underlying,
+    } = attached;
     let view = Arc::new(view);
     let to_error = |e| Error::io(format!("serve the mount at {}", mountpoint.display()), e);
     let readers = Arc::new(RequestReaders::new(options.threads));
-    let adapter = Adapter(Dispatcher::new(view.clone(), readers.clone(), Poller::new(&connection)));
+    let adapter = Adapter(Dispatcher::new(
+        view.clone(),
+        readers.clone(),
+        Poller::new(&connection),
+    ));
     let session = open_session(adapter, connection, options.threads).map_err(to_error)?;
     let entry = mountinfo::mounted_at(&mountpoint).map_err(to_error)?;
-    let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();
+    let (device, source) = entry
+        .map(|entry| (entry.device, entry.source))
+        .unwrap_or_default();
     let notifier = KernelNotifier::new(session.notifier(), view.mount.inodes().clone(), device);
     view.invalidator.connect(notifier.clone());
     // Subscribe before handling the first request, because the kernel caches replies until it is notified.
@@ -140,8 +156,13 @@ fn serve(
     if !is_passed && options.supervised {
         let [source, mountpoint] = [&source, &mountpoint].map(PathBuf::clone);
         let server_pid = std::process::id();
-        let mount =
-            SupervisedMount { server_pid, minor: device.minor, source, mountpoint, remount_args: Vec::new() };
+        let mount = SupervisedMount {
+            server_pid,
+            minor: device.minor,
+            source,
+            mountpoint,
+            remount_args: Vec::new(),
+        };
         supervisor = Some(Arc::new(Supervisor::start(&mount)?));
     }
     let closed = Arc::new(ClosedFlag::default());
@@ -181,7 +202,11 @@ fn serve(
     })
 }
 
-fn open_session(adapter: Adapter, connection: OwnedFd, threads: usize) -> std::io::Result<Session<Adapter>> {
+fn open_session(
+    adapter: Adapter,
+    connection: OwnedFd,
+    threads: usize,
+) -> std::io::Result<Session<Adapter>> {
     let mut config = fuser::Config::default();
     config.n_threads = Some(threads);
     config.clone_fd = attach::can_clone(&connection);
@@ -199,8 +224,11 @@ fn subscribe(view: &View) -> Subscription {
             tracing::debug!("kernel notification timed out");
         }
     };
-    let on_commit = Box::new(move |event: &CommitEvent<'_>| recording_invalidator.record_commit(event));
-    view.drive.subscribers().subscribe(on_commit, Some(Arc::new(settle)))
+    let on_commit =
+        Box::new(move |event: &CommitEvent<'_>| recording_invalidator.record_commit(event));
+    view.drive
+        .subscribers()
+        .subscribe(on_commit, Some(Arc::new(settle)))
 }
 
 /// Starts the threads that notify the kernel of changes from other frontends.
@@ -214,7 +242,9 @@ fn start_notifiers(view: &Arc<View>, notifier: KernelNotifier) -> Result<[JoinHa
 }
 
 fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
-    let started = std::thread::Builder::new().name(name.to_owned()).spawn(work);
+    let started = std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(work);
     started.map_err(|e| Error::io(format!("start thread {name}"), e))
 }
 
@@ -224,7 +254,9 @@ fn register_lock_probe(view: &Arc<View>, device: DeviceNumber) {
     let invalidator = Arc::downgrade(&view.invalidator);
     let inodes = view.mount.inodes().clone();
     view.drive.files_in_use().add_probe(move |id| {
-        let Some(invalidator) = invalidator.upgrade() else { return false };
+        let Some(invalidator) = invalidator.upgrade() else {
+            return false;
+        };
         // A lock on replaced content does not cover the current content.
         let inode = inodes.current(id);
         invalidator.is_open(inode) && mountinfo::is_locked(device, inode.0)
@@ -248,14 +280,19 @@ impl View {
             let listed = catalog.list(id, None, MAX_ROOT_NAMES).unwrap_or_default();
             listed.into_iter().map(|entry| entry.name).collect()
         };
-        self.invalidator.run(&DriveAccess { find: &find, entries: &entries, refresh: &refresh });
+        self.invalidator.run(&DriveAccess {
+            find: &find,
+            entries: &entries,
+            refresh: &refresh,
+        });
     }
 
     /// Drops stale pages from the kernel's cache, until unmount.
     fn drop_pages(&self, notifier: &KernelNotifier) {
-        self.invalidator
-            .pages
-            .run(|id| self.mount.inodes().current(id), |inode| notifier.invalidate_pages(inode));
+        self.invalidator.pages.run(
+            |id| self.mount.inodes().current(id),
+            |inode| notifier.invalidate_pages(inode),
+        );
     }
 }
 
@@ -274,7 +311,9 @@ impl FuseMount {
 
     /// Returns true if root made the mount for this process.
     pub fn is_passed(&self) -> bool {
-        self.supervisor.as_deref().is_some_and(Supervisor::is_started_by_root)
+        self.supervisor
+            .as_deref()
+            .is_some_and(Supervisor::is_started_by_root)
     }
 
     /// Returns the minor device number. Writing to `/sys/fs/fuse/connections/<minor>/abort` aborts the
@@ -287,9 +326,9 @@ impl FuseMount {
     /// `None` if unknown.
     pub fn hidden_entries(&self, path: &Path) -> Option<usize> {
         match &self.underlying {
-            Some(underlying) if path == self.mountpoint => {
-                mount_stack::entries(underlying).ok().map(|names| names.len())
-            }
+            Some(underlying) if path == self.mountpoint => mount_stack::entries(underlying)
+                .ok()
+                .map(|names| names.len()),
             _ => mount_stack::count_hidden_entries(path),
         }
     }
@@ -318,7 +357,9 @@ impl FuseMount {
     }
 
     fn shut_down(&mut self) -> Result<()> {
-        let Some(subscription) = self.subscription.take() else { return Ok(()) };
+        let Some(subscription) = self.subscription.take() else {
+            return Ok(());
+        };
         drop(subscription);
         self.readers.shut_down();
         if !self.closed.wait(Some(Duration::ZERO)) {
@@ -349,7 +390,11 @@ impl FuseMount {
     /// by local processes, or by a container that has a copy of the mount.
     fn detach(&self) {
         let abort_file = attach::AbortFile::open(self.device.minor);
-        match self.supervisor.as_ref().filter(|supervisor| supervisor.is_started_by_root()) {
+        match self
+            .supervisor
+            .as_ref()
+            .filter(|supervisor| supervisor.is_started_by_root())
+        {
             // If the mount stays in use, `Supervisor::shut_down` aborts the connection.
             Some(supervisor) => supervisor.unmount(),
             None => {
@@ -361,7 +406,11 @@ impl FuseMount {
             }
         }
         let open_inodes = self.view.invalidator.open_inodes();
-        let grace_period = if open_inodes.is_empty() { IDLE_GRACE_PERIOD } else { BUSY_GRACE_PERIOD };
+        let grace_period = if open_inodes.is_empty() {
+            IDLE_GRACE_PERIOD
+        } else {
+            BUSY_GRACE_PERIOD
+        };
         for inode in open_inodes {
             // Dropping a file's pages makes the kernel send the changes that were made through mmap(2).
             if let InodeTarget::Current(id) = self.view.mount.inodes().find(inode) {

@@ -34,7 +34,11 @@ pub(crate) fn to_file_attr(node: &Node) -> FileAttr {
         nlink: node.nlink,
         uid: node.uid,
         gid: node.gid,
-        rdev: if let NodeContent::Device(number) = node.content { number } else { 0 },
+        rdev: if let NodeContent::Device(number) = node.content {
+            number
+        } else {
+            0
+        },
         blksize: BLOCK_BYTES,
         flags: 0,
     }
@@ -54,7 +58,11 @@ pub(crate) fn file_type(kind: NodeKind) -> FileType {
 
 pub(crate) fn system_time(time: Timestamp) -> SystemTime {
     let distance = Duration::from_nanos(time.0.unsigned_abs());
-    if time.0 < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
+    if time.0 < 0 {
+        UNIX_EPOCH - distance
+    } else {
+        UNIX_EPOCH + distance
+    }
 }
 
 #[cfg(test)]
@@ -80,8 +88,14 @@ mod tests {
             parent: NodeId::ROOT,
             name: None,
             draft: false,
-            content: NodeContent::File(ManifestRoot { size_bytes, ..ManifestRoot::default() }),
+            content: NodeContent::File(ManifestRoot {
+                size_bytes,
+                ..ManifestRoot::default()
+            }),
         };
-        assert_eq!([5, u64::MAX].map(|size| to_file_attr(&node(size)).size), [5, i64::MAX as u64]);
+        assert_eq!(
+            [5, u64::MAX].map(|size| to_file_attr(&node(size)).size),
+            [5, i64::MAX as u64]
+        );
     }
 }

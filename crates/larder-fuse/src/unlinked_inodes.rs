@@ -25,7 +25,14 @@ impl UnlinkedInodes {
     /// Adds a node that has just lost its last name.
     pub(crate) fn add(&self, stat: FileAttr, now: Timestamp) {
         let mut stats = self.stats.lock();
-        stats.insert(stat.ino.0, FileAttr { nlink: 0, ctime: system_time(now), ..stat });
+        stats.insert(
+            stat.ino.0,
+            FileAttr {
+                nlink: 0,
+                ctime: system_time(now),
+                ..stat
+            },
+        );
         if stats.len() > MAX_INODES {
             stats.pop_first();
         }

@@ -100,7 +100,10 @@ impl View {
         if node.mode & 0o6000 != 0 && !self.may_have_privileges() {
             self.has_privileges.store(true, Ordering::Relaxed);
         }
-        self.owners.apply(FileAttr { ino: INodeNo(inode.0), ..to_file_attr(node) })
+        self.owners.apply(FileAttr {
+            ino: INodeNo(inode.0),
+            ..to_file_attr(node)
+        })
     }
 
     /// Returns the node of `inode` for a request that modifies it. Fails for an inode whose content was
@@ -147,7 +150,8 @@ impl View {
     /// Sets `has_privileges` if a file being opened for writing has capabilities, which its mode does not
     /// reveal.
     pub(crate) fn detect_capabilities(&self, id: NodeId) {
-        let has_capabilities = || privileges::has_capabilities(self.drive.catalog(), id).unwrap_or(true);
+        let has_capabilities =
+            || privileges::has_capabilities(self.drive.catalog(), id).unwrap_or(true);
         if !self.may_have_privileges() && has_capabilities() {
             self.has_privileges.store(true, Ordering::Relaxed);
         }

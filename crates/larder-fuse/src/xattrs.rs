@@ -43,7 +43,11 @@ pub(crate) struct SetxattrArgs {
 fn check_supported(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
     let name = name.as_bytes();
     let is_acl = has_acls && [acl::ACCESS, acl::DEFAULT].contains(&name);
-    if is_acl || NAMESPACES.iter().any(|space| name.len() > space.len() && name.starts_with(space)) {
+    if is_acl
+        || NAMESPACES
+            .iter()
+            .any(|space| name.len() > space.len() && name.starts_with(space))
+    {
         Ok(name)
     } else if NAMESPACES.contains(&name) {
         Err(Errno::EINVAL.into())
@@ -54,11 +58,20 @@ fn check_supported(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
 
 fn check_settable(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
     let name = check_supported(name, has_acls)?;
-    if name.starts_with(VIRTUAL_PREFIX) { Err(Errno::EPERM.into()) } else { Ok(name) }
+    if name.starts_with(VIRTUAL_PREFIX) {
+        Err(Errno::EPERM.into())
+    } else {
+        Ok(name)
+    }
 }
 
 impl View {
-    pub(crate) fn xattr(&self, caller: &CallingProcess, id: u64, name: &OsStr) -> FuseResult<Vec<u8>> {
+    pub(crate) fn xattr(
+        &self,
+        caller: &CallingProcess,
+        id: u64,
+        name: &OsStr,
+    ) -> FuseResult<Vec<u8>> {
         if name == COMMAND_XATTR {
             return self.run_command(caller, id);
         }
@@ -66,20 +79,26 @@ impl View {
         if let Some(virtual_name) = name.strip_prefix(VIRTUAL_PREFIX) {
             return self.virtual_xattr(Inode(id), virtual_name);
         }
-        let value = self.mount.xattr(self.node_id(id)?, name).map_err(errno::from_xattr_error)?;
+        let value = self
+            .mount
+            .xattr(self.node_id(id)?, name)
+            .map_err(errno::from_xattr_error)?;
         if name != acl::ACCESS {
             return Ok(value);
         }
         // Apply the current mode to the stored ACL, because the kernel enforces the ACL that is returned
         // here.
-        Ok(Acl::decode(&value)?.with_mode(self.mount.inode_node(Inode(id))?.mode).encode())
+        Ok(Acl::decode(&value)?
+            .with_mode(self.mount.inode_node(Inode(id))?.mode)
+            .encode())
     }
 
     /// Returns the names, each followed by a NUL, as in listxattr(2).
     pub(crate) fn xattrs(&self, id: u64, is_root: bool) -> FuseResult<Vec<u8>> {
         let names = self.mount.xattrs(self.node_id(id)?)?;
-        let is_shown =
-            |name: &[u8]| check_supported(OsStr::from_bytes(name), self.owners.are_checked()).is_ok();
+        let is_shown = |name: &[u8]| {
+            check_supported(OsStr::from_bytes(name), self.owners.are_checked()).is_ok()
+        };
         let mut listing = Vec::new();
         for name in names.iter().filter(|name| is_shown(name)) {
             if is_root || !name.starts_with(b"trusted.") {
@@ -90,7 +109,12 @@ impl View {
         Ok(listing)
     }
 
-    pub(crate) fn set_xattr(&self, caller: &CallingProcess, id: u64, args: &SetxattrArgs) -> FuseResult<()> {
+    pub(crate) fn set_xattr(
+        &self,
+        caller: &CallingProcess,
+        id: u64,
+        args: &SetxattrArgs,
+    ) -> FuseResult<()> {
         let mode = match args.flags {
             0 => XattrMode::Any,
             libc::XATTR_CREATE => XattrMode::Create,
@@ -105,37 +129,63 @@ impl View {
             return self.set_acl(caller, id, &args.value);
         }
         self.record_xattr(name);
-        let xattr = Xattr { mode, ..Xattr::new(name, &args.value) };
-        let result = self.mount.set_xattr(&caller.actor, self.node_for_write(id)?, xattr);
+        let xattr = Xattr {
+            mode,
+            ..Xattr::new(name, &args.value)
+        };
+        let result = self
+            .mount
+            .set_xattr(&caller.actor, self.node_for_write(id)?, xattr);
         result.map_err(errno::from_xattr_error)
     }
 
     /// Stores a command until its caller reads the response. The command cannot run now, because the kernel
     /// holds the folder's lock during setxattr, and so could not be notified in time of the changes that the
     /// command makes in the folder.
-    fn store_command(&self, caller: &CallingProcess, folder: u64, command: &[u8]) -> FuseResult<()> {
+    fn store_command(
+        &self,
+        caller: &CallingProcess,
+        folder: u64,
+        command: &[u8],
+    ) -> FuseResult<()> {
         let uid = caller.actor.uid;
         let mut commands = self.commands.lock();
         // A user who never reads responses displaces only their own commands once they reach the per-user
         // limit.
-        let own_commands: Vec<(u32, u32)> =
-            commands.range((uid, 0)..=(uid, u32::MAX)).map(|(key, _)| *key).collect();
+        let own_commands: Vec<(u32, u32)> = commands
+            .range((uid, 0)..=(uid, u32::MAX))
+            .map(|(key, _)| *key)
+            .collect();
         if own_commands.len() >= MAX_COMMANDS_PER_USER {
             commands.remove(&own_commands[0]);
         } else if commands.len() >= MAX_COMMANDS {
             commands.pop_first();
         }
-        commands.insert((uid, caller.thread), SentCommand { folder, command: command.to_vec() });
+        commands.insert(
+            (uid, caller.thread),
+            SentCommand {
+                folder,
+                command: command.to_vec(),
+            },
+        );
         Ok(())
     }
 
     /// Runs the command that the caller previously sent to `folder`, and returns its response.
     fn run_command(&self, caller: &CallingProcess, folder: u64) -> FuseResult<Vec<u8>> {
-        let sent = self.commands.lock().remove(&(caller.actor.uid, caller.thread));
+        let sent = self
+            .commands
+            .lock()
+            .remove(&(caller.actor.uid, caller.thread));
         match (self.command, sent) {
             (Some(handler), Some(sent)) if sent.folder == folder => {
                 let may_read = |node: &Node| self.may_read(caller, node);
-                Ok(handler(&self.drive, self.node_for_write(folder)?, &sent.command, &may_read))
+                Ok(handler(
+                    &self.drive,
+                    self.node_for_write(folder)?,
+                    &sent.command,
+                    &may_read,
+                ))
             }
             _ => Err(Errno::ENODATA.into()),
         }
@@ -155,7 +205,11 @@ impl View {
             }
             let stored_acl = self.mount.xattr(node.id, acl::ACCESS);
             let has_no_acl = stored_acl.is_err_and(|error| error.kind() == ErrorKind::NotFound);
-            let granted = if caller.is_in_group(gid) { perm >> 3 } else { perm };
+            let granted = if caller.is_in_group(gid) {
+                perm >> 3
+            } else {
+                perm
+            };
             has_no_acl && granted & permission != 0
         };
         if !has_permission(node, READ) {
@@ -185,11 +239,15 @@ impl View {
             mode &= !SET_GID;
         }
         let actor = &caller.actor;
-        let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
+        let attrs = Attrs {
+            mode: Some(mode),
+            ..Attrs::default()
+        };
         let set_mode = || self.mount.set_attrs(actor, node.id, attrs).map(drop);
         // The order in which the ACL and the mode are set ensures that no user temporarily gains permissions.
         if !acl.is_minimal() {
-            self.mount.set_xattr(actor, node.id, Xattr::new(acl::ACCESS, &acl.encode()))?;
+            self.mount
+                .set_xattr(actor, node.id, Xattr::new(acl::ACCESS, &acl.encode()))?;
             return Ok(set_mode()?);
         }
         set_mode()?;

@@ -52,7 +52,13 @@ impl<S: Sink> BodyWriter<S> {
     /// Creates a writer for `sink` that runs its jobs on `queue`.
     pub fn new(queue: &UserQueue, sink: S) -> Self {
         let sink = SinkState::Idle(Box::new(sink));
-        Self { queue: queue.clone(), batch: Vec::new(), batch_bytes: 0, received_bytes: 0, sink }
+        Self {
+            queue: queue.clone(),
+            batch: Vec::new(),
+            batch_bytes: 0,
+            received_bytes: 0,
+            sink,
+        }
     }
 
     /// Returns the number of bytes received so far.
@@ -96,7 +102,10 @@ impl<S: Sink> BodyWriter<S> {
     /// Same as [`BodyWriter::push`].
     pub async fn finish(mut self) -> Result<ReceivedBody<S>> {
         let sink = self.sink().await?;
-        Ok(ReceivedBody { sink, last_batch: self.batch })
+        Ok(ReceivedBody {
+            sink,
+            last_batch: self.batch,
+        })
     }
 
     async fn sink(&mut self) -> Result<Box<S>> {

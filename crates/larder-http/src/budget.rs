@@ -44,7 +44,11 @@ impl MemoryBudget {
         let bytes = bytes.min(u32::MAX as usize);
         let per_user_bytes = bytes / USER_SHARE_DIVISOR;
         let shared = Arc::new(Semaphore::new(bytes));
-        Self(Arc::new(Shares { per_user_bytes, shared, users: Mutex::default() }))
+        Self(Arc::new(Shares {
+            per_user_bytes,
+            shared,
+            users: Mutex::default(),
+        }))
     }
 
     /// Returns the number of free bytes.
@@ -58,8 +62,18 @@ impl MemoryBudget {
     /// `Unavailable` if the memory does not become available within 30 s.
     pub(crate) async fn reservation(&self, user: &Arc<str>, bytes: usize) -> Result<Reservation> {
         let bytes = bytes.min(self.0.per_user_bytes) as u32;
-        let mut reservation = Reservation { budget: self.clone(), user: user.clone(), permits: None };
-        let user_share = self.0.users.lock().entry(user.clone()).or_insert_with(|| self.new_share()).clone();
+        let mut reservation = Reservation {
+            budget: self.clone(),
+            user: user.clone(),
+            permits: None,
+        };
+        let user_share = self
+            .0
+            .users
+            .lock()
+            .entry(user.clone())
+            .or_insert_with(|| self.new_share())
+            .clone();
         let acquire_permits = async {
             // Acquire from the user's share first, so that a user who has exhausted it does not tie up shared
             // memory while waiting.
@@ -74,7 +88,9 @@ impl MemoryBudget {
                 reservation.permits = Some(permits);
                 Ok(reservation)
             }
-            _ => Err(Error::unavailable("the server does not have enough free memory for this request")),
+            _ => Err(Error::unavailable(
+                "the server does not have enough free memory for this request",
+            )),
         }
     }
 
@@ -92,7 +108,9 @@ impl MemoryBudget {
 impl Reservation {
     /// Returns all but `bytes` to the budget.
     pub fn shrink(&mut self, bytes: usize) {
-        let Some((user_share, shared)) = &mut self.permits else { return };
+        let Some((user_share, shared)) = &mut self.permits else {
+            return;
+        };
         for permit in [user_share, shared] {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
@@ -100,7 +118,10 @@ impl Reservation {
 
     /// Wraps `bytes` in a buffer that keeps the reservation alive until the buffer's last clone is dropped.
     pub fn attach(self: &Arc<Self>, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(ReservedBytes { bytes, _reservation: self.clone() })
+        Bytes::from_owner(ReservedBytes {
+            bytes,
+            _reservation: self.clone(),
+        })
     }
 }
 
@@ -127,7 +148,10 @@ impl Drop for Reservation {
         self.permits = None;
         let mut users = self.budget.0.users.lock();
         // If the map holds the only reference, none of the user's requests is holding or waiting for memory.
-        if users.get(&self.user).is_some_and(|user_share| Arc::strong_count(user_share) == 1) {
+        if users
+            .get(&self.user)
+            .is_some_and(|user_share| Arc::strong_count(user_share) == 1)
+        {
             users.remove(&self.user);
         }
     }

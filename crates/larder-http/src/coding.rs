@@ -40,7 +40,11 @@ impl Coding {
                 _ => {}
             }
         }
-        let (coding, weight) = if zstd >= gzip { (Self::Zstd, zstd) } else { (Self::Gzip, gzip) };
+        let (coding, weight) = if zstd >= gzip {
+            (Self::Zstd, zstd)
+        } else {
+            (Self::Gzip, gzip)
+        };
         (weight > 0.0 && weight >= plain).then_some(coding)
     }
 
@@ -67,9 +71,16 @@ impl Coding {
 /// Splits `gzip;q=0.5` into the name and the weight, which is 1 by default and 0 if it is not a number.
 fn parse_weight(offer: &str) -> (&str, f32) {
     let (name, parameter) = offer.split_once(';').unwrap_or((offer, "q=1"));
-    let weight =
-        parameter.trim().strip_prefix(['q', 'Q']).and_then(|rest| rest.trim_start().strip_prefix('='));
-    (name.trim(), weight.and_then(|weight| weight.trim().parse().ok()).unwrap_or(0.0))
+    let weight = parameter
+        .trim()
+        .strip_prefix(['q', 'Q'])
+        .and_then(|rest| rest.trim_start().strip_prefix('='));
+    (
+        name.trim(),
+        weight
+            .and_then(|weight| weight.trim().parse().ok())
+            .unwrap_or(0.0),
+    )
 }
 
 /// Compresses one stream.
@@ -89,8 +100,11 @@ impl Encoder {
         Ok(Self(match coding {
             Coding::Gzip => Stream::Gzip(GzEncoder::new(Vec::new(), Compression::fast())),
             Coding::Zstd => {
-                let mut encoder = zstd::Encoder::new(Vec::new(), ZSTD_LEVEL).map_err(compression_error)?;
-                encoder.window_log(ZSTD_WINDOW_LOG).map_err(compression_error)?;
+                let mut encoder =
+                    zstd::Encoder::new(Vec::new(), ZSTD_LEVEL).map_err(compression_error)?;
+                encoder
+                    .window_log(ZSTD_WINDOW_LOG)
+                    .map_err(compression_error)?;
                 Stream::Zstd(encoder)
             }
         }))
@@ -146,26 +160,53 @@ mod tests {
     #[test]
     fn picks_the_coding_with_the_highest_weight() {
         assert_eq!(Coding::negotiate(std::iter::empty()), None);
-        for plain in
-            ["", "identity", "deflate, br", "*", "gzip;q=0", "gzip; q=0.0, zstd;q=x", "gzip;q=0.5, identity"]
-        {
+        for plain in [
+            "",
+            "identity",
+            "deflate, br",
+            "*",
+            "gzip;q=0",
+            "gzip; q=0.0, zstd;q=x",
+            "gzip;q=0.5, identity",
+        ] {
             assert_eq!(accepted(plain), None, "{plain}");
         }
-        for gzip in ["gzip", "GZIP", "x-gzip", "deflate, gzip;q=1.0, *;q=0.5", "zstd;q=0.5, gzip ; q = 0.8"] {
+        for gzip in [
+            "gzip",
+            "GZIP",
+            "x-gzip",
+            "deflate, gzip;q=1.0, *;q=0.5",
+            "zstd;q=0.5, gzip ; q = 0.8",
+        ] {
             assert_eq!(accepted(gzip), Some(Coding::Gzip), "{gzip}");
         }
-        for zstd in ["zstd", "gzip, deflate, br, zstd", "gzip;q=0.5,zstd;Q=0.6,identity;q=0.1"] {
+        for zstd in [
+            "zstd",
+            "gzip, deflate, br, zstd",
+            "gzip;q=0.5,zstd;Q=0.6,identity;q=0.1",
+        ] {
             assert_eq!(accepted(zstd), Some(Coding::Zstd), "{zstd}");
         }
     }
 
     #[test]
     fn negotiation_never_panics_or_picks_an_unlisted_coding() {
-        fuzz(&["gzip;q=0.5, identity;q=0.1", "deflate, ZSTD ; Q = 1.0, *;q=0"], |value| {
-            let Some(coding) = Coding::negotiate([value].into_iter()) else { return };
-            let list = value.to_ascii_lowercase();
-            assert!(list.windows(4).any(|name| name == coding.name().as_bytes()), "{coding:?}");
-        });
+        fuzz(
+            &[
+                "gzip;q=0.5, identity;q=0.1",
+                "deflate, ZSTD ; Q = 1.0, *;q=0",
+            ],
+            |value| {
+                let Some(coding) = Coding::negotiate([value].into_iter()) else {
+                    return;
+                };
+                let list = value.to_ascii_lowercase();
+                assert!(
+                    list.windows(4).any(|name| name == coding.name().as_bytes()),
+                    "{coding:?}"
+                );
+            },
+        );
     }
 
     #[test]
@@ -173,10 +214,15 @@ mod tests {
         let body = b"{\"name\":\"beach.jpg\"}".repeat(1000);
         let compressed = Coding::Zstd.compress(&body).expect("there is memory");
         assert!(compressed.len() < body.len() / 10);
-        assert_eq!(zstd::decode_all(&compressed[..]).expect("it is complete"), body);
+        assert_eq!(
+            zstd::decode_all(&compressed[..]).expect("it is complete"),
+            body
+        );
         let compressed = Coding::Gzip.compress(&body).expect("there is memory");
         let mut plain = Vec::new();
-        flate2::read::GzDecoder::new(&compressed[..]).read_to_end(&mut plain).expect("it is complete");
+        flate2::read::GzDecoder::new(&compressed[..])
+            .read_to_end(&mut plain)
+            .expect("it is complete");
         assert_eq!(plain, body);
     }
 }

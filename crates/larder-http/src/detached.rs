@@ -29,7 +29,12 @@ pub(crate) struct DetachedJobPermit {
 impl DetachedJobPermit {
     /// Creates the state for a job of `user` whose client is still connected.
     pub(crate) fn new(pool: FairPool, user: Arc<str>) -> Self {
-        Self { pool, user, resumed: Arc::default(), steps: AtomicUsize::new(0) }
+        Self {
+            pool,
+            user,
+            resumed: Arc::default(),
+            steps: AtomicUsize::new(0),
+        }
     }
 
     /// Returns true if the job may take another step, first pausing for as long as the user has no other job.
@@ -40,7 +45,9 @@ impl DetachedJobPermit {
         if !queue.claim_detached(&self.user, &self.resumed) {
             return false;
         }
-        if self.steps.fetch_add(1, Ordering::Relaxed) < STEPS_BEFORE_PAUSE || !queue.has_one_job(&self.user) {
+        if self.steps.fetch_add(1, Ordering::Relaxed) < STEPS_BEFORE_PAUSE
+            || !queue.has_one_job(&self.user)
+        {
             return true;
         }
         if !queue.begin_pause() {
@@ -58,7 +65,9 @@ impl DetachedJobPermit {
     fn pause(&self) -> bool {
         let has_no_other_job = |queue: &mut Queue| queue.has_one_job(&self.user);
         let mut queue = self.pool.queue.lock();
-        let wait_result = self.resumed.wait_while_for(&mut queue, has_no_other_job, self.pool.max_pause);
+        let wait_result =
+            self.resumed
+                .wait_while_for(&mut queue, has_no_other_job, self.pool.max_pause);
         queue.end_pause();
         !wait_result.timed_out()
     }

@@ -64,10 +64,16 @@ impl<T, E: From<Error>> Future for Job<T, E> {
         let response = match &mut this.state {
             JobState::Running(receiver) => match ready!(Pin::new(receiver).poll(cx)) {
                 Ok(result) => result,
-                Err(_) => Err(Error::internal("the thread that handled this request panicked").into()),
+                Err(_) => {
+                    Err(Error::internal("the thread that handled this request panicked").into())
+                }
             },
-            JobState::Rejected => Err(Error::unavailable("this user has too many queued requests").into()),
-            JobState::Done => Err(Error::internal("the result of this job was already returned").into()),
+            JobState::Rejected => {
+                Err(Error::unavailable("this user has too many queued requests").into())
+            }
+            JobState::Done => {
+                Err(Error::internal("the result of this job was already returned").into())
+            }
         };
         this.state = JobState::Done;
         Poll::Ready(response)
@@ -80,7 +86,10 @@ impl<T, E> Unpin for Job<T, E> {}
 impl<T, E> Drop for Job<T, E> {
     fn drop(&mut self) {
         if let JobState::Running(receiver) = &mut self.state
-            && matches!(receiver.try_recv(), Err(oneshot::error::TryRecvError::Empty))
+            && matches!(
+                receiver.try_recv(),
+                Err(oneshot::error::TryRecvError::Empty)
+            )
         {
             self.stop.set();
             self.queue.remove_canceled();

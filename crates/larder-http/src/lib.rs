@@ -101,15 +101,27 @@ pub struct UserQueue {
 impl FairPool {
     /// Creates a pool that runs up to `slots` jobs at a time and reserves memory for bodies from `budget`.
     pub fn new(slots: usize, budget: MemoryBudget) -> Self {
-        let queue = Arc::new(Mutex::new(Queue::new(slots, slots.div_ceil(USER_SHARE_DIVISOR))));
-        Self { queue, budget, max_pause: MAX_PAUSE }
+        let queue = Arc::new(Mutex::new(Queue::new(
+            slots,
+            slots.div_ceil(USER_SHARE_DIVISOR),
+        )));
+        Self {
+            queue,
+            budget,
+            max_pause: MAX_PAUSE,
+        }
     }
 
     /// Returns a handle for submitting jobs on behalf of `user`. The jobs run in the current tracing span.
     pub fn queue(&self, user: &str) -> UserQueue {
         let user = user.into();
         let account_check = AccountCheck::default();
-        UserQueue { pool: self.clone(), user, account_check, span: Span::current() }
+        UserQueue {
+            pool: self.clone(),
+            user,
+            account_check,
+            span: Span::current(),
+        }
     }
 
     /// Runs `work` on a blocking thread. The caller must have acquired a slot for `user`. Must be called
@@ -141,7 +153,10 @@ impl FairPool {
 impl UserQueue {
     /// Sets the check that verifies that the user and the device still exist.
     pub fn with_account_check(self, account_check: AccountCheck) -> Self {
-        Self { account_check, ..self }
+        Self {
+            account_check,
+            ..self
+        }
     }
 
     /// Checks that the user and the device still exist.
@@ -175,7 +190,10 @@ impl UserQueue {
     /// # Cancel safety
     /// Dropping the future cancels the job. A queued job never starts, and a running job stops at its next
     /// call to [`larder_core::stop::check`].
-    pub async fn call<T, E>(&self, job: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
+    pub async fn call<T, E>(
+        &self,
+        job: impl FnOnce() -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E>
     where
         T: Send + 'static,
         E: From<Error> + Send + 'static,

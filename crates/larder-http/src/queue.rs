@@ -64,8 +64,10 @@ impl Queue {
 
     /// Tries to acquire a slot for `user` without waiting. Returns true on success.
     pub(crate) fn try_acquire(&mut self, user: &Arc<str>) -> bool {
-        let (running, has_waiting) =
-            self.queues.get(user).map_or((0, false), |jobs| (jobs.running, !jobs.waiting.is_empty()));
+        let (running, has_waiting) = self
+            .queues
+            .get(user)
+            .map_or((0, false), |jobs| (jobs.running, !jobs.waiting.is_empty()));
         if self.running >= self.slots || running >= self.slots_per_user || has_waiting {
             return false;
         }
@@ -98,7 +100,9 @@ impl Queue {
     /// holds that right until it finishes. `resumed` identifies the job and is signaled when the user gets
     /// another job.
     pub(crate) fn claim_detached(&mut self, user: &Arc<str>, resumed: &Arc<Condvar>) -> bool {
-        let Some(jobs) = self.queues.get_mut(user) else { return false };
+        let Some(jobs) = self.queues.get_mut(user) else {
+            return false;
+        };
         if let Some(detached) = jobs.detached.upgrade() {
             return Arc::ptr_eq(&detached, resumed);
         }
@@ -108,7 +112,9 @@ impl Queue {
 
     /// Returns true if `user` has at most one running job and no queued jobs.
     pub(crate) fn has_one_job(&self, user: &str) -> bool {
-        self.queues.get(user).is_none_or(|jobs| jobs.running <= 1 && jobs.waiting.is_empty())
+        self.queues
+            .get(user)
+            .is_none_or(|jobs| jobs.running <= 1 && jobs.waiting.is_empty())
     }
 
     /// Releases the slot of a running job that is pausing until [`Queue::end_pause`]. The job still counts
@@ -147,8 +153,14 @@ impl Queue {
         }
         for _ in 0..self.round_robin.len() {
             let user = self.round_robin.pop_front()?;
-            let Some(jobs) = self.queues.get_mut(&user) else { continue };
-            let work = if jobs.running < self.slots_per_user { jobs.waiting.pop_front() } else { None };
+            let Some(jobs) = self.queues.get_mut(&user) else {
+                continue;
+            };
+            let work = if jobs.running < self.slots_per_user {
+                jobs.waiting.pop_front()
+            } else {
+                None
+            };
             if !jobs.waiting.is_empty() {
                 self.round_robin.push_back(user.clone());
             }
@@ -162,9 +174,12 @@ impl Queue {
 
     /// Removes and returns the queued jobs of `user` that were canceled.
     pub(crate) fn take_canceled(&mut self, user: &Arc<str>) -> Vec<Work> {
-        let Some(jobs) = self.queues.get_mut(user) else { return Vec::new() };
-        let (canceled, kept): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut jobs.waiting).into_iter().partition(|waiting| waiting.stop.is_set());
+        let Some(jobs) = self.queues.get_mut(user) else {
+            return Vec::new();
+        };
+        let (canceled, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut jobs.waiting)
+            .into_iter()
+            .partition(|waiting| waiting.stop.is_set());
         jobs.waiting = kept.into();
         if jobs.waiting.is_empty() {
             self.round_robin.retain(|waiting| waiting != user);
@@ -183,12 +198,19 @@ impl Queue {
     #[cfg(test)]
     pub(crate) fn has_paused_job(&self, user: &str) -> bool {
         // `notify_one` returns true only if the job is paused. The woken job then pauses again.
-        let detached = self.queues.get(user).and_then(|jobs| jobs.detached.upgrade());
+        let detached = self
+            .queues
+            .get(user)
+            .and_then(|jobs| jobs.detached.upgrade());
         detached.is_some_and(|detached| detached.notify_one())
     }
 
     fn remove_if_idle(&mut self, user: &Arc<str>) {
-        if self.queues.get(user).is_some_and(|jobs| jobs.running == 0 && jobs.waiting.is_empty()) {
+        if self
+            .queues
+            .get(user)
+            .is_some_and(|jobs| jobs.running == 0 && jobs.waiting.is_empty())
+        {
             self.queues.remove(user);
         }
     }

@@ -26,7 +26,9 @@ pub fn header_for<'a>(headers: &'a HeaderMap, tag: &str) -> Option<&'a str> {
 /// The header is ignored if it is malformed or its unit is not bytes. If overlapping ranges add up to more
 /// than the file's size, the whole file is returned instead. See RFC 9110 § 14.2 and § 17.15.
 pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
-    let Some((unit, range_set)) = header.split_once('=') else { return RequestedRange::Whole };
+    let Some((unit, range_set)) = header.split_once('=') else {
+        return RequestedRange::Whole;
+    };
     if !unit.trim().eq_ignore_ascii_case("bytes") {
         return RequestedRange::Whole;
     }
@@ -36,7 +38,11 @@ pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
     }
     let mut parts = Vec::new();
     let mut has_spec = false;
-    for spec in range_set.split(',').map(str::trim).filter(|spec| !spec.is_empty()) {
+    for spec in range_set
+        .split(',')
+        .map(str::trim)
+        .filter(|spec| !spec.is_empty())
+    {
         has_spec = true;
         match parse_range(spec, size) {
             Some(range) if range.is_empty() => {}
@@ -111,16 +117,25 @@ mod tests {
             ("bytes=-0", None),
         ];
         for (header, want) in cases {
-            let want = want.map_or(RequestedRange::Unsatisfiable, |range| RequestedRange::Parts(vec![range]));
+            let want = want.map_or(RequestedRange::Unsatisfiable, |range| {
+                RequestedRange::Parts(vec![range])
+            });
             assert_eq!(parse(header, 1000, 8), want, "{header}");
         }
     }
 
     #[test]
     fn invalid_range_headers_are_ignored() {
-        for header in
-            ["bytes=", "bytes=a-b", "bytes=5-1", "bytes=1", "items=0-1", "bytes", "bytes=0-1,x", "bytes=+1-2"]
-        {
+        for header in [
+            "bytes=",
+            "bytes=a-b",
+            "bytes=5-1",
+            "bytes=1",
+            "items=0-1",
+            "bytes",
+            "bytes=0-1,x",
+            "bytes=+1-2",
+        ] {
             assert_eq!(parse(header, 1000, 8), RequestedRange::Whole, "{header}");
         }
     }
@@ -130,7 +145,10 @@ mod tests {
         let many = format!("bytes={}", "0-0,".repeat(10_000));
         assert_eq!(parse(&many, 1000, 64), RequestedRange::Unsatisfiable);
         assert_eq!(parse("bytes=0-,0-,0-", 1000, 64), RequestedRange::Whole);
-        assert_eq!(parse("bytes=0-0,-1,2000-", 1000, 64), RequestedRange::Parts(vec![0..1, 999..1000]));
+        assert_eq!(
+            parse("bytes=0-0,-1,2000-", 1000, 64),
+            RequestedRange::Parts(vec![0..1, 999..1000])
+        );
     }
 
     #[test]
@@ -142,8 +160,15 @@ mod tests {
     #[test]
     fn parsing_never_panics_and_ranges_stay_in_bounds() {
         fuzz_text(&["bytes=0-499, 500-,-5", "Bytes = 0-0,-1"], |header| {
-            let RequestedRange::Parts(parts) = parse(header, 1000, 8) else { return };
-            assert!(parts.len() <= 8 && parts.iter().all(|part| part.start < part.end && part.end <= 1000));
+            let RequestedRange::Parts(parts) = parse(header, 1000, 8) else {
+                return;
+            };
+            assert!(
+                parts.len() <= 8
+                    && parts
+                        .iter()
+                        .all(|part| part.start < part.end && part.end <= 1000)
+            );
         });
     }
 }

@@ -13,7 +13,11 @@ type TestResponse = Result<&'static str>;
 
 fn runtime() -> tokio::runtime::Runtime {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(2).enable_time().build().expect("the runtime starts")
+    builder
+        .worker_threads(2)
+        .enable_time()
+        .build()
+        .expect("the runtime starts")
 }
 
 /// Starts a job that signals `started` when it starts, and finishes when the returned sender gets a message.
@@ -37,13 +41,18 @@ fn one_user_cannot_take_all_threads() {
     let _entered = runtime.enter();
     let pool = FairPool::new(8, MemoryBudget::default());
     let (started, starts) = mpsc::channel();
-    let greedy: Vec<_> = (0..20).map(|_| spawn_blocked(&pool.queue("greedy"), &started)).collect();
+    let greedy: Vec<_> = (0..20)
+        .map(|_| spawn_blocked(&pool.queue("greedy"), &started))
+        .collect();
     for _ in 0..2 {
         starts.recv().expect("two of eight threads are free");
     }
     let response: TestResponse = runtime.block_on(pool.queue("modest").call(|| Ok("answered")));
     assert_eq!(response.expect("a thread is free"), "answered");
-    assert!(starts.try_recv().is_err(), "the greedy user got more than a quarter");
+    assert!(
+        starts.try_recv().is_err(),
+        "the greedy user got more than a quarter"
+    );
     for (_, release) in &greedy {
         let _ = release.send(());
     }
@@ -76,7 +85,10 @@ fn free_threads_go_round_robin_to_waiting_users() {
             job.await.expect("the job ran");
         }
     });
-    assert_eq!(order.try_iter().collect::<Vec<_>>(), ["a", "b", "c", "a", "b", "a"]);
+    assert_eq!(
+        order.try_iter().collect::<Vec<_>>(),
+        ["a", "b", "c", "a", "b", "a"]
+    );
 }
 
 #[test]
@@ -106,7 +118,9 @@ fn dropping_a_job_stops_it() {
     assert!(ran.recv().is_err(), "the waiting job is dropped at once");
     drop(endless);
     assert_eq!(stops.recv(), Ok(ErrorKind::Unavailable));
-    runtime.block_on(queue.call::<_, Error>(|| Ok(()))).expect("the thread is free again");
+    runtime
+        .block_on(queue.call::<_, Error>(|| Ok(())))
+        .expect("the thread is free again");
 }
 
 #[test]
@@ -169,7 +183,10 @@ fn abandoned_job_continues_while_its_user_has_another_job() {
     let (steps, ends) = spawn_abandoned(&pool, "a");
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while !pool.queue.lock().has_paused_job("a") {
-        assert!(std::time::Instant::now() < deadline, "the job does not pause");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "the job does not pause"
+        );
         std::thread::yield_now();
     }
     assert_eq!(steps.load(Ordering::Relaxed), STEPS_BEFORE_PAUSE);
@@ -183,7 +200,10 @@ fn abandoned_job_continues_while_its_user_has_another_job() {
 fn abandoned_job_times_out_if_its_user_does_not_return() {
     let runtime = runtime();
     let _entered = runtime.enter();
-    let pool = FairPool { max_pause: Duration::ZERO, ..FairPool::new(8, MemoryBudget::default()) };
+    let pool = FairPool {
+        max_pause: Duration::ZERO,
+        ..FairPool::new(8, MemoryBudget::default())
+    };
     let (steps, ends) = spawn_abandoned(&pool, "a");
     assert!(ends.recv().is_err());
     assert_eq!(steps.load(Ordering::Relaxed), STEPS_BEFORE_PAUSE);
@@ -195,13 +215,21 @@ fn paused_job_releases_its_slot_to_other_users() {
     let _entered = runtime.enter();
     let pool = FairPool::new(1, MemoryBudget::default());
     let (steps, ends) = spawn_abandoned(&pool, "a");
-    runtime.block_on(pool.queue("b").call::<_, Error>(|| Ok(()))).expect("the slot is free");
-    assert_eq!(ends.try_recv(), Err(mpsc::TryRecvError::Empty), "the job is still paused");
+    runtime
+        .block_on(pool.queue("b").call::<_, Error>(|| Ok(())))
+        .expect("the slot is free");
+    assert_eq!(
+        ends.try_recv(),
+        Err(mpsc::TryRecvError::Empty),
+        "the job is still paused"
+    );
     // As many jobs may pause as may run, which is one here.
     let (others, others_end) = spawn_abandoned(&pool, "c");
     assert!(others_end.recv().is_err());
     assert_eq!(others.load(Ordering::Relaxed), STEPS_BEFORE_PAUSE);
-    runtime.block_on(pool.queue("a").call::<_, Error>(|| Ok(()))).expect("the paused job has finished");
+    runtime
+        .block_on(pool.queue("a").call::<_, Error>(|| Ok(())))
+        .expect("the paused job has finished");
     assert!(ends.recv().is_err());
     assert_eq!(steps.load(Ordering::Relaxed), 2 * STEPS_BEFORE_PAUSE);
 }
@@ -211,15 +239,22 @@ fn a_panic_becomes_an_error_and_frees_its_thread() {
     let runtime = runtime();
     let queue = FairPool::new(1, MemoryBudget::default()).queue("a");
     for _ in 0..3 {
-        let failed: TestResponse = runtime.block_on(queue.call(|| panic!("a panic that this test expects")));
-        assert_eq!(failed.map_err(|error| error.kind()), Err(ErrorKind::Internal));
+        let failed: TestResponse =
+            runtime.block_on(queue.call(|| panic!("a panic that this test expects")));
+        assert_eq!(
+            failed.map_err(|error| error.kind()),
+            Err(ErrorKind::Internal)
+        );
     }
     let response: TestResponse = runtime.block_on(queue.call(|| Ok("answered")));
     assert_eq!(response.expect("a thread is free"), "answered");
     // The thread releases its slot after sending the result.
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while !queue.pool.queue.lock().is_idle() {
-        assert!(std::time::Instant::now() < deadline, "a thread was not freed");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "a thread was not freed"
+        );
         std::thread::yield_now();
     }
 }
@@ -232,13 +267,20 @@ fn per_user_queue_is_bounded() {
     let (started, starts) = mpsc::channel();
     let (running, release) = spawn_blocked(&queue, &started);
     starts.recv().expect("the job started");
-    let waiting: Vec<_> = (0..MAX_QUEUED_JOBS).map(|_| queue.spawn::<_, Error>(|| Ok(()))).collect();
+    let waiting: Vec<_> = (0..MAX_QUEUED_JOBS)
+        .map(|_| queue.spawn::<_, Error>(|| Ok(())))
+        .collect();
     let rejected: TestResponse = runtime.block_on(queue.call(|| Ok("answered")));
-    assert_eq!(rejected.map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
+    assert_eq!(
+        rejected.map_err(|error| error.kind()),
+        Err(ErrorKind::Unavailable)
+    );
     drop(waiting);
     let _ = release.send(());
     drop(runtime.block_on(running));
-    runtime.block_on(queue.call::<_, Error>(|| Ok(()))).expect("the queue has room again");
+    runtime
+        .block_on(queue.call::<_, Error>(|| Ok(())))
+        .expect("the queue has room again");
 }
 
 #[test]
@@ -252,8 +294,14 @@ fn one_user_cannot_take_all_memory() {
         let first = greedy.reserve(60).await.expect("memory is free again");
         let mut second = std::pin::pin!(greedy.reserve(60));
         let wait = Duration::from_millis(20);
-        assert!(tokio::time::timeout(wait, second.as_mut()).await.is_err(), "over its quarter");
-        let others = modest.reserve(1000).await.expect("another user has a separate share");
+        assert!(
+            tokio::time::timeout(wait, second.as_mut()).await.is_err(),
+            "over its quarter"
+        );
+        let others = modest
+            .reserve(1000)
+            .await
+            .expect("another user has a separate share");
         assert_eq!(budget.free_bytes(), 400 - 60 - 100);
         drop(first);
         let second = second.await.expect("the first reservation was dropped");
@@ -269,7 +317,9 @@ fn a_response_keeps_its_reservation_until_it_is_sent() {
     let runtime = runtime();
     let budget = MemoryBudget::new(400);
     let queue = FairPool::new(1, budget.clone()).queue("a");
-    let mut reservation = runtime.block_on(queue.reserve(80)).expect("memory is free again");
+    let mut reservation = runtime
+        .block_on(queue.reserve(80))
+        .expect("memory is free again");
     reservation.shrink(30);
     assert_eq!(budget.free_bytes(), 370);
     let reservation = std::sync::Arc::new(reservation);
@@ -284,7 +334,8 @@ fn a_response_keeps_its_reservation_until_it_is_sent() {
 
 #[test]
 fn a_job_runs_in_the_span_of_its_request() {
-    tracing::subscriber::set_global_default(tracing_subscriber::registry()).expect("the only subscriber");
+    tracing::subscriber::set_global_default(tracing_subscriber::registry())
+        .expect("the only subscriber");
     let span = tracing::debug_span!("request");
     let queue = span.in_scope(|| FairPool::new(1, MemoryBudget::default()).queue("a"));
     let current = runtime().block_on(queue.call::<_, Error>(|| Ok(Span::current().id())));
@@ -301,7 +352,9 @@ struct GatedSink {
 impl Sink for GatedSink {
     fn write(&mut self, batch: &[Bytes]) -> Result<()> {
         self.messages.recv().expect("the test is still running");
-        batch.iter().for_each(|bytes| self.written.extend_from_slice(bytes));
+        batch
+            .iter()
+            .for_each(|bytes| self.written.extend_from_slice(bytes));
         Ok(())
     }
 }
@@ -310,16 +363,30 @@ impl Sink for GatedSink {
 fn receives_a_batch_while_writing_the_previous_one() {
     let queue = FairPool::new(1, MemoryBudget::default()).queue("a");
     let (write, messages) = mpsc::channel();
-    let mut writer = BodyWriter::new(&queue, GatedSink { written: Vec::new(), messages });
+    let mut writer = BodyWriter::new(
+        &queue,
+        GatedSink {
+            written: Vec::new(),
+            messages,
+        },
+    );
     let written = runtime().block_on(async move {
         let timeout = Duration::from_secs(30);
-        for bytes in [Bytes::from(vec![1; 1 << 20]), Bytes::from(vec![2; (1 << 20) - 1])] {
+        for bytes in [
+            Bytes::from(vec![1; 1 << 20]),
+            Bytes::from(vec![2; (1 << 20) - 1]),
+        ] {
             let result = tokio::time::timeout(timeout, writer.push(bytes)).await;
-            result.expect("it does not wait for the job").expect("nothing fails");
+            result
+                .expect("it does not wait for the job")
+                .expect("nothing fails");
         }
         write.send(()).expect("the job waits");
         write.send(()).expect("there is another batch");
-        writer.push(Bytes::from_static(b"33")).await.expect("the first batch is written");
+        writer
+            .push(Bytes::from_static(b"33"))
+            .await
+            .expect("the first batch is written");
         assert_eq!(writer.received_bytes(), (2 << 20) + 1);
         write.send(()).expect("there is a last batch");
         let arrived = writer.finish().await.expect("nothing fails");

@@ -66,7 +66,10 @@ impl ZipEntry {
         let start = offset - offset % BLOCK_BYTES;
         let end = start.saturating_add(BLOCK_BYTES).min(self.size_bytes);
         let [low, high] = ((end - start) as u16).to_le_bytes();
-        (vec![u8::from(end == self.size_bytes), low, high, !low, !high], start..end)
+        (
+            vec![u8::from(end == self.size_bytes), low, high, !low, !high],
+            start..end,
+        )
     }
 
     /// Returns true if the sizes are stored in zip64 fields.
@@ -81,15 +84,26 @@ impl ZipEntry {
 
     /// Returns the offset of the next entry, saturating at `u64::MAX`.
     pub fn end_offset(&self) -> u64 {
-        self.content_start().saturating_add(self.encoded_bytes()).saturating_add(self.trailer().len() as u64)
+        self.content_start()
+            .saturating_add(self.encoded_bytes())
+            .saturating_add(self.trailer().len() as u64)
     }
 
     /// Returns the local file header, which precedes the content.
     pub fn header(&self) -> Vec<u8> {
-        let zip64_field =
-            if self.is_large() { zip64(&[self.size_bytes, self.encoded_bytes()]) } else { Vec::new() };
+        let zip64_field = if self.is_large() {
+            zip64(&[self.size_bytes, self.encoded_bytes()])
+        } else {
+            Vec::new()
+        };
         let extra = [self.time_field(), zip64_field].concat();
-        [&b"PK\x03\x04"[..], &self.common_fields(0, &extra), self.path.as_bytes(), &extra].concat()
+        [
+            &b"PK\x03\x04"[..],
+            &self.common_fields(0, &extra),
+            self.path.as_bytes(),
+            &extra,
+        ]
+        .concat()
     }
 
     /// Returns the data descriptor, which follows the content and holds the checksum. It is empty if there is
@@ -101,17 +115,29 @@ impl ZipEntry {
             ZIP64_U32 => sizes.map(u64::to_le_bytes).concat(),
             _ => sizes.map(|size| to_u32_field(size).to_le_bytes()).concat(),
         };
-        [&b"PK\x07\x08"[..], &self.crc.unwrap_or_default().to_le_bytes(), &sizes].concat()
+        [
+            &b"PK\x07\x08"[..],
+            &self.crc.unwrap_or_default().to_le_bytes(),
+            &sizes,
+        ]
+        .concat()
     }
 
     /// Returns the entry's record in the central directory.
     pub fn directory_record(&self) -> Vec<u8> {
-        let mut zip64_field =
-            if self.is_large() { vec![self.size_bytes, self.encoded_bytes()] } else { Vec::new() };
+        let mut zip64_field = if self.is_large() {
+            vec![self.size_bytes, self.encoded_bytes()]
+        } else {
+            Vec::new()
+        };
         if to_u32_field(self.start) == ZIP64_U32 {
             zip64_field.push(self.start);
         }
-        let zip64_field = if zip64_field.is_empty() { Vec::new() } else { zip64(&zip64_field) };
+        let zip64_field = if zip64_field.is_empty() {
+            Vec::new()
+        } else {
+            zip64(&zip64_field)
+        };
         let extra = [self.time_field(), zip64_field].concat();
         [
             &b"PK\x01\x02"[..],
@@ -132,21 +158,40 @@ impl ZipEntry {
         if self.path.ends_with('/') {
             return (0o040_755 << 16) | (1 << 4);
         }
-        (if self.is_executable { 0o100_755 } else { 0o100_644 }) << 16
+        (if self.is_executable {
+            0o100_755
+        } else {
+            0o100_644
+        }) << 16
     }
 
     /// Returns the fields shared by the local header and the central directory record.
     fn common_fields(&self, crc: u32, extra: &[u8]) -> Vec<u8> {
         let encoded = to_u32_field(self.encoded_bytes());
-        let size = if self.is_large() { ZIP64_U32 } else { to_u32_field(self.size_bytes) };
-        let (flags, method) = if size == 0 { (UTF8, STORED) } else { (UTF8 | HAS_DATA_DESCRIPTOR, DEFLATE) };
+        let size = if self.is_large() {
+            ZIP64_U32
+        } else {
+            to_u32_field(self.size_bytes)
+        };
+        let (flags, method) = if size == 0 {
+            (UTF8, STORED)
+        } else {
+            (UTF8 | HAS_DATA_DESCRIPTOR, DEFLATE)
+        };
         let [time, date] = dos_time(self.mtime);
         let lengths = [self.path.len() as u16, extra.len() as u16];
-        let u16_fields = [VERSION, flags, method, time, date].map(u16::to_le_bytes).concat();
+        let u16_fields = [VERSION, flags, method, time, date]
+            .map(u16::to_le_bytes)
+            .concat();
         // The local header also gets the real sizes. The format allows them to be 0 there, but some
         // applications read only that header.
         let u32_fields = [crc, encoded, size].map(u32::to_le_bytes).concat();
-        [u16_fields, u32_fields, lengths.map(u16::to_le_bytes).concat()].concat()
+        [
+            u16_fields,
+            u32_fields,
+            lengths.map(u16::to_le_bytes).concat(),
+        ]
+        .concat()
     }
 
     /// Returns the extended timestamp field, with the modification time in UTC seconds. Every record includes
@@ -179,16 +224,42 @@ pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
         || to_u32_field(directory.start) == ZIP64_U32;
     let zip64_records = if needs_zip64 {
         let versions = [MADE_BY, VERSION].map(u16::to_le_bytes).concat();
-        let numbers = [count, count, size, directory.start].map(u64::to_le_bytes).concat();
-        let record = [&b"PK\x06\x06"[..], &44_u64.to_le_bytes(), &versions, &[0; 8], &numbers].concat();
+        let numbers = [count, count, size, directory.start]
+            .map(u64::to_le_bytes)
+            .concat();
+        let record = [
+            &b"PK\x06\x06"[..],
+            &44_u64.to_le_bytes(),
+            &versions,
+            &[0; 8],
+            &numbers,
+        ]
+        .concat();
         let locator_offset = directory.end.to_le_bytes();
-        [&record[..], b"PK\x06\x07", &[0; 4], &locator_offset, &1_u32.to_le_bytes()].concat()
+        [
+            &record[..],
+            b"PK\x06\x07",
+            &[0; 4],
+            &locator_offset,
+            &1_u32.to_le_bytes(),
+        ]
+        .concat()
     } else {
         Vec::new()
     };
     let counts = [short_count, short_count].map(u16::to_le_bytes).concat();
-    let offsets = [to_u32_field(size), to_u32_field(directory.start)].map(u32::to_le_bytes).concat();
-    [&zip64_records[..], b"PK\x05\x06", &[0; 4], &counts, &offsets, &[0; 2]].concat()
+    let offsets = [to_u32_field(size), to_u32_field(directory.start)]
+        .map(u32::to_le_bytes)
+        .concat();
+    [
+        &zip64_records[..],
+        b"PK\x05\x06",
+        &[0; 4],
+        &counts,
+        &offsets,
+        &[0; 2],
+    ]
+    .concat()
 }
 
 /// Returns the value for a 32-bit field, or the zip64 sentinel if `number` does not fit.
@@ -198,8 +269,16 @@ fn to_u32_field(number: u64) -> u32 {
 
 /// Returns the zip64 extra field, which holds the numbers that are too large for their regular fields.
 fn zip64(numbers: &[u64]) -> Vec<u8> {
-    let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
-    [&1_u16.to_le_bytes()[..], &(bytes.len() as u16).to_le_bytes(), &bytes].concat()
+    let bytes: Vec<u8> = numbers
+        .iter()
+        .flat_map(|number| number.to_le_bytes())
+        .collect();
+    [
+        &1_u16.to_le_bytes()[..],
+        &(bytes.len() as u16).to_le_bytes(),
+        &bytes,
+    ]
+    .concat()
 }
 
 /// Returns the MS-DOS time and date, which have a resolution of two seconds. Times outside the years 1980 to
@@ -207,7 +286,8 @@ fn zip64(numbers: &[u64]) -> Vec<u8> {
 fn dos_time(time: Timestamp) -> [u16; 2] {
     let secs = time.secs().clamp(DOS_FIRST_S, DOS_LAST_S);
     let date = Offset::UTC.to_datetime(jiff::Timestamp::from_second(secs).unwrap_or_default());
-    let clock = ((date.hour() as u16) << 11) | ((date.minute() as u16) << 5) | (date.second() as u16 / 2);
+    let clock =
+        ((date.hour() as u16) << 11) | ((date.minute() as u16) << 5) | (date.second() as u16 / 2);
     let day = ((date.year() as u16 - 1980) << 9) | ((date.month() as u16) << 5) | date.day() as u16;
     [clock, day]
 }

@@ -42,13 +42,15 @@ impl Bucket {
         let cell_bytes = (rate.bytes_per_s() / CELLS_PER_S).max(1);
         let piece_bytes = grant_bytes(rate);
         let slack_bytes = (u128::from(rate.bytes_per_s()) * SLACK.as_millis() / 1000) as u64;
-        let burst_cells = u32::try_from((2 * piece_bytes + slack_bytes) / cell_bytes + 2).unwrap_or(u32::MAX);
+        let burst_cells =
+            u32::try_from((2 * piece_bytes + slack_bytes) / cell_bytes + 2).unwrap_or(u32::MAX);
         let period = Duration::from_nanos(
             (u128::from(cell_bytes) * 1_000_000_000 / u128::from(rate.bytes_per_s())) as u64,
         );
         let burst = NonZeroU32::new(burst_cells).unwrap_or(NonZeroU32::MIN);
-        let quota =
-            Quota::with_period(period).expect("a cell takes at least a nanosecond").allow_burst(burst);
+        let quota = Quota::with_period(period)
+            .expect("a cell takes at least a nanosecond")
+            .allow_burst(burst);
         let clock = ManualClock::at(now);
         let bucket = Self {
             limiter: RateLimiter::direct_with_clock(quota, clock.clone()),
@@ -70,7 +72,9 @@ impl Bucket {
 
     /// Returns the time that an empty bucket takes to fill.
     pub fn fill_time(&self, rate: Rate) -> Duration {
-        Duration::from_secs_f64(self.burst_cells as f64 * self.cell_bytes as f64 / rate.bytes_per_s() as f64)
+        Duration::from_secs_f64(
+            self.burst_cells as f64 * self.cell_bytes as f64 / rate.bytes_per_s() as f64,
+        )
     }
 
     /// Reserves `bytes`, up to the grant size, for the next [`Bucket::spend`]. The reservation persists if
@@ -81,7 +85,10 @@ impl Bucket {
     pub fn reserve(&mut self, bytes: u64, now: Tick) -> Result<(), Tick> {
         self.clock.set(now);
         let bytes = bytes.min(self.grant_bytes);
-        let Some(missing) = bytes.checked_sub(self.reserved_bytes).filter(|missing| *missing > 0) else {
+        let Some(missing) = bytes
+            .checked_sub(self.reserved_bytes)
+            .filter(|missing| *missing > 0)
+        else {
             return Ok(());
         };
         let owed_bytes = self.carry_bytes + missing;

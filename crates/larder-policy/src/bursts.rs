@@ -60,7 +60,9 @@ struct Activity {
 
 impl<K> Default for BurstDetector<K> {
     fn default() -> Self {
-        Self { authors: HashMap::new() }
+        Self {
+            authors: HashMap::new(),
+        }
     }
 }
 
@@ -80,8 +82,10 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
         if self.authors.len() >= MAX_AUTHORS && !self.authors.contains_key(&author) {
             self.forget_least_suspicious();
         }
-        let activity =
-            self.authors.entry(author).or_insert_with(|| Activity { run_start: at, ..Activity::default() });
+        let activity = self.authors.entry(author).or_insert_with(|| Activity {
+            run_start: at,
+            ..Activity::default()
+        });
         if now.since(activity.last_change) > MAX_PAUSE {
             activity.run_start = at;
         }
@@ -91,7 +95,9 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
         }
         if activity.empty_at <= now {
             activity.empty_at = now;
-            activity.burst_start = activity.run_start.max(Timestamp(at.0.saturating_sub(MAX_LEAD_NS)));
+            activity.burst_start = activity
+                .run_start
+                .max(Timestamp(at.0.saturating_sub(MAX_LEAD_NS)));
             activity.is_reported = false;
             activity.counted.clear();
         }
@@ -108,7 +114,10 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
     }
 
     fn forget_least_suspicious(&mut self) {
-        let least = self.authors.iter().min_by_key(|(_, activity)| (activity.empty_at, activity.last_change));
+        let least = self
+            .authors
+            .iter()
+            .min_by_key(|(_, activity)| (activity.empty_at, activity.last_change));
         if let Some(author) = least.map(|(author, _)| author.clone()) {
             self.authors.remove(&author);
         }
@@ -124,7 +133,10 @@ impl Activity {
             self.counted.pop_front();
         }
         self.counted.push_back(file);
-        self.empty_at = self.empty_at.after(DRAIN_TIME).min(now.after(FULL_LEVEL + DRAIN_TIME));
+        self.empty_at = self
+            .empty_at
+            .after(DRAIN_TIME)
+            .min(now.after(FULL_LEVEL + DRAIN_TIME));
     }
 }
 
@@ -144,7 +156,9 @@ mod tests {
     impl Fixture {
         fn commit(&mut self, author: usize, lost_files: &[NodeId]) {
             let at = Timestamp::new(self.now_s, 0);
-            let report = self.detector.record(author, lost_files, at, Tick(at.0 as u64));
+            let report = self
+                .detector
+                .record(author, lost_files, at, Tick(at.0 as u64));
             self.reports.extend(report.map(Timestamp::secs));
         }
 

@@ -56,7 +56,11 @@ impl Debouncer {
             self.differs_since = None;
             return None;
         }
-        let delay = if applies { self.begin_delay } else { self.end_delay };
+        let delay = if applies {
+            self.begin_delay
+        } else {
+            self.end_delay
+        };
         if now.since(*self.differs_since.get_or_insert(now)) < delay {
             return None;
         }
@@ -66,9 +70,14 @@ impl Debouncer {
             self.ended_at = Some(now);
             return Some(Transition::Ended);
         }
-        let has_returned = self.ended_at.is_some_and(|ended_at| now.since(ended_at) < RESET_AFTER);
-        self.end_delay =
-            if has_returned { MAX_END_DELAY.min(self.end_delay * END_DELAY_FACTOR) } else { MIN_END_DELAY };
+        let has_returned = self
+            .ended_at
+            .is_some_and(|ended_at| now.since(ended_at) < RESET_AFTER);
+        self.end_delay = if has_returned {
+            MAX_END_DELAY.min(self.end_delay * END_DELAY_FACTOR)
+        } else {
+            MIN_END_DELAY
+        };
         Some(Transition::Began)
     }
 }
@@ -86,7 +95,11 @@ mod tests {
         let mut announced = Vec::new();
         for minute in 0..3 * DAY {
             let now = Tick(0).after(Duration::from_secs(minute * 60));
-            announced.extend(debouncer.observe(applies(minute), now).map(|change| (minute, change)));
+            announced.extend(
+                debouncer
+                    .observe(applies(minute), now)
+                    .map(|change| (minute, change)),
+            );
         }
         announced
     }
@@ -94,13 +107,17 @@ mod tests {
     #[test]
     fn only_lasting_changes_are_announced() {
         assert_eq!(announcements(|minute| minute == 3), []);
-        assert_eq!(announcements(|minute| minute < 30 && minute != 20), [(1, Began), (35, Ended)]);
+        assert_eq!(
+            announcements(|minute| minute < 30 && minute != 20),
+            [(1, Began), (35, Ended)]
+        );
     }
 
     #[test]
     fn a_flapping_warning_causes_few_messages_and_ends_eventually() {
         for period in 2..200 {
-            let announced = announcements(|minute| minute < 2 * DAY && (minute / period).is_multiple_of(2));
+            let announced =
+                announcements(|minute| minute < 2 * DAY && (minute / period).is_multiple_of(2));
             assert!(announced.len() <= 8, "{period}: {announced:?}");
             assert_eq!(announced.last().map(|(_, change)| *change), Some(Ended));
         }
@@ -109,8 +126,11 @@ mod tests {
     #[test]
     fn the_delay_is_reset_after_a_quiet_day() {
         let starts = [0, 60, 2 * DAY];
-        let announced =
-            announcements(|minute| starts.iter().any(|start| (*start..start + 10).contains(&minute)));
+        let announced = announcements(|minute| {
+            starts
+                .iter()
+                .any(|start| (*start..start + 10).contains(&minute))
+        });
         let minutes: Vec<u64> = announced.iter().map(|(minute, _)| *minute).collect();
         assert_eq!(minutes, [1, 15, 61, 90, 2 * DAY + 1, 2 * DAY + 15]);
     }

@@ -8,8 +8,14 @@ use std::time::Duration;
 /// The maximum duration: ten years.
 pub const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-const UNITS: [(&str, u64); 6] =
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000), ("w", 604_800_000)];
+const UNITS: [(&str, u64); 6] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+    ("w", 604_800_000),
+];
 
 const EXPECTED: &str = "expected a time such as 90s, 2h, 1h30m or 7d";
 
@@ -25,9 +31,13 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
     }
     let mut total_ms: u64 = 0;
     while !rest.is_empty() {
-        let digits = rest.find(|character: char| !character.is_ascii_digit()).unwrap_or(rest.len());
+        let digits = rest
+            .find(|character: char| !character.is_ascii_digit())
+            .unwrap_or(rest.len());
         let (number, tail) = rest.split_at(digits);
-        let unit_len = tail.find(|character: char| character.is_ascii_digit()).unwrap_or(tail.len());
+        let unit_len = tail
+            .find(|character: char| character.is_ascii_digit())
+            .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_len);
         if number.is_empty() {
             return Err(invalid(unit, &format!("is not a whole number; {EXPECTED}")));
@@ -39,7 +49,10 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
             };
             return Err(invalid(word, &format!("{why}; {EXPECTED}")));
         };
-        let part_ms = number.parse().ok().and_then(|number: u64| number.checked_mul(*unit_ms));
+        let part_ms = number
+            .parse()
+            .ok()
+            .and_then(|number: u64| number.checked_mul(*unit_ms));
         let sum_ms = part_ms.and_then(|part_ms| total_ms.checked_add(part_ms));
         total_ms = sum_ms
             .filter(|sum_ms| u128::from(*sum_ms) <= MAX_DURATION.as_millis())
@@ -65,7 +78,11 @@ mod tests {
             ("250ms", 250),
             ("1w1d", 691_200_000),
         ] {
-            assert_eq!(parse_duration(text).expect(text), Duration::from_millis(ms), "{text}");
+            assert_eq!(
+                parse_duration(text).expect(text),
+                Duration::from_millis(ms),
+                "{text}"
+            );
         }
     }
 
@@ -78,7 +95,10 @@ mod tests {
             ("90", "\"90\" at character 1 has no unit"),
             ("1.5h", "\".\" at character 2 is not a unit"),
             ("-2h", "\"-\" at character 1 is not a whole number"),
-            ("2h99999999999w", "\"99999999999\" at character 3 is too long"),
+            (
+                "2h99999999999w",
+                "\"99999999999\" at character 3 is too long",
+            ),
             ("0s", "is zero"),
         ] {
             let error = parse_duration(text).expect_err(text).to_string();

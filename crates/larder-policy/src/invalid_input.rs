@@ -18,6 +18,8 @@ impl Input<'_> {
         let Self { kind, text } = self;
         let offset = word.as_ptr() as usize - text.as_ptr() as usize;
         let character = text[..offset].chars().count() + 1;
-        Error::invalid(format!("invalid {kind} {text:?}: {word:?} at character {character} {reason}"))
+        Error::invalid(format!(
+            "invalid {kind} {text:?}: {word:?} at character {character} {reason}"
+        ))
     }
 }

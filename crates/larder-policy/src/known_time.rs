@@ -20,7 +20,11 @@ const BOOT_WINDOW_NS: i64 = 2 * HOUR_NS;
 /// clock expires at most the older half of the retained data. If `retention_ns` is 0, the global limit
 /// applies.
 pub fn max_jump_ns(retention_ns: i64) -> i64 {
-    if retention_ns == 0 { MAX_JUMP_NS } else { (retention_ns / 2).min(MAX_JUMP_NS) }
+    if retention_ns == 0 {
+        MAX_JUMP_NS
+    } else {
+        (retention_ns / 2).min(MAX_JUMP_NS)
+    }
 }
 
 /// A lower bound on the real time. A misconfigured wall clock can move it only by a limited amount.
@@ -37,12 +41,18 @@ pub struct KnownTime {
 impl KnownTime {
     /// Creates a known time from a value recorded before this boot.
     pub fn new(at: Timestamp) -> Self {
-        Self { at, uptime_ns: None, jumped_ns: 0 }
+        Self {
+            at,
+            uptime_ns: None,
+            jumped_ns: 0,
+        }
     }
 
     /// Returns the known time, advanced by uptime only.
     pub fn advanced_by_uptime(&self, uptime_ns: i64) -> Timestamp {
-        let elapsed_ns = self.uptime_ns.map_or(0, |last_ns| uptime_ns.saturating_sub(last_ns).max(0));
+        let elapsed_ns = self
+            .uptime_ns
+            .map_or(0, |last_ns| uptime_ns.saturating_sub(last_ns).max(0));
         Timestamp(self.at.0.saturating_add(elapsed_ns))
     }
 
@@ -78,12 +88,22 @@ mod tests {
         let booted = || KnownTime::new(Timestamp(10 * DAY_NS));
         // The wall clock is one day ahead, slightly behind, far behind, and too far ahead to be accepted.
         for (now, known, ahead) in [(11, 11, 0), (9, 10, 0), (-400, 10, 0), (410, 10, 400)] {
-            assert_eq!(advance(&mut booted(), now * DAY_NS, 0), (known * DAY_NS, ahead * DAY_NS));
+            assert_eq!(
+                advance(&mut booted(), now * DAY_NS, 0),
+                (known * DAY_NS, ahead * DAY_NS)
+            );
         }
-        let running = || KnownTime { uptime_ns: Some(0), ..booted() };
+        let running = || KnownTime {
+            uptime_ns: Some(0),
+            ..booted()
+        };
         let later = (10 * DAY_NS + HOUR_NS, 400 * DAY_NS - HOUR_NS);
         assert_eq!(advance(&mut running(), 410 * DAY_NS, HOUR_NS), later);
-        assert_eq!(advance(&mut running(), 40 * DAY_NS, 30 * DAY_NS), (40 * DAY_NS, 0), "uptime confirms it");
+        assert_eq!(
+            advance(&mut running(), 40 * DAY_NS, 30 * DAY_NS),
+            (40 * DAY_NS, 0),
+            "uptime confirms it"
+        );
     }
 
     #[test]
@@ -96,7 +116,10 @@ mod tests {
         assert_eq!(advance(known_time, 0, 0), (2 * DAY_NS, 0));
         assert_eq!(advance(known_time, 3 * DAY_NS, 0), (2 * DAY_NS, DAY_NS));
         assert_eq!(advance(known_time, 3 * DAY_NS, DAY_NS), (3 * DAY_NS, 0));
-        assert_eq!(advance(known_time, 5 * DAY_NS, 2 * DAY_NS), (4 * DAY_NS, DAY_NS));
+        assert_eq!(
+            advance(known_time, 5 * DAY_NS, 2 * DAY_NS),
+            (4 * DAY_NS, DAY_NS)
+        );
     }
 
     #[test]
@@ -104,11 +127,19 @@ mod tests {
         // The drive is opened for the first time five days after the boot.
         let known = &mut KnownTime::new(Timestamp(0));
         assert_eq!(advance(known, DAY_NS, 5 * DAY_NS), (DAY_NS, 0));
-        assert_eq!(advance(known, 3 * DAY_NS, 6 * DAY_NS), (2 * DAY_NS, DAY_NS), "the machine was running");
+        assert_eq!(
+            advance(known, 3 * DAY_NS, 6 * DAY_NS),
+            (2 * DAY_NS, DAY_NS),
+            "the machine was running"
+        );
         // The clock is set from the network after boot.
         let known = &mut KnownTime::new(Timestamp(0));
         assert_eq!(advance(known, 0, 0), (0, 0));
         assert_eq!(advance(known, DAY_NS, BOOT_WINDOW_NS - 1), (DAY_NS, 0));
-        assert_eq!(advance(known, 2 * DAY_NS, BOOT_WINDOW_NS), (DAY_NS + 1, DAY_NS - 1), "too late");
+        assert_eq!(
+            advance(known, 2 * DAY_NS, BOOT_WINDOW_NS),
+            (DAY_NS + 1, DAY_NS - 1),
+            "too late"
+        );
     }
 }

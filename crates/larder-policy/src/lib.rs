@@ -67,5 +67,6 @@ pub use server_outage::{ReadWait, ServerOutage};
 pub use tick::Tick;
 pub use timetable::{Direction, Timetable, WeekMinute};
 pub use transfer::{
-    Amount, FileTransfer, TransferMeter, TransferProgress, TransferScope, TransferSource, TransferState,
+    Amount, FileTransfer, TransferMeter, TransferProgress, TransferScope, TransferSource,
+    TransferState,
 };

@@ -30,11 +30,12 @@ impl NetworkMode {
     /// the response.
     pub fn rejection(self, can_wait: bool) -> Option<Error> {
         match self {
-            NetworkMode::Offline => {
-                Some(Error::unavailable("this mount is set to offline: run `larder limit --online`"))
-            }
+            NetworkMode::Offline => Some(Error::unavailable(
+                "this mount is set to offline: run `larder limit --online`",
+            )),
             NetworkMode::Metered if can_wait => {
-                let message = "the network is metered: changes are sent after `larder limit --online`";
+                let message =
+                    "the network is metered: changes are sent after `larder limit --online`";
                 Some(Error::unavailable(message))
             }
             NetworkMode::Online | NetworkMode::Metered => None,

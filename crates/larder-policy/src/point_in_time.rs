@@ -4,7 +4,13 @@ use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use larder_core::{Error, Result, SECOND_NS, Timestamp};
 
-const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800)];
+const UNITS: [(&str, i64); 5] = [
+    ("s", 1),
+    ("m", 60),
+    ("h", 3600),
+    ("d", 86_400),
+    ("w", 604_800),
+];
 
 /// Parses a point in time, in one of these forms. Local times are in `zone`.
 ///
@@ -30,7 +36,8 @@ pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp> {
 /// valid time, so that a name such as `anna@work` is left alone.
 pub fn split_project(name: &str) -> Option<(&str, &str)> {
     let (project, time) = name.rsplit_once('@')?;
-    (!project.is_empty() && parse(time, Timestamp(0), &TimeZone::UTC).is_ok()).then_some((project, time))
+    (!project.is_empty() && parse(time, Timestamp(0), &TimeZone::UTC).is_ok())
+        .then_some((project, time))
 }
 
 /// Parses a duration such as `2h` into nanoseconds. Returns `None` for any other text.
@@ -46,14 +53,21 @@ pub fn parse_absolute(text: &str, zone: &TimeZone) -> Option<Timestamp> {
     let text = text.trim();
     let at = match text.parse::<jiff::Timestamp>() {
         Ok(at) => at,
-        Err(_) => text.parse::<DateTime>().ok()?.to_zoned_datetime(zone.clone()).ok()?.timestamp(),
+        Err(_) => text
+            .parse::<DateTime>()
+            .ok()?
+            .to_zoned_datetime(zone.clone())
+            .ok()?
+            .timestamp(),
     };
     i64::try_from(at.as_nanosecond()).ok().map(Timestamp)
 }
 
 /// Parses `today`, `yesterday` or a time of day. Returns `None` for any other text.
 fn parse_recent(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-    let now = jiff::Timestamp::from_nanosecond(now.0.into()).ok()?.to_zoned_datetime(zone.clone());
+    let now = jiff::Timestamp::from_nanosecond(now.0.into())
+        .ok()?
+        .to_zoned_datetime(zone.clone());
     let today = now.date();
     let yesterday = today.yesterday().ok()?;
     let (date, time) = match text.trim() {
@@ -66,8 +80,13 @@ fn parse_recent(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp
             (if time <= now.time() { today } else { yesterday }, time)
         }
     };
-    let at = date.to_datetime(time).to_zoned_datetime(zone.clone()).ok()?;
-    i64::try_from(at.timestamp().as_nanosecond()).ok().map(Timestamp)
+    let at = date
+        .to_datetime(time)
+        .to_zoned_datetime(zone.clone())
+        .ok()?;
+    i64::try_from(at.timestamp().as_nanosecond())
+        .ok()
+        .map(Timestamp)
 }
 
 #[cfg(test)]
@@ -91,18 +110,41 @@ mod tests {
 
     #[test]
     fn only_a_valid_time_is_split_off_a_project_name() {
-        assert_eq!(split_project("home@2026-12-20T18:00"), Some(("home", "2026-12-20T18:00")));
-        assert_eq!(split_project("anna@work@yesterday"), Some(("anna@work", "yesterday")));
-        for name in ["home", "home@", "@yesterday", "anna@work", "taxes@2025", "team@10"] {
+        assert_eq!(
+            split_project("home@2026-12-20T18:00"),
+            Some(("home", "2026-12-20T18:00"))
+        );
+        assert_eq!(
+            split_project("anna@work@yesterday"),
+            Some(("anna@work", "yesterday"))
+        );
+        for name in [
+            "home",
+            "home@",
+            "@yesterday",
+            "anna@work",
+            "taxes@2025",
+            "team@10",
+        ] {
             assert_eq!(split_project(name), None, "{name}");
         }
     }
 
     #[test]
     fn fuzzed_names_never_panic() {
-        fuzz_text(&["a@2026-11-20T19:00:00.5+01:00", "a@yesterday", "a@14:00", "a@90m"], |text| {
-            let Some((project, time)) = split_project(text) else { return };
-            assert_eq!(format!("{project}@{time}"), text);
-        });
+        fuzz_text(
+            &[
+                "a@2026-11-20T19:00:00.5+01:00",
+                "a@yesterday",
+                "a@14:00",
+                "a@90m",
+            ],
+            |text| {
+                let Some((project, time)) = split_project(text) else {
+                    return;
+                };
+                assert_eq!(format!("{project}@{time}"), text);
+            },
+        );
     }
 }

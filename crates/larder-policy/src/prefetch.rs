@@ -29,7 +29,11 @@ impl ReadAhead {
     /// one has been read.
     pub fn read(&mut self, range: &Range<u64>, size_bytes: u64) -> Option<Range<u64>> {
         if range.start.abs_diff(self.read_end) > SLACK_BYTES {
-            *self = Self { read_end: range.end, sequential_bytes: 0, requested_end: range.end };
+            *self = Self {
+                read_end: range.end,
+                sequential_bytes: 0,
+                requested_end: range.end,
+            };
             return None;
         }
         self.sequential_bytes += range.end.saturating_sub(self.read_end);
@@ -58,10 +62,16 @@ mod tests {
         let mut requested = 0;
         for offset in (0..SIZE).step_by(STEP as usize) {
             if offset > 2 << 20 {
-                assert!(requested >= (offset + STEP).min(SIZE), "offset {offset} was not prefetched");
+                assert!(
+                    requested >= (offset + STEP).min(SIZE),
+                    "offset {offset} was not prefetched"
+                );
             }
             if let Some(range) = ahead.read(&(offset..offset + STEP), SIZE) {
-                assert!(range.start >= requested && range.end <= SIZE, "{range:?} after {requested}");
+                assert!(
+                    range.start >= requested && range.end <= SIZE,
+                    "{range:?} after {requested}"
+                );
                 assert!(range.end <= offset + STEP + MAX_WINDOW_BYTES);
                 requested = range.end;
             }
@@ -95,6 +105,11 @@ mod tests {
     fn reads_slightly_out_of_order_count_as_sequential() {
         let mut ahead = ReadAhead::default();
         let offsets = (0..64u64).map(|i| (i ^ 1) * STEP);
-        assert!(offsets.filter_map(|offset| ahead.read(&(offset..offset + STEP), SIZE)).count() > 2);
+        assert!(
+            offsets
+                .filter_map(|offset| ahead.read(&(offset..offset + STEP), SIZE))
+                .count()
+                > 2
+        );
     }
 }

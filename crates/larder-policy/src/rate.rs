@@ -73,19 +73,26 @@ fn amount(input: Input<'_>, words: &str, hint: &str) -> Result<f64> {
         let Input { kind, text } = input;
         return Err(Error::invalid(format!("invalid {kind} {text:?}: {hint}")));
     }
-    let end =
-        words.find(|character: char| !character.is_ascii_digit() && character != '.').unwrap_or(words.len());
+    let end = words
+        .find(|character: char| !character.is_ascii_digit() && character != '.')
+        .unwrap_or(words.len());
     let number = &words[..end];
     let unit = words[end..].trim();
     if number.is_empty() {
         return Err(invalid(words, "does not start with a number"));
     }
-    let amount: f64 = number.parse().map_err(|_| invalid(number, "is not a number"))?;
+    let amount: f64 = number
+        .parse()
+        .map_err(|_| invalid(number, "is not a number"))?;
     if unit.is_empty() {
         return Err(invalid(number, "has no unit"));
     }
-    let matching_unit = UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name));
-    matching_unit.map(|(_, factor)| amount * factor).ok_or_else(|| invalid(unit, "is not a unit"))
+    let matching_unit = UNITS
+        .iter()
+        .find(|(name, _)| unit.eq_ignore_ascii_case(name));
+    matching_unit
+        .map(|(_, factor)| amount * factor)
+        .ok_or_else(|| invalid(unit, "is not a unit"))
 }
 
 /// Parses a size such as `10GiB` or `500 MB` and returns it in bytes.
@@ -113,9 +120,13 @@ impl FromStr for Rate {
         let hint = "expected a rate such as 2MiB/s or 500KiB/s, or off";
         let input = Input { kind: "rate", text };
         let words = text.trim();
-        let has_suffix = |end: &str| words.len() > end.len() && words.to_ascii_lowercase().ends_with(end);
-        let amount_text =
-            if has_suffix("/s") || has_suffix("ps") { words[..words.len() - 2].trim() } else { words };
+        let has_suffix =
+            |end: &str| words.len() > end.len() && words.to_ascii_lowercase().ends_with(end);
+        let amount_text = if has_suffix("/s") || has_suffix("ps") {
+            words[..words.len() - 2].trim()
+        } else {
+            words
+        };
         let bytes_per_s = amount(input, amount_text, hint)?;
         if !(MIN_RATE_BYTES_PER_S as f64..=MAX_RATE_BYTES_PER_S as f64).contains(&bytes_per_s) {
             let why = format!("is not between 1KiB/s and 100GiB/s; {hint}");
@@ -129,7 +140,10 @@ impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = self.bytes_per_s();
         let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-        match units.iter().find(|(_, size)| bytes >= *size && bytes.is_multiple_of(*size)) {
+        match units
+            .iter()
+            .find(|(_, size)| bytes >= *size && bytes.is_multiple_of(*size))
+        {
             Some((unit, size)) => write!(f, "{}{unit}/s", bytes / size),
             None => write!(f, "{bytes}B/s"),
         }
@@ -152,14 +166,28 @@ mod tests {
             ("2M", 2 << 20),
             ("512k", 512 << 10),
         ] {
-            assert_eq!(text.parse::<Rate>().expect(text).bytes_per_s(), bytes, "{text}");
+            assert_eq!(
+                text.parse::<Rate>().expect(text).bytes_per_s(),
+                bytes,
+                "{text}"
+            );
         }
         assert_eq!(Rate::parse_limit("off").expect("the limit is valid"), None);
     }
 
     #[test]
     fn rate_errors_include_an_example() {
-        for text in ["", "fast", "2", "MiB/s", "-1MiB/s", "1B/s", "nanKiB/s", "1e300GiB/s", "infMiB/s"] {
+        for text in [
+            "",
+            "fast",
+            "2",
+            "MiB/s",
+            "-1MiB/s",
+            "1B/s",
+            "nanKiB/s",
+            "1e300GiB/s",
+            "infMiB/s",
+        ] {
             let error = text.parse::<Rate>().expect_err(text).to_string();
             assert!(error.contains("expected a rate such as 2MiB/s"), "{error}");
         }
@@ -169,7 +197,10 @@ mod tests {
     fn errors_point_at_the_invalid_word() {
         for (text, what) in [
             ("2 MiBs", "\"MiBs\" at character 3 is not a unit"),
-            (" fast", "\"fast\" at character 2 does not start with a number"),
+            (
+                " fast",
+                "\"fast\" at character 2 does not start with a number",
+            ),
             ("1.2.3MiB/s", "\"1.2.3\" at character 1 is not a number"),
             ("17", "\"17\" at character 1 has no unit"),
             ("1B/s", "\"1B/s\" at character 1 is not between"),
@@ -178,17 +209,28 @@ mod tests {
             let error = text.parse::<Rate>().expect_err(text).to_string();
             assert!(error.contains(what), "{error}");
         }
-        let error = parse_size("10 GiBi").expect_err("the unit is invalid").to_string();
-        assert!(error.contains("\"GiBi\" at character 4 is not a unit"), "{error}");
+        let error = parse_size("10 GiBi")
+            .expect_err("the unit is invalid")
+            .to_string();
+        assert!(
+            error.contains("\"GiBi\" at character 4 is not a unit"),
+            "{error}"
+        );
     }
 
     #[test]
     fn parses_common_size_notations() {
-        for (text, bytes) in [("500MiB", 500 << 20), (" 1.5 gb", 1_500_000_000), ("2TiB", 2 << 40), ("9B", 9)]
-        {
+        for (text, bytes) in [
+            ("500MiB", 500 << 20),
+            (" 1.5 gb", 1_500_000_000),
+            ("2TiB", 2 << 40),
+            ("9B", 9),
+        ] {
             assert_eq!(parse_size(text).expect(text), bytes, "{text}");
         }
-        for text in ["", "much", "7", "-1MiB", "8Mbit", "1MiB/s", "nanKiB", "1e300GiB"] {
+        for text in [
+            "", "much", "7", "-1MiB", "8Mbit", "1MiB/s", "nanKiB", "1e300GiB",
+        ] {
             let error = parse_size(text).expect_err(text).to_string();
             assert!(error.contains("expected a size such as 500MiB"), "{error}");
         }
@@ -198,7 +240,10 @@ mod tests {
     fn formatted_rates_round_trip() {
         for bytes in [1024, 500 << 10, 2 << 20, 1_500_000, 3 << 30] {
             let rate = Rate::new(bytes);
-            assert_eq!(rate.to_string().parse::<Rate>().expect("the rate is valid"), rate);
+            assert_eq!(
+                rate.to_string().parse::<Rate>().expect("the rate is valid"),
+                rate
+            );
         }
     }
 }

@@ -128,13 +128,16 @@ impl Throttle {
     pub fn add_level(&mut self, parent: LimitLevel, limit: Option<Rate>, now: Tick) -> LimitLevel {
         let level = LimitLevel(self.next_level);
         self.next_level += 1;
-        self.levels.insert(level, Node::new(Some(parent), limit, now));
+        self.levels
+            .insert(level, Node::new(Some(parent), limit, now));
         level
     }
 
     /// Removes a level that has no levels below it, and cancels its requests.
     pub fn remove_level(&mut self, level: LimitLevel) {
-        let Some(node) = self.levels.get(&level) else { return };
+        let Some(node) = self.levels.get(&level) else {
+            return;
+        };
         let queued: Vec<Ticket> = node.queues.iter().flatten().copied().collect();
         queued.into_iter().for_each(|ticket| self.cancel(ticket));
         self.levels.remove(&level);
@@ -142,7 +145,11 @@ impl Throttle {
 
     /// Returns the rate of a level.
     pub fn limit(&self, level: LimitLevel) -> Option<Rate> {
-        self.levels.get(&level)?.limit.as_ref().map(|(rate, _)| *rate)
+        self.levels
+            .get(&level)?
+            .limit
+            .as_ref()
+            .map(|(rate, _)| *rate)
     }
 
     /// Changes the rate of a level from `now` on. The new bucket starts empty, so a change never
@@ -157,7 +164,13 @@ impl Throttle {
 
     /// Queues a request from a stream at `level` to transfer `bytes`. Grants are limited in size, so the
     /// stream may be granted fewer bytes.
-    pub fn request(&mut self, level: LimitLevel, class: StreamClass, bytes: u64, now: Tick) -> Ticket {
+    pub fn request(
+        &mut self,
+        level: LimitLevel,
+        class: StreamClass,
+        bytes: u64,
+        now: Tick,
+    ) -> Ticket {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         self.requests.insert(ticket, (level, bytes.max(1)));
@@ -183,9 +196,13 @@ impl Throttle {
     /// Cancels a request: removes it from its queue, and from the request counts of its level and that
     /// level's ancestors.
     pub fn cancel(&mut self, ticket: Ticket) {
-        let Some((level, _)) = self.requests.remove(&ticket) else { return };
+        let Some((level, _)) = self.requests.remove(&ticket) else {
+            return;
+        };
         if let Some(node) = self.levels.get_mut(&level) {
-            node.queues.iter_mut().for_each(|queue| queue.retain(|queued| *queued != ticket));
+            node.queues
+                .iter_mut()
+                .for_each(|queue| queue.retain(|queued| *queued != ticket));
             if node.queues.iter().all(VecDeque::is_empty) {
                 self.busy_levels.retain(|other| *other != level);
             }
@@ -207,9 +224,19 @@ impl Throttle {
         // Levels with too few tokens for an earlier request. Later, smaller requests must not overtake it.
         let mut exhausted: Vec<LimitLevel> = Vec::new();
         let mut earliest: Option<Tick> = None;
-        for class in if is_bulk_turn { [classes[1], classes[0]] } else { classes } {
-            let has_requests = |level: &&LimitLevel| !self.levels[*level].queues[class as usize].is_empty();
-            let mut levels: Vec<LimitLevel> = self.busy_levels.iter().filter(has_requests).copied().collect();
+        for class in if is_bulk_turn {
+            [classes[1], classes[0]]
+        } else {
+            classes
+        } {
+            let has_requests =
+                |level: &&LimitLevel| !self.levels[*level].queues[class as usize].is_empty();
+            let mut levels: Vec<LimitLevel> = self
+                .busy_levels
+                .iter()
+                .filter(has_requests)
+                .copied()
+                .collect();
             levels.sort_by_key(|level| self.levels[level].served_bytes);
             for level in levels {
                 match self.reserve(level, class, &mut exhausted, now) {
@@ -245,7 +272,10 @@ impl Throttle {
             return Err(None);
         }
         for level in limited_levels {
-            let limit = self.levels.get_mut(&level).and_then(|node| node.limit.as_mut());
+            let limit = self
+                .levels
+                .get_mut(&level)
+                .and_then(|node| node.limit.as_mut());
             if let Some(at) = limit.and_then(|(_, bucket)| bucket.reserve(grant_bytes, now).err()) {
                 exhausted.push(level);
                 return Err(Some(at));
@@ -254,7 +284,13 @@ impl Throttle {
         Ok(grant_bytes)
     }
 
-    fn grant(&mut self, level: LimitLevel, class: StreamClass, grant_bytes: u64, now: Tick) -> ThrottleStep {
+    fn grant(
+        &mut self,
+        level: LimitLevel,
+        class: StreamClass,
+        grant_bytes: u64,
+        now: Tick,
+    ) -> ThrottleStep {
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
             if let Some((_, bucket)) = &mut node.limit {
@@ -266,7 +302,11 @@ impl Throttle {
         let ticket = self.levels[&level].queues[class as usize][0];
         // The stream makes a new request for its next grant.
         self.cancel(ticket);
-        self.consecutive_urgent = if class == StreamClass::Reader { self.consecutive_urgent + 1 } else { 0 };
+        self.consecutive_urgent = if class == StreamClass::Reader {
+            self.consecutive_urgent + 1
+        } else {
+            0
+        };
         if let Some(node) = self.levels.get_mut(&level) {
             // Start no earlier than the current virtual time, so that a level that was idle, or blocked by
             // another limit, cannot claim the share that it missed.

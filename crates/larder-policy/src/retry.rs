@@ -57,7 +57,10 @@ impl Retry {
     /// Creates a retry state with no failures. Delays are capped at `ceiling`, not counting a server's
     /// `Retry-After`.
     pub fn new(ceiling: Duration) -> Self {
-        Self { failures: 0, ceiling }
+        Self {
+            failures: 0,
+            ceiling,
+        }
     }
 
     /// Returns the number of failures since the last success.
@@ -91,19 +94,36 @@ mod tests {
     #[test]
     fn waits_double_up_to_the_ceiling() {
         let mut retry = Retry::new(MAX_DELAY);
-        let waits: Vec<u128> =
-            (0..40).map(|_| retry.failed(Tick(7), None, u32::MAX).since(Tick(7)).as_millis()).collect();
-        assert_eq!(waits[..9], [250, 500, 1000, 2000, 4000, 8000, 16_000, 32_000, 60_000]);
+        let waits: Vec<u128> = (0..40)
+            .map(|_| {
+                retry
+                    .failed(Tick(7), None, u32::MAX)
+                    .since(Tick(7))
+                    .as_millis()
+            })
+            .collect();
+        assert_eq!(
+            waits[..9],
+            [250, 500, 1000, 2000, 4000, 8000, 16_000, 32_000, 60_000]
+        );
         assert!(waits[9..].iter().all(|wait| *wait == 60_000));
         assert_eq!(retry.failures(), 40);
     }
 
     #[test]
     fn jitter_covers_the_whole_range_of_waits() {
-        for (jitter, millis) in [(0, 0), (u32::MAX / 4, 249), (u32::MAX / 2, 499), (u32::MAX, 1000)] {
+        for (jitter, millis) in [
+            (0, 0),
+            (u32::MAX / 4, 249),
+            (u32::MAX / 2, 499),
+            (u32::MAX, 1000),
+        ] {
             assert_eq!(delay(3, MAX_DELAY, jitter).as_millis(), millis, "{jitter}");
         }
-        assert_eq!(delay(u32::MAX, Duration::MAX, u32::MAX), BASE_DELAY * (1 << 31));
+        assert_eq!(
+            delay(u32::MAX, Duration::MAX, u32::MAX),
+            BASE_DELAY * (1 << 31)
+        );
     }
 
     #[test]
@@ -113,15 +133,27 @@ mod tests {
             retry.failed(Tick(0), None, 1);
         }
         retry.succeeded();
-        assert_eq!(retry.failed(Tick(0), None, u32::MAX), Tick(0).after(BASE_DELAY));
+        assert_eq!(
+            retry.failed(Tick(0), None, u32::MAX),
+            Tick(0).after(BASE_DELAY)
+        );
     }
 
     #[test]
     fn retry_after_is_honored_up_to_an_hour() {
         let minute = Duration::from_secs(60);
         let mut retry = Retry::new(MAX_DELAY);
-        assert_eq!(retry.failed(Tick(0), Some(minute), 0), Tick(0).after(minute));
-        assert_eq!(retry.failed(Tick(0), Some(minute), u32::MAX), Tick(0).after(minute + 2 * BASE_DELAY));
-        assert_eq!(retry.failed(Tick(0), Some(Duration::MAX), 0), Tick(0).after(MAX_RETRY_AFTER));
+        assert_eq!(
+            retry.failed(Tick(0), Some(minute), 0),
+            Tick(0).after(minute)
+        );
+        assert_eq!(
+            retry.failed(Tick(0), Some(minute), u32::MAX),
+            Tick(0).after(minute + 2 * BASE_DELAY)
+        );
+        assert_eq!(
+            retry.failed(Tick(0), Some(Duration::MAX), 0),
+            Tick(0).after(MAX_RETRY_AFTER)
+        );
     }
 }

@@ -47,7 +47,11 @@ impl ServerOutage {
     /// increases whenever data arrives. Call this before any other method.
     pub fn update(&mut self, now: Tick, received: u64) -> &mut Self {
         if self.received != received {
-            *self = Self { received, received_at: now, outage: None };
+            *self = Self {
+                received,
+                received_at: now,
+                outage: None,
+            };
         }
         self
     }
@@ -55,7 +59,10 @@ impl ServerOutage {
     /// Records that a read timed out. An outage starts if nothing has been received for the given duration.
     pub fn record_timeout(&mut self, now: Tick, max_silence: Duration) {
         if self.outage.is_none() && now.since(self.received_at) >= max_silence {
-            self.outage = Some(Outage { wait_until: now, next_probe_at: now.after(PROBE_INTERVAL) });
+            self.outage = Some(Outage {
+                wait_until: now,
+                next_probe_at: now.after(PROBE_INTERVAL),
+            });
         }
     }
 
@@ -76,13 +83,19 @@ impl ServerOutage {
     /// Returns how long a read that begins `now` may wait. `has_request_in_flight` is true if a request is in
     /// flight.
     pub fn read_wait(&mut self, now: Tick, has_request_in_flight: bool) -> ReadWait {
-        let Some(outage) = &mut self.outage else { return ReadWait::Full };
+        let Some(outage) = &mut self.outage else {
+            return ReadWait::Full;
+        };
         if !has_request_in_flight || now >= outage.next_probe_at {
             outage.wait_until = now.after(PROBE_TIMEOUT);
             outage.next_probe_at = now.after(PROBE_INTERVAL);
             return ReadWait::ResendAndWait(outage.wait_until);
         }
-        if now < outage.wait_until { ReadWait::Until(outage.wait_until) } else { ReadWait::FailFast }
+        if now < outage.wait_until {
+            ReadWait::Until(outage.wait_until)
+        } else {
+            ReadWait::FailFast
+        }
     }
 }
 
@@ -98,23 +111,44 @@ mod tests {
     fn reads_fail_fast_until_data_arrives() {
         let mut outage = ServerOutage::default();
         let max_silence = Duration::from_secs(15);
-        assert_eq!(outage.update(at(20), 3).read_wait(at(20), true), ReadWait::Full);
+        assert_eq!(
+            outage.update(at(20), 3).read_wait(at(20), true),
+            ReadWait::Full
+        );
         outage.record_timeout(at(30), max_silence);
         assert!(!outage.is_active(), "something was received 10 s ago");
         outage.record_timeout(at(35), max_silence);
-        assert_eq!(outage.update(at(36), 3).read_wait(at(36), true), ReadWait::FailFast);
-        assert_eq!(outage.update(at(37), 4).read_wait(at(37), true), ReadWait::Full);
+        assert_eq!(
+            outage.update(at(36), 3).read_wait(at(36), true),
+            ReadWait::FailFast
+        );
+        assert_eq!(
+            outage.update(at(37), 4).read_wait(at(37), true),
+            ReadWait::Full
+        );
     }
 
     #[test]
     fn first_read_while_offline_waits_only_briefly() {
         let mut outage = ServerOutage::default();
         let max_silence = Duration::from_secs(30);
-        outage.update(at(5), 1).record_unreachable(at(3600), true, max_silence);
-        assert_eq!(outage.read_wait(at(3601), false), ReadWait::Full, "the server may just be restarting");
+        outage
+            .update(at(5), 1)
+            .record_unreachable(at(3600), true, max_silence);
+        assert_eq!(
+            outage.read_wait(at(3601), false),
+            ReadWait::Full,
+            "the server may just be restarting"
+        );
         outage.record_unreachable(at(3630), false, max_silence);
-        assert_eq!(outage.read_wait(at(3640), false), ReadWait::ResendAndWait(at(3642)));
-        assert_eq!(outage.update(at(3650), 2).read_wait(at(3650), false), ReadWait::Full);
+        assert_eq!(
+            outage.read_wait(at(3640), false),
+            ReadWait::ResendAndWait(at(3642))
+        );
+        assert_eq!(
+            outage.update(at(3650), 2).read_wait(at(3650), false),
+            ReadWait::Full
+        );
     }
 
     #[test]
@@ -122,10 +156,20 @@ mod tests {
         let mut outage = ServerOutage::default();
         outage.record_timeout(at(10), Duration::from_secs(10));
         assert_eq!(outage.read_wait(at(14), true), ReadWait::FailFast);
-        assert_eq!(outage.read_wait(at(15), true), ReadWait::ResendAndWait(at(17)));
-        assert_eq!(outage.read_wait(at(15), true), ReadWait::Until(at(17)), "one request is enough");
+        assert_eq!(
+            outage.read_wait(at(15), true),
+            ReadWait::ResendAndWait(at(17))
+        );
+        assert_eq!(
+            outage.read_wait(at(15), true),
+            ReadWait::Until(at(17)),
+            "one request is enough"
+        );
         assert_eq!(outage.read_wait(at(17), true), ReadWait::FailFast);
         // A refused connection fails the request immediately, so the next read can try again.
-        assert_eq!(outage.read_wait(at(18), false), ReadWait::ResendAndWait(at(20)));
+        assert_eq!(
+            outage.read_wait(at(18), false),
+            ReadWait::ResendAndWait(at(20))
+        );
     }
 }

@@ -39,9 +39,13 @@ impl Speed {
         let window_seconds = (0..WINDOW_S as u64).filter_map(|age| second.checked_sub(age));
         let recent = window_seconds
             .filter(|second| *second <= self.newest_s && self.newest_s - second < WINDOW_S as u64);
-        let bytes: u64 = recent.map(|second| self.bytes_by_second[(second % WINDOW_S as u64) as usize]).sum();
+        let bytes: u64 = recent
+            .map(|second| self.bytes_by_second[(second % WINDOW_S as u64) as usize])
+            .sum();
         let window_ns = (WINDOW_S as u64 - 1) * SECOND_NS + now.0 % SECOND_NS;
-        let elapsed_ns = window_ns.min(now.0.saturating_sub(self.active_since.0)).max(SECOND_NS);
+        let elapsed_ns = window_ns
+            .min(now.0.saturating_sub(self.active_since.0))
+            .max(SECOND_NS);
         bytes as f64 * 1e9 / elapsed_ns as f64
     }
 }
@@ -59,7 +63,10 @@ mod tests {
         let mut speed = Speed::default();
         let assert_close = |speed: &Speed, ms, expected: f64| {
             let actual = speed.bytes_per_s(at_ms(ms));
-            assert!((actual - expected).abs() <= expected * 0.02, "{ms} ms: {actual}, not {expected}");
+            assert!(
+                (actual - expected).abs() <= expected * 0.02,
+                "{ms} ms: {actual}, not {expected}"
+            );
         };
         assert_close(&speed, 5, 0.0);
         for tenth in 0..300 {

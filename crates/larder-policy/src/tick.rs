@@ -9,7 +9,10 @@ pub struct Tick(pub u64);
 impl Tick {
     /// Returns the tick that is `wait` later.
     pub fn after(self, wait: Duration) -> Tick {
-        Tick(self.0.saturating_add(u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX)))
+        Tick(
+            self.0
+                .saturating_add(u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX)),
+        )
     }
 
     /// Returns the time since `earlier`; zero if `earlier` is later than this tick.

@@ -11,8 +11,8 @@
 use crate::Rate;
 use crate::invalid_input::Input;
 use crate::weekly_window::{
-    MINUTES_PER_DAY, MINUTES_PER_WEEK, WeeklyWindow, parse_day, parse_minute_mask, parse_time_of_day,
-    split_windows,
+    MINUTES_PER_DAY, MINUTES_PER_WEEK, WeeklyWindow, parse_day, parse_minute_mask,
+    parse_time_of_day, split_windows,
 };
 use larder_core::{Error, Result};
 use std::fmt;
@@ -30,7 +30,8 @@ impl WeekMinute {
     /// Returns the minute at `hour`:`minute` of `day`, where 0 is Monday. Values past the end of
     /// the week wrap around.
     pub fn new(day: u8, hour: u8, minute: u8) -> Self {
-        let minutes = u32::from(day) * u32::from(MINUTES_PER_DAY) + u32::from(hour) * 60 + u32::from(minute);
+        let minutes =
+            u32::from(day) * u32::from(MINUTES_PER_DAY) + u32::from(hour) * 60 + u32::from(minute);
         Self((minutes % u32::from(MINUTES_PER_WEEK)) as u16)
     }
 }
@@ -84,19 +85,34 @@ impl Timetable {
     /// Returns a timetable with the same limit at all times.
     pub fn always(limit: Option<Rate>) -> Self {
         let text = limit.map_or_else(|| "off".to_owned(), |rate| rate.to_string());
-        Self { entries: vec![(WeekMinute(0), limit.into())], text }
+        Self {
+            entries: vec![(WeekMinute(0), limit.into())],
+            text,
+        }
     }
 
     /// Returns a timetable with no limits that remembers this one, so that [`Timetable::enabled`] can restore
     /// it.
     pub fn disabled(self) -> Self {
-        if self.is_off() { self } else { Self { text: format!("{DISABLED}{self}"), ..Self::always(None) } }
+        if self.is_off() {
+            self
+        } else {
+            Self {
+                text: format!("{DISABLED}{self}"),
+                ..Self::always(None)
+            }
+        }
     }
 
     /// Reverses [`Timetable::disabled`]. A timetable that is not disabled is returned unchanged.
     pub fn enabled(&self) -> Self {
-        let original = self.text.strip_prefix(DISABLED).map(|text| Self::parse(text, Direction::Up));
-        original.and_then(Result::ok).unwrap_or_else(|| self.clone())
+        let original = self
+            .text
+            .strip_prefix(DISABLED)
+            .map(|text| Self::parse(text, Direction::Up));
+        original
+            .and_then(Result::ok)
+            .unwrap_or_else(|| self.clone())
     }
 
     /// Parses a plain limit (`2MiB/s`, `off`), a limit with windows, or an rclone timetable, any of which may
@@ -116,36 +132,59 @@ impl Timetable {
                     "a limit of 0 needs a time window in which to pause, such as mon-fri 08:00-18:00; \
                      `off` means no limit",
                 )),
-                None => Ok(Self { text: words.join(" "), ..Self::always(Rate::parse_limit(text)?) }),
+                None => Ok(Self {
+                    text: words.join(" "),
+                    ..Self::always(Rate::parse_limit(text)?)
+                }),
             };
         }
         let normalized_text = words.join(" ");
         let mut entries = Vec::new();
         for word in words {
-            let invalid = |why: &str| Input { kind: "timetable", text }.invalid_word(word, why);
-            let (when, limit) =
-                word.split_once(',').ok_or_else(|| invalid("does not have the form TIME,RATE"))?;
-            let limit = parse_directional_limit(limit, direction)
-                .map_err(|_| invalid("has no valid rate; expected a rate such as 512k or 10M, or off"))?;
+            let invalid = |why: &str| {
+                Input {
+                    kind: "timetable",
+                    text,
+                }
+                .invalid_word(word, why)
+            };
+            let (when, limit) = word
+                .split_once(',')
+                .ok_or_else(|| invalid("does not have the form TIME,RATE"))?;
+            let limit = parse_directional_limit(limit, direction).map_err(|_| {
+                invalid("has no valid rate; expected a rate such as 512k or 10M, or off")
+            })?;
             let (days, time) = match when.split_once('-') {
                 Some((day, time)) => (
-                    vec![parse_day(day).ok_or_else(|| invalid("does not start with a day such as Mon"))?],
+                    vec![
+                        parse_day(day)
+                            .ok_or_else(|| invalid("does not start with a day such as Mon"))?,
+                    ],
                     time,
                 ),
                 None => ((0..7).collect(), when),
             };
             let minute = parse_time_of_day(time).filter(|minute| *minute < MINUTES_PER_DAY);
-            let minute =
-                minute.ok_or_else(|| invalid("has no valid time of day; expected a time such as 08:00"))?;
+            let minute = minute.ok_or_else(|| {
+                invalid("has no valid time of day; expected a time such as 08:00")
+            })?;
             let limit = Allowance::from(limit);
-            entries.extend(days.into_iter().map(|day| (WeekMinute(day * MINUTES_PER_DAY + minute), limit)));
+            entries.extend(
+                days.into_iter()
+                    .map(|day| (WeekMinute(day * MINUTES_PER_DAY + minute), limit)),
+            );
         }
         if entries.len() > MAX_ENTRIES {
-            return Err(Error::invalid(format!("timetable has more than {MAX_ENTRIES} entries")));
+            return Err(Error::invalid(format!(
+                "timetable has more than {MAX_ENTRIES} entries"
+            )));
         }
         // The last of several entries for one minute wins; the sort is stable.
         entries.sort_by_key(|(minute, _)| *minute);
-        Ok(Self { entries: dedup_entries(entries), text: normalized_text })
+        Ok(Self {
+            entries: dedup_entries(entries),
+            text: normalized_text,
+        })
     }
 
     /// Parses a limit that applies only within `windows`, a space-separated list of windows such as `mon-fri
@@ -156,35 +195,62 @@ impl Timetable {
     /// `Invalid` for a syntax error, naming the offending word, its position and the reason. Also `Invalid`
     /// for more than 50 windows, or for a pause that covers the whole week.
     pub fn with_windows(limit: &str, windows: &str) -> Result<Self> {
-        let written: Vec<&str> = limit.split_whitespace().chain(windows.split_whitespace()).collect();
+        let written: Vec<&str> = limit
+            .split_whitespace()
+            .chain(windows.split_whitespace())
+            .collect();
         let is_pause = limit.trim() == PAUSE;
-        let limit = if is_pause { Allowance::Paused } else { Rate::parse_limit(limit)?.into() };
-        let limit_at = |is_within: bool| if is_within { limit } else { Allowance::Unlimited };
+        let limit = if is_pause {
+            Allowance::Paused
+        } else {
+            Rate::parse_limit(limit)?.into()
+        };
+        let limit_at = |is_within: bool| {
+            if is_within {
+                limit
+            } else {
+                Allowance::Unlimited
+            }
+        };
         let minutes = (0..MINUTES_PER_WEEK).zip(parse_minute_mask(windows)?);
         let entries = dedup_entries(
-            minutes.map(|(minute, in_window)| (WeekMinute(minute), limit_at(in_window))).collect(),
+            minutes
+                .map(|(minute, in_window)| (WeekMinute(minute), limit_at(in_window)))
+                .collect(),
         );
         if is_pause && entries.len() == 1 {
-            return Err(Error::invalid("a limit of 0 for the whole week never ends: use `larder pause`"));
+            return Err(Error::invalid(
+                "a limit of 0 for the whole week never ends: use `larder pause`",
+            ));
         }
-        Ok(Self { entries, text: written.join(" ") })
+        Ok(Self {
+            entries,
+            text: written.join(" "),
+        })
     }
 
     /// Returns the windows as they were written. The list is empty for a plain limit and for rclone syntax.
     pub fn windows(&self) -> Vec<String> {
         let windows = split_limit_and_windows(&self.text).filter(|_| !is_rclone_syntax(&self.text));
-        let windows = windows.and_then(|(_, windows)| split_windows(windows)).unwrap_or_default();
+        let windows = windows
+            .and_then(|(_, windows)| split_windows(windows))
+            .unwrap_or_default();
         windows.iter().map(WeeklyWindow::to_string).collect()
     }
 
     /// Returns the lowest rate limit of the week, ignoring pauses, or `None` if there is no rate limit.
     pub fn lowest_rate(&self) -> Option<Rate> {
-        self.entries.iter().filter_map(|(_, limit)| limit.rate()).min()
+        self.entries
+            .iter()
+            .filter_map(|(_, limit)| limit.rate())
+            .min()
     }
 
     /// Returns true if there is no limit at any time.
     pub fn is_off(&self) -> bool {
-        self.entries.iter().all(|(_, limit)| *limit == Allowance::Unlimited)
+        self.entries
+            .iter()
+            .all(|(_, limit)| *limit == Allowance::Unlimited)
     }
 
     /// Returns true if the limit never changes.
@@ -194,7 +260,9 @@ impl Timetable {
 
     /// Returns true if the timetable pauses transfers at any time.
     pub fn has_pauses(&self) -> bool {
-        self.entries.iter().any(|(_, limit)| *limit == Allowance::Paused)
+        self.entries
+            .iter()
+            .any(|(_, limit)| *limit == Allowance::Paused)
     }
 
     /// Returns the rate limit at `minute`. This is also `None` during a pause; see
@@ -243,18 +311,26 @@ fn dedup_entries(sorted: Vec<(WeekMinute, Allowance)>) -> Vec<(WeekMinute, Allow
 }
 
 fn is_rclone_syntax(text: &str) -> bool {
-    text.split_whitespace().next().is_some_and(|word| word.contains(','))
+    text.split_whitespace()
+        .next()
+        .is_some_and(|word| word.contains(','))
 }
 
 /// Splits `2MiB/s mon-fri 08:00-18:00` into the limit and its windows. Returns `None` if there are none.
 fn split_limit_and_windows(text: &str) -> Option<(&str, &str)> {
     let text = text.trim();
     let last = text.rsplit(char::is_whitespace).next()?;
-    let first_end = text.find(char::is_whitespace).filter(|_| last.contains(':'))?;
+    let first_end = text
+        .find(char::is_whitespace)
+        .filter(|_| last.contains(':'))?;
     let rest = text[first_end..].trim_start();
     let second_end = text.len() - rest.len() + rest.find(char::is_whitespace).unwrap_or(rest.len());
     // The second word names days, unless it is the unit of `2 MiB/s`.
-    let end = if Rate::parse_limit(&text[..second_end]).is_ok() { second_end } else { first_end };
+    let end = if Rate::parse_limit(&text[..second_end]).is_ok() {
+        second_end
+    } else {
+        first_end
+    };
     Some((&text[..end], text[end..].trim_start()))
 }
 
@@ -296,7 +372,10 @@ mod tests {
 
     fn read(text: &str) -> Timetable {
         let read = Timetable::parse(text, Direction::Down).expect(text);
-        assert_eq!(Timetable::parse(&read.to_string(), Direction::Down).expect("its own output"), read);
+        assert_eq!(
+            Timetable::parse(&read.to_string(), Direction::Down).expect("its own output"),
+            read
+        );
         read
     }
 
@@ -306,7 +385,10 @@ mod tests {
             let always = read(text);
             assert!(always.is_constant());
             assert_eq!(
-                (always.rate_at(WeekMinute::new(SUN, 23, 59)), always.to_string()),
+                (
+                    always.rate_at(WeekMinute::new(SUN, 23, 59)),
+                    always.to_string()
+                ),
                 (rate(text), text.into())
             );
         }
@@ -317,12 +399,21 @@ mod tests {
         let daily = read("08:00,512k 12:00,10M 13:00,512k 18:00,30M 23:00,off");
         for day in MON..=SUN {
             let at = |hour, minute| daily.rate_at(WeekMinute::new(day, hour, minute));
-            assert_eq!((at(7, 59), at(8, 0), at(12, 30)), (None, rate("512KiB/s"), rate("10MiB/s")));
-            assert_eq!((at(22, 59), at(23, 0), at(0, 0)), (rate("30MiB/s"), None, None));
+            assert_eq!(
+                (at(7, 59), at(8, 0), at(12, 30)),
+                (None, rate("512KiB/s"), rate("10MiB/s"))
+            );
+            assert_eq!(
+                (at(22, 59), at(23, 0), at(0, 0)),
+                (rate("30MiB/s"), None, None)
+            );
         }
         let weekly = read("Mon-00:00,512 Fri-23:59,10M Sat-10:00,1M Sun-20:00,off");
         let at = |day, hour, minute| weekly.rate_at(WeekMinute::new(day, hour, minute));
-        assert_eq!((at(MON, 0, 0), at(FRI, 23, 58)), (rate("512KiB/s"), rate("512KiB/s")));
+        assert_eq!(
+            (at(MON, 0, 0), at(FRI, 23, 58)),
+            (rate("512KiB/s"), rate("512KiB/s"))
+        );
         assert_eq!(
             (at(FRI, 23, 59), at(SAT, 10, 0), at(SUN, 21, 0)),
             (rate("10MiB/s"), rate("1MiB/s"), None)
@@ -331,27 +422,47 @@ mod tests {
         let down = Timetable::parse(both, Direction::Down).expect("the pair is valid");
         let up = Timetable::parse(both, Direction::Up).expect("the pair is valid");
         let noon = WeekMinute::new(MON, 12, 0);
-        assert_eq!((up.rate_at(noon), down.rate_at(noon)), (rate("10MiB/s"), rate("100KiB/s")));
+        assert_eq!(
+            (up.rate_at(noon), down.rate_at(noon)),
+            (rate("10MiB/s"), rate("100KiB/s"))
+        );
         assert_eq!(up.rate_at(WeekMinute::new(MON, 21, 0)), None);
     }
 
     #[test]
     fn a_rate_applies_only_within_its_window() {
-        let office = Timetable::with_windows("2MiB/s", "mon-fri 08:00-18:00").expect("the window is valid");
+        let office =
+            Timetable::with_windows("2MiB/s", "mon-fri 08:00-18:00").expect("the window is valid");
         let at = |day, hour, minute| office.rate_at(WeekMinute::new(day, hour, minute));
-        assert_eq!((at(MON, 7, 59), at(MON, 8, 0), at(FRI, 17, 59), at(FRI, 18, 0)), {
-            let limit = rate("2MiB/s");
-            (None, limit, limit, None)
-        });
+        assert_eq!(
+            (
+                at(MON, 7, 59),
+                at(MON, 8, 0),
+                at(FRI, 17, 59),
+                at(FRI, 18, 0)
+            ),
+            {
+                let limit = rate("2MiB/s");
+                (None, limit, limit, None)
+            }
+        );
         assert_eq!((at(SAT, 12, 0), at(SUN, 12, 0)), (None, None));
         // Across midnight, and across the end of the week.
-        let nights =
-            Timetable::with_windows("1MiB/s", "Sunday,fri-sat 22:00-06:00").expect("the window is valid");
+        let nights = Timetable::with_windows("1MiB/s", "Sunday,fri-sat 22:00-06:00")
+            .expect("the window is valid");
         let at = |day, hour| nights.rate_at(WeekMinute::new(day, hour, 0)).is_some();
-        assert_eq!((at(SUN, 23), at(MON, 5), at(MON, 6), at(MON, 23)), (true, true, false, false));
-        assert_eq!((at(FRI, 5), at(FRI, 22), at(SAT, 5), at(SUN, 5)), (false, true, true, true));
+        assert_eq!(
+            (at(SUN, 23), at(MON, 5), at(MON, 6), at(MON, 23)),
+            (true, true, false, false)
+        );
+        assert_eq!(
+            (at(FRI, 5), at(FRI, 22), at(SAT, 5), at(SUN, 5)),
+            (false, true, true, true)
+        );
         let whole = Timetable::with_windows("1MiB/s", "00:00-24:00").expect("the window is valid");
-        assert!(whole.is_constant() && whole.rate_at(WeekMinute::new(SUN, 12, 0)) == rate("1MiB/s"));
+        assert!(
+            whole.is_constant() && whole.rate_at(WeekMinute::new(SUN, 12, 0)) == rate("1MiB/s")
+        );
         for window in [office, nights, whole] {
             assert_eq!(read(&window.to_string()), window);
         }
@@ -364,9 +475,15 @@ mod tests {
         assert_eq!((at(MON, 9), at(MON, 19), at(MON, 22)), (true, false, true));
         assert_eq!((at(SAT, 9), at(SAT, 22)), (false, true));
         assert_eq!(both.windows(), ["mon-fri 08:00-18:00", "22:00-23:00"]);
-        assert_eq!((both.lowest_rate(), read("off 08:00-09:00").lowest_rate()), (rate("1MiB/s"), None));
+        assert_eq!(
+            (both.lowest_rate(), read("off 08:00-09:00").lowest_rate()),
+            (rate("1MiB/s"), None)
+        );
         let list = read("08:00,512k 12:00,10M 18:00,off");
-        assert_eq!((list.windows().len(), list.lowest_rate()), (0, rate("512KiB/s")));
+        assert_eq!(
+            (list.windows().len(), list.lowest_rate()),
+            (0, rate("512KiB/s"))
+        );
         assert!(read("2MiB/s").windows().is_empty());
         assert!(Timetable::with_windows("1M", &"08:00-09:00 ".repeat(51)).is_err());
     }
@@ -374,25 +491,48 @@ mod tests {
     #[test]
     fn errors_point_at_the_invalid_word() {
         for (text, expected) in [
-            ("08:00,512k 25:00,1M", "\"25:00,1M\" at character 12 has no valid time of day"),
-            ("08:00,fast", "\"08:00,fast\" at character 1 has no valid rate"),
-            ("08:00,1M 09:00", "\"09:00\" at character 10 does not have the form"),
+            (
+                "08:00,512k 25:00,1M",
+                "\"25:00,1M\" at character 12 has no valid time of day",
+            ),
+            (
+                "08:00,fast",
+                "\"08:00,fast\" at character 1 has no valid rate",
+            ),
+            (
+                "08:00,1M 09:00",
+                "\"09:00\" at character 10 does not have the form",
+            ),
             ("Xyz-08:00,1M", "at character 1 does not start with a day"),
             ("08:0x,1M", "has no valid time of day"),
             ("08:00,", "has no valid rate"),
             ("24:00,1M", "has no valid time of day"),
-            ("1M mon-fri 08:00", "\"08:00\" at character 9 is not a range of times"),
-            ("1M mon-fry 08:00-18:00", "\"mon-fry\" at character 1 is not a day"),
+            (
+                "1M mon-fri 08:00",
+                "\"08:00\" at character 9 is not a range of times",
+            ),
+            (
+                "1M mon-fry 08:00-18:00",
+                "\"mon-fry\" at character 1 is not a day",
+            ),
             ("2 apples/s 08:00-18:00", "\"2\" at character 1 has no unit"),
             ("quick", "expected a rate such as 2MiB/s"),
             ("", "expected a rate such as 2MiB/s"),
         ] {
-            let error = Timetable::parse(text, Direction::Up).expect_err(text).to_string();
+            let error = Timetable::parse(text, Direction::Up)
+                .expect_err(text)
+                .to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
         for (window, expected) in [
-            ("mon-fri 08:00", "\"08:00\" at character 9 is not a range of times"),
-            ("mon-fry 08:00-18:00", "\"mon-fry\" at character 1 is not a day"),
+            (
+                "mon-fri 08:00",
+                "\"08:00\" at character 9 is not a range of times",
+            ),
+            (
+                "mon-fry 08:00-18:00",
+                "\"mon-fry\" at character 1 is not a day",
+            ),
             ("sat,,sun 08:00-18:00", "at character 5 is not a day"),
             ("08:00-08:00", "is an empty range"),
             ("24:00-01:00", "is an empty range"),
@@ -400,7 +540,9 @@ mod tests {
             ("", "expected a window such as mon-fri"),
             ("mon tue 08:00-09:00", "expected a window such as mon-fri"),
         ] {
-            let error = Timetable::with_windows("off", window).expect_err(window).to_string();
+            let error = Timetable::with_windows("off", window)
+                .expect_err(window)
+                .to_string();
             assert!(error.contains(expected), "{window}: {error}");
         }
     }

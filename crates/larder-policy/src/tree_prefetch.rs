@@ -109,7 +109,9 @@ impl TreePrefetch {
     pub fn record_read(&mut self, now: Tick, program: &str, read: FileRead) {
         let position = self.runs.iter().position(|(name, _)| name == program);
         let previous = position.map(|position| self.runs.remove(position).1);
-        let mut run = previous.filter(|run| run.is_continued_by(now, &read)).unwrap_or_default();
+        let mut run = previous
+            .filter(|run| run.is_continued_by(now, &read))
+            .unwrap_or_default();
         run.record_read(now, read);
         if self.runs.len() == MAX_RUNS {
             self.runs.remove(0);
@@ -169,7 +171,9 @@ impl Run {
     }
 
     fn record_read(&mut self, now: Tick, read: FileRead) {
-        let Some(((file, name), folders)) = read.path.split_last() else { return };
+        let Some(((file, name), folders)) = read.path.split_last() else {
+            return;
+        };
         let bytes = cost(read.size_bytes);
         let is_first = self.path.is_empty();
         let mut earned_bytes = bytes;
@@ -180,16 +184,20 @@ impl Run {
             earned_bytes = room.clamp(bytes, GROWTH * bytes);
         } else if !is_first && self.path != read.path {
             // Searches go forward, which is of no use to someone who browses photos backward.
-            let is_backward = self
-                .path
-                .split_last()
-                .is_some_and(|((_, last_name), last_folders)| last_folders == folders && name < last_name);
+            let is_backward =
+                self.path
+                    .split_last()
+                    .is_some_and(|((_, last_name), last_folders)| {
+                        last_folders == folders && name < last_name
+                    });
             self.has_missed |= !is_backward || read.size_bytes <= SMALL_FILE_BYTES;
             // The file may be new, or may have been evicted, and the same goes for its neighbors.
-            self.exhausted_folders.remove(&folders.last().map_or(NodeId::ROOT, |(folder, _)| *folder));
+            self.exhausted_folders
+                .remove(&folders.last().map_or(NodeId::ROOT, |(folder, _)| *folder));
         }
         self.credit_bytes = (self.credit_bytes + earned_bytes).min(MAX_WINDOW_BYTES);
-        self.credit_entries = (self.credit_entries + SEARCHED_ENTRIES_PER_READ).min(MAX_SEARCHED_ENTRIES);
+        self.credit_entries =
+            (self.credit_entries + SEARCHED_ENTRIES_PER_READ).min(MAX_SEARCHED_ENTRIES);
         self.read_bytes += bytes;
 
         if !self.resembles_reads(name, read.size_bytes) {
@@ -199,15 +207,26 @@ impl Run {
             self.reads_large_files |= read.size_bytes > SMALL_FILE_BYTES;
             self.exhausted_folders.clear();
         }
-        let common_depth = folders.iter().zip(&self.path).take_while(|(a, b)| a == b).count();
-        self.scope_depth = if is_first { folders.len() } else { self.scope_depth.min(common_depth) };
+        let common_depth = folders
+            .iter()
+            .zip(&self.path)
+            .take_while(|(a, b)| a == b)
+            .count();
+        self.scope_depth = if is_first {
+            folders.len()
+        } else {
+            self.scope_depth.min(common_depth)
+        };
         self.last_read_at = now;
         self.path = read.path;
     }
 
     fn has_extension_of(&self, name: &Name) -> bool {
         self.extensions.len() > MAX_EXTENSIONS
-            || self.extensions.iter().any(|known| known.eq_ignore_ascii_case(extension(name)))
+            || self
+                .extensions
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(extension(name)))
     }
 
     fn resembles_reads(&self, name: &Name, size_bytes: u64) -> bool {
@@ -223,12 +242,18 @@ impl Run {
     /// Spends the credit on the files nearest to the last one read.
     fn search(&mut self, tree: &dyn Tree) -> Vec<NodeId> {
         (self.has_missed, self.used_bytes) = (false, 0);
-        self.guesses.retain(|_, guess| guess.expires_at_bytes > self.read_bytes);
+        self.guesses
+            .retain(|_, guess| guess.expires_at_bytes > self.read_bytes);
         self.guessed_bytes = self.guesses.values().map(|guess| guess.bytes).sum();
         if self.exhausted_folders.len() > MAX_EXHAUSTED_FOLDERS {
             self.exhausted_folders.clear();
         }
-        let mut search = Search { run: self, tree, found: Vec::new(), reserve_bytes: 0 };
+        let mut search = Search {
+            run: self,
+            tree,
+            found: Vec::new(),
+            reserve_bytes: 0,
+        };
         let _ = search.visit_scope();
         search.found
     }
@@ -248,7 +273,11 @@ impl Search<'_> {
     fn visit_scope(&mut self) -> ControlFlow<()> {
         let path = self.run.path.clone();
         for depth in (self.run.scope_depth..path.len()).rev() {
-            let folder = if depth == 0 { NodeId::ROOT } else { path[depth - 1].0 };
+            let folder = if depth == 0 {
+                NodeId::ROOT
+            } else {
+                path[depth - 1].0
+            };
             self.visit_tree(folder, &path[depth].1)?;
         }
         ControlFlow::Continue(())
@@ -270,7 +299,12 @@ impl Search<'_> {
                     self.visit_entries(folder, None, None, &mut subfolders)?;
                 }
                 stack.push((folder, true));
-                stack.extend(subfolders.into_iter().rev().map(|subfolder| (subfolder, false)));
+                stack.extend(
+                    subfolders
+                        .into_iter()
+                        .rev()
+                        .map(|subfolder| (subfolder, false)),
+                );
             }
             // Guesses beyond the program's current folder are less certain. Keep half of the credit for the
             // folder where the program turns up next.
@@ -323,8 +357,13 @@ impl Search<'_> {
         }
         run.credit_bytes -= bytes;
         run.guessed_bytes += bytes;
-        run.guesses
-            .insert(file.node, Guess { bytes, expires_at_bytes: run.read_bytes + 2 * MAX_WINDOW_BYTES });
+        run.guesses.insert(
+            file.node,
+            Guess {
+                bytes,
+                expires_at_bytes: run.read_bytes + 2 * MAX_WINDOW_BYTES,
+            },
+        );
         self.found.push(file.node);
         ControlFlow::Continue(())
     }
@@ -338,5 +377,7 @@ fn cost(size_bytes: u64) -> u64 {
 /// Returns the part of a name after its last dot, which is empty if there is no dot.
 fn extension(name: &Name) -> &[u8] {
     let name = name.as_bytes();
-    name.iter().rposition(|byte| *byte == b'.').map_or(&[], |dot| &name[dot + 1..])
+    name.iter()
+        .rposition(|byte| *byte == b'.')
+        .map_or(&[], |dot| &name[dot + 1..])
 }

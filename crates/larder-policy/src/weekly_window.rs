@@ -12,8 +12,15 @@ pub(crate) const MINUTES_PER_WEEK: u16 = 7 * MINUTES_PER_DAY;
 /// Maximum number of windows in one string.
 const MAX_WINDOWS: usize = 50;
 /// The days of the week.
-pub(crate) const DAY_NAMES: [&str; 7] =
-    ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+pub(crate) const DAY_NAMES: [&str; 7] = [
+    "Monday",
+    "Tuesday",
+    "Wednesday",
+    "Thursday",
+    "Friday",
+    "Saturday",
+    "Sunday",
+];
 
 /// A window as it was written.
 pub(crate) struct WeeklyWindow<'a> {
@@ -38,7 +45,10 @@ pub(crate) fn split_windows(text: &str) -> Option<Vec<WeeklyWindow<'_>>> {
     let mut days = None;
     for word in text.split_whitespace() {
         if word.contains(':') {
-            windows.push(WeeklyWindow { days: days.take(), times: word });
+            windows.push(WeeklyWindow {
+                days: days.take(),
+                times: word,
+            });
         } else if days.replace(word).is_some() {
             return None;
         }
@@ -52,23 +62,37 @@ pub(crate) fn split_windows(text: &str) -> Option<Vec<WeeklyWindow<'_>>> {
 /// `Invalid`, naming the offending word, its position and the reason.
 pub(crate) fn parse_minute_mask(text: &str) -> Result<Vec<bool>> {
     let expected = "expected a window such as mon-fri 08:00-18:00";
-    let windows =
-        split_windows(text).ok_or_else(|| Error::invalid(format!("invalid window {text:?}: {expected}")))?;
-    let invalid = |word: &str, why: &str| Input { kind: "window", text }.invalid_word(word, why);
+    let windows = split_windows(text)
+        .ok_or_else(|| Error::invalid(format!("invalid window {text:?}: {expected}")))?;
+    let invalid = |word: &str, why: &str| {
+        Input {
+            kind: "window",
+            text,
+        }
+        .invalid_word(word, why)
+    };
     let mut mask = vec![false; usize::from(MINUTES_PER_WEEK)];
     for WeeklyWindow { days, times } in windows {
         let time_range = times
             .split_once('-')
             .and_then(|(from, to)| Some((parse_time_of_day(from)?, parse_time_of_day(to)?)));
-        let (from, to) =
-            time_range.ok_or_else(|| invalid(times, "is not a range of times such as 08:00-18:00"))?;
+        let (from, to) = time_range
+            .ok_or_else(|| invalid(times, "is not a range of times such as 08:00-18:00"))?;
         if from == to || from == MINUTES_PER_DAY {
             return Err(invalid(times, "is an empty range"));
         }
-        let length = if to > from { to - from } else { MINUTES_PER_DAY - from + to };
+        let length = if to > from {
+            to - from
+        } else {
+            MINUTES_PER_DAY - from + to
+        };
         for part in days.unwrap_or("mon-sun").split(',') {
-            let range = parse_day_range(part)
-                .ok_or_else(|| invalid(part, "is not a day or a range of days such as sat or mon-fri"))?;
+            let range = parse_day_range(part).ok_or_else(|| {
+                invalid(
+                    part,
+                    "is not a day or a range of days such as sat or mon-fri",
+                )
+            })?;
             for start in range.map(|day| day * MINUTES_PER_DAY + from) {
                 let minutes = start..start + length;
                 minutes.for_each(|minute| mask[usize::from(minute % MINUTES_PER_WEEK)] = true);
@@ -82,7 +106,9 @@ pub(crate) fn parse_minute_mask(text: &str) -> Result<Vec<bool>> {
 /// must have at least three letters.
 pub(crate) fn parse_day(text: &str) -> Option<u16> {
     let text = text.to_ascii_lowercase();
-    let day = DAY_NAMES.iter().position(|day| text.len() >= 3 && day.to_ascii_lowercase().starts_with(&text));
+    let day = DAY_NAMES
+        .iter()
+        .position(|day| text.len() >= 3 && day.to_ascii_lowercase().starts_with(&text));
     day.map(|day| day as u16)
 }
 
@@ -99,7 +125,8 @@ fn parse_day_range(text: &str) -> Option<impl Iterator<Item = u16>> {
 pub(crate) fn parse_time_of_day(text: &str) -> Option<u16> {
     let (hour, minute) = text.split_once(':')?;
     let number = |text: &str| {
-        let is_number = (1..=2).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
+        let is_number =
+            (1..=2).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
         text.parse::<u16>().ok().filter(|_| is_number)
     };
     let hour = number(hour)?;

@@ -24,16 +24,28 @@ pub struct WindowRates {
 pub fn to_timetable(windows: &[WindowRates], direction: Direction) -> Result<Timetable> {
     let mut rates = vec![None; usize::from(MINUTES_PER_WEEK)];
     for WindowRates { window, up, down } in windows {
-        let window_minutes =
-            rates.iter_mut().zip(parse_minute_mask(window)?).filter(|(_, is_within)| *is_within);
-        window_minutes.for_each(|(rate, _)| *rate = if direction == Direction::Up { *up } else { *down });
+        let window_minutes = rates
+            .iter_mut()
+            .zip(parse_minute_mask(window)?)
+            .filter(|(_, is_within)| *is_within);
+        window_minutes.for_each(|(rate, _)| {
+            *rate = if direction == Direction::Up {
+                *up
+            } else {
+                *down
+            }
+        });
     }
     let rate_at = |minute: u16| rates[usize::from(minute % MINUTES_PER_WEEK)];
-    let changes =
-        (0..MINUTES_PER_WEEK).filter(|minute| rate_at(*minute) != rate_at(minute + MINUTES_PER_WEEK - 1));
+    let changes = (0..MINUTES_PER_WEEK)
+        .filter(|minute| rate_at(*minute) != rate_at(minute + MINUTES_PER_WEEK - 1));
     let entry = |minute: u16| {
         let day = &DAY_NAMES[usize::from(minute / MINUTES_PER_DAY)][..3];
-        format!("{day}-{},{}", format_time(minute % MINUTES_PER_DAY), Timetable::always(rate_at(minute)))
+        format!(
+            "{day}-{},{}",
+            format_time(minute % MINUTES_PER_DAY),
+            Timetable::always(rate_at(minute))
+        )
     };
     let entries: Vec<String> = changes.map(entry).collect();
     if entries.is_empty() {
@@ -50,15 +62,20 @@ pub fn windows(up: &Timetable, down: &Timetable) -> Vec<WindowRates> {
     let mut grouped: Vec<(WindowRates, Vec<String>)> = Vec::new();
     for (day, name) in (0..).zip(DAY_NAMES) {
         let at = |minute: u16| WeekMinute::new(day, (minute / 60) as u8, (minute % 60) as u8);
-        let rates: Vec<_> =
-            (0..MINUTES_PER_DAY).map(at).map(|at| (up.rate_at(at), down.rate_at(at))).collect();
+        let rates: Vec<_> = (0..MINUTES_PER_DAY)
+            .map(at)
+            .map(|at| (up.rate_at(at), down.rate_at(at)))
+            .collect();
         let mut end = 0;
         for run in rates.chunk_by(|one, next| one == next) {
             let start = end;
             end += run.len() as u16;
             let (up, down) = run[0];
-            let times =
-                WindowRates { window: format!("{}-{}", format_time(start), format_time(end)), up, down };
+            let times = WindowRates {
+                window: format!("{}-{}", format_time(start), format_time(end)),
+                up,
+                down,
+            };
             let name = name[..3].to_lowercase();
             match grouped.iter_mut().find(|(existing, _)| *existing == times) {
                 Some((_, days)) => days.push(name),
@@ -67,7 +84,10 @@ pub fn windows(up: &Timetable, down: &Timetable) -> Vec<WindowRates> {
             }
         }
     }
-    for (times, days) in grouped.iter_mut().filter(|(_, days)| days.len() < DAY_NAMES.len()) {
+    for (times, days) in grouped
+        .iter_mut()
+        .filter(|(_, days)| days.len() < DAY_NAMES.len())
+    {
         times.window = format!("{} {}", days.join(","), times.window);
     }
     grouped.into_iter().map(|(window, _)| window).collect()
@@ -84,13 +104,19 @@ mod tests {
 
     fn rates(window: &str, up_mib: u32, down_mib: u32) -> WindowRates {
         let rate = |mib| (mib > 0).then(|| Rate::mib_per_s(mib));
-        WindowRates { window: window.to_owned(), up: rate(up_mib), down: rate(down_mib) }
+        WindowRates {
+            window: window.to_owned(),
+            up: rate(up_mib),
+            down: rate(down_mib),
+        }
     }
 
     /// Formats the windows as timetables and parses them back.
     fn round_trip(given: &[WindowRates]) -> Vec<WindowRates> {
         let [up, down] = [Direction::Up, Direction::Down].map(|direction| {
-            let text = to_timetable(given, direction).expect("the windows are valid").to_string();
+            let text = to_timetable(given, direction)
+                .expect("the windows are valid")
+                .to_string();
             Timetable::parse(&text, direction).expect("the text is a timetable")
         });
         windows(&up, &down)
@@ -98,17 +124,28 @@ mod tests {
 
     #[test]
     fn each_window_keeps_its_rates() {
-        let week = [rates("mon,tue 08:00-18:30", 1, 2), rates("sat 10:00-12:00", 0, 5)];
+        let week = [
+            rates("mon,tue 08:00-18:30", 1, 2),
+            rates("sat 10:00-12:00", 0, 5),
+        ];
         assert_eq!(round_trip(&week), week);
         let always = [rates("00:00-24:00", 3, 0)];
         assert_eq!(round_trip(&always), always);
-        assert_eq!(to_timetable(&always, Direction::Up).expect("the window is valid").to_string(), "3MiB/s");
+        assert_eq!(
+            to_timetable(&always, Direction::Up)
+                .expect("the window is valid")
+                .to_string(),
+            "3MiB/s"
+        );
         assert_eq!(round_trip(&[]), []);
     }
 
     #[test]
     fn last_window_wins_across_the_week_boundary() {
-        let week = [rates("sun 22:00-06:00", 1, 1), rates("mon 02:00-03:00", 0, 0)];
+        let week = [
+            rates("sun 22:00-06:00", 1, 1),
+            rates("mon 02:00-03:00", 0, 0),
+        ];
         let parts = ["mon 00:00-02:00", "mon 03:00-06:00", "sun 22:00-24:00"];
         assert_eq!(round_trip(&week), parts.map(|window| rates(window, 1, 1)));
         assert!(to_timetable(&[rates("at night", 1, 1)], Direction::Up).is_err());

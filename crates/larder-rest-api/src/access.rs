@@ -59,7 +59,9 @@ impl AccessRule {
     pub(crate) fn description(self) -> &'static str {
         match self {
             AccessRule::Public => "Anyone, even without logging in.",
-            AccessRule::User => "Any user. To make changes, an app password needs the `admin` scope.",
+            AccessRule::User => {
+                "Any user. To make changes, an app password needs the `admin` scope."
+            }
             AccessRule::Token => {
                 "Any user. An app password without the `admin` scope can only change itself."
             }
@@ -73,9 +75,13 @@ impl AccessRule {
                 "Anyone who has the share link. Send its password, if it has one, under any user name."
             }
             AccessRule::AnyCredentials => "Any user.",
-            AccessRule::Participant => "Participants of the room. A user who has joined needs no token.",
+            AccessRule::Participant => {
+                "Participants of the room. A user who has joined needs no token."
+            }
             AccessRule::RoomCreator => "The user who created the room.",
-            AccessRule::PasswordLogin => "Any user, with the password or a session. Tokens are rejected.",
+            AccessRule::PasswordLogin => {
+                "Any user, with the password or a session. Tokens are rejected."
+            }
             AccessRule::RecentLogin => {
                 "Any user, with the password or a session created in the last 10 minutes. Tokens are \
                  rejected."
@@ -94,7 +100,9 @@ impl AccessRule {
                  minutes. Tokens are rejected."
             }
             AccessRule::AdminOr(_) => "Admins, and project owners for their own projects.",
-            AccessRule::SelfOr(_) => "Owners of the project, admins, and members acting on themselves.",
+            AccessRule::SelfOr(_) => {
+                "Owners of the project, admins, and members acting on themselves."
+            }
             AccessRule::Project(ProjectAction::Describe) => "Members of the project, and admins.",
             AccessRule::Project(ProjectAction::Read) => "Members of the project.",
             AccessRule::Project(ProjectAction::Star) => {
@@ -113,12 +121,17 @@ impl AccessRule {
         match self {
             AccessRule::Public => json!([]),
             AccessRule::Guest => json!([{}, { "password": [] }]),
-            AccessRule::Invitee => json!([{}, { "password": [] }, { "token": [] }, { "session": [] }]),
+            AccessRule::Invitee => {
+                json!([{}, { "password": [] }, { "token": [] }, { "session": [] }])
+            }
             AccessRule::Participant | AccessRule::RoomCreator => {
                 json!([{ "room": [] }, { "password": [] }, { "token": [] }, { "session": [] }])
             }
             _ if self.needs_recent_login()
-                || matches!(self, AccessRule::PasswordLogin | AccessRule::PasswordInRequest) =>
+                || matches!(
+                    self,
+                    AccessRule::PasswordLogin | AccessRule::PasswordInRequest
+                ) =>
             {
                 json!([{ "password": [] }, { "session": [] }])
             }
@@ -129,13 +142,19 @@ impl AccessRule {
     /// Returns true if the user must have authenticated recently. See
     /// [`Callers::require_recent_login`](larder_services::Callers::require_recent_login).
     pub(crate) fn needs_recent_login(self) -> bool {
-        matches!(self, AccessRule::RecentLogin | AccessRule::RecentAdmin | AccessRule::RecentLoginIn(_))
+        matches!(
+            self,
+            AccessRule::RecentLogin | AccessRule::RecentAdmin | AccessRule::RecentLoginIn(_)
+        )
     }
 
     /// Returns the kind of credentials to ask an unauthenticated caller for.
     pub(crate) fn credentials(self) -> AcceptedCredentials {
         if self.needs_recent_login()
-            || matches!(self, AccessRule::PasswordLogin | AccessRule::PasswordInRequest)
+            || matches!(
+                self,
+                AccessRule::PasswordLogin | AccessRule::PasswordInRequest
+            )
         {
             AcceptedCredentials::Password
         } else {
@@ -183,8 +202,10 @@ pub(crate) fn participant(call: &ApiCall) -> Result<Participant> {
 /// Returns the calling user, if their credentials are broad enough to act for all of that user's participants
 /// in rooms.
 fn acting_user(call: &ApiCall) -> Option<&str> {
-    let caller =
-        call.caller.as_ref().filter(|caller| caller.only_project.is_none() && caller.scopes != Scopes::Read);
+    let caller = call
+        .caller
+        .as_ref()
+        .filter(|caller| caller.only_project.is_none() && caller.scopes != Scopes::Read);
     caller.map(|caller| caller.user.as_str())
 }
 
@@ -193,10 +214,15 @@ fn acting_user(call: &ApiCall) -> Option<&str> {
 /// # Errors
 /// `Denied` for other participants, and `NotFound` for everyone else.
 pub(crate) fn require_room_creator(call: &ApiCall) -> Result<()> {
-    let creator = call.api.as_ref().and_then(|rest| rest.rooms().creator(call.param("room_id")));
+    let creator = call
+        .api
+        .as_ref()
+        .and_then(|rest| rest.rooms().creator(call.param("room_id")));
     let creator = creator.ok_or_else(not_joined)?;
     if acting_user(call) == Some(&creator) || participant(call)?.user() == Some(&creator) {
         return Ok(());
     }
-    Err(Error::denied("only the user who created the room may close it"))
+    Err(Error::denied(
+        "only the user who created the room may close it",
+    ))
 }

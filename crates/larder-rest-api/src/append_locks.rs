@@ -51,24 +51,37 @@ impl AppendLocks {
     pub(crate) async fn acquire(self: &Arc<Self>, upload_id: &str) -> Result<AppendLock> {
         let request = self.enqueue(upload_id);
         match tokio::time::timeout(PREEMPT_TIMEOUT, request.lock.clone().lock_owned()).await {
-            Ok(guard) => Ok(AppendLock { request, _guard: guard }),
-            Err(_) => Err(Error::unavailable("an earlier request is still writing to this upload")),
+            Ok(guard) => Ok(AppendLock {
+                request,
+                _guard: guard,
+            }),
+            Err(_) => Err(Error::unavailable(
+                "an earlier request is still writing to this upload",
+            )),
         }
     }
 
     fn enqueue(self: &Arc<Self>, upload_id: &str) -> QueuedRequest {
         let mut uploads = self.0.lock();
-        let requests = uploads.entry(upload_id.to_owned()).or_insert_with(|| UploadRequests {
-            count: 0,
-            newest: watch::Sender::new(0),
-            lock: Arc::default(),
-        });
+        let requests = uploads
+            .entry(upload_id.to_owned())
+            .or_insert_with(|| UploadRequests {
+                count: 0,
+                newest: watch::Sender::new(0),
+                lock: Arc::default(),
+            });
         requests.count += 1;
         requests.newest.send_modify(|newest| *newest += 1);
         let newest = requests.newest.subscribe();
         let sequence_number = *newest.borrow();
         let lock = requests.lock.clone();
-        QueuedRequest { locks: self.clone(), upload_id: upload_id.to_owned(), sequence_number, newest, lock }
+        QueuedRequest {
+            locks: self.clone(),
+            upload_id: upload_id.to_owned(),
+            sequence_number,
+            newest,
+            lock,
+        }
     }
 }
 
@@ -80,7 +93,11 @@ impl AppendLock {
     pub(crate) async fn wait_for_newer(&mut self) {
         let number = self.request.sequence_number;
         // Cannot fail, because the sender stays in the map as long as this request exists.
-        let _ = self.request.newest.wait_for(|newest| *newest != number).await;
+        let _ = self
+            .request
+            .newest
+            .wait_for(|newest| *newest != number)
+            .await;
     }
 }
 
@@ -103,14 +120,20 @@ mod tests {
     #[tokio::test]
     async fn newest_request_preempts_the_others() {
         let locks = Arc::new(AppendLocks::default());
-        let mut first = locks.acquire("a").await.expect("no other request holds the lock");
+        let mut first = locks
+            .acquire("a")
+            .await
+            .expect("no other request holds the lock");
         let other = locks.acquire("b").await.expect("another upload");
         let shared_locks = locks.clone();
         let second = tokio::spawn(async move { shared_locks.acquire("a").await.map(drop) });
         first.wait_for_newer().await;
         assert!(!second.is_finished());
         drop(first);
-        second.await.expect("no panic").expect("the first request has finished");
+        second
+            .await
+            .expect("no panic")
+            .expect("the first request has finished");
         drop(other);
         assert!(locks.0.lock().is_empty());
     }

@@ -4,7 +4,9 @@ use crate::Rest;
 use http::{HeaderMap, StatusCode, Uri, request};
 use larder_api_common::{Failure, Query, SessionCookie};
 use larder_core::{ErrorCode, ErrorKind};
-use larder_services::{Caller, IdempotentRequest, RequestClient, RequestIdentity, Services, ShareLink};
+use larder_services::{
+    Caller, IdempotentRequest, RequestClient, RequestIdentity, Services, ShareLink,
+};
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -37,10 +39,20 @@ pub(crate) struct EarlierSecrets {
 impl EarlierSecrets {
     /// Extracts the secrets from a request's cookie and headers.
     pub(crate) fn from_request(head: &request::Parts) -> Self {
-        let session = head.extensions.get::<SessionCookie>().and_then(|cookie| cookie.0.clone());
-        let device =
-            head.headers.get(REPLACES_HEADER).and_then(|token| token.to_str().ok()).map(str::to_owned);
-        Self { session, device, wants_brief_session: head.headers.contains_key(BRIEF_SESSION_HEADER) }
+        let session = head
+            .extensions
+            .get::<SessionCookie>()
+            .and_then(|cookie| cookie.0.clone());
+        let device = head
+            .headers
+            .get(REPLACES_HEADER)
+            .and_then(|token| token.to_str().ok())
+            .map(str::to_owned);
+        Self {
+            session,
+            device,
+            wants_brief_session: head.headers.contains_key(BRIEF_SESSION_HEADER),
+        }
     }
 }
 
@@ -99,18 +111,30 @@ impl ApiCall {
     /// # Errors
     /// 401 or 403 for other callers.
     pub(crate) fn require_link(&self) -> Result<&ShareLink, Failure> {
-        let denied = || Failure::new(StatusCode::FORBIDDEN, ErrorKind::Denied, "this requires a share link");
+        let denied = || {
+            Failure::new(
+                StatusCode::FORBIDDEN,
+                ErrorKind::Denied,
+                "this requires a share link",
+            )
+        };
         self.require_caller()?.link().ok_or_else(denied)
     }
 
     /// Returns the client, whether authenticated or not. `None` for a command on the server's machine.
     pub(crate) fn request_client(&self) -> Option<Arc<RequestClient>> {
-        self.caller.as_ref().map_or(&self.client, |caller| &caller.client).clone()
+        self.caller
+            .as_ref()
+            .map_or(&self.client, |caller| &caller.client)
+            .clone()
     }
 
     /// Returns a path parameter, or an empty string if the endpoint has none with this name.
     pub(crate) fn param(&self, name: &str) -> &str {
-        let found = self.params.iter().find(|(param_name, _)| *param_name == name);
+        let found = self
+            .params
+            .iter()
+            .find(|(param_name, _)| *param_name == name);
         found.map_or("", |(_, value)| value.as_str())
     }
 
@@ -120,7 +144,10 @@ impl ApiCall {
     /// 400 if there is neither.
     pub(crate) fn param_or_query(&self, name: &str) -> Result<String, Failure> {
         match self.param(name) {
-            "" => self.query()?.text(name)?.ok_or_else(|| Failure::invalid(name, "missing")),
+            "" => self
+                .query()?
+                .text(name)?
+                .ok_or_else(|| Failure::invalid(name, "missing")),
             part => Ok(part.to_owned()),
         }
     }
@@ -154,9 +181,16 @@ impl ApiCall {
         headers: &HeaderMap,
         content: &[u8],
     ) -> Result<Option<IdempotentRequest>, Failure> {
-        let Some(key) = idempotency_key(headers)? else { return Ok(None) };
+        let Some(key) = idempotency_key(headers)? else {
+            return Ok(None);
+        };
         let user = self.caller.as_ref().map_or("", |caller| &caller.user);
-        let identity = RequestIdentity { user, method, path: self.uri.path(), key };
+        let identity = RequestIdentity {
+            user,
+            method,
+            path: self.uri.path(),
+            key,
+        };
         Ok(Some(IdempotentRequest::new(identity, content)))
     }
 }
@@ -171,7 +205,8 @@ pub(crate) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     if text.first() != Some(&b'{') {
         return Err(Failure::invalid("body", "expected an object"));
     }
-    serde_json::from_slice(&strip_zero_fractions(text)).map_err(|error| Failure::invalid("body", error))
+    serde_json::from_slice(&strip_zero_fractions(text))
+        .map_err(|error| Failure::invalid("body", error))
 }
 
 /// Strips all-zero fractions from the numbers in JSON text, because languages without an integer type write 5
@@ -186,9 +221,14 @@ fn strip_zero_fractions(text: &[u8]) -> Cow<'_, [u8]> {
             b'\\' if is_in_string => position += 1,
             b'"' => is_in_string = !is_in_string,
             b'.' if !is_in_string => {
-                let zeros = text[position + 1..].iter().take_while(|digit| **digit == b'0').count();
+                let zeros = text[position + 1..]
+                    .iter()
+                    .take_while(|digit| **digit == b'0')
+                    .count();
                 let end = position + 1 + zeros;
-                let ends_number = text.get(end).is_none_or(|next| b",]} \t\r\n".contains(next));
+                let ends_number = text
+                    .get(end)
+                    .is_none_or(|next| b",]} \t\r\n".contains(next));
                 if zeros > 0 && ends_number {
                     output.extend_from_slice(&text[copied_up_to..position]);
                     copied_up_to = end;
@@ -212,12 +252,18 @@ fn strip_zero_fractions(text: &[u8]) -> Cow<'_, [u8]> {
 /// 400 if the header is repeated, or its value is empty, too long or not readable text.
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Failure> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
-    let Some(value) = values.next() else { return Ok(None) };
-    let text = value.to_str().ok().filter(|text| (1..=MAX_KEY_BYTES).contains(&text.len()));
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
+    let text = value
+        .to_str()
+        .ok()
+        .filter(|text| (1..=MAX_KEY_BYTES).contains(&text.len()));
     match text {
         Some(text) if values.next().is_none() => Ok(Some(text)),
         _ => {
-            let reason = format!("expected one value of 1 to {MAX_KEY_BYTES} characters, such as a UUID");
+            let reason =
+                format!("expected one value of 1 to {MAX_KEY_BYTES} characters, such as a UUID");
             Err(Failure::invalid(IDEMPOTENCY_KEY, reason))
         }
     }
@@ -230,11 +276,21 @@ mod tests {
 
     #[test]
     fn strips_zero_fractions() {
-        let text = |text: &str| String::from_utf8(strip_zero_fractions(text.as_bytes()).into_owned()).ok();
+        let text =
+            |text: &str| String::from_utf8(strip_zero_fractions(text.as_bytes()).into_owned()).ok();
         for (input, expected) in [
-            (r#"{"a":1048576.0,"b":[-1.00, 2.0 ]}"#, r#"{"a":1048576,"b":[-1, 2 ]}"#),
-            (r#"{"a":"5.0","b\"":"\\","c":5.0}"#, r#"{"a":"5.0","b\"":"\\","c":5}"#),
-            (r#"{"a":0.5,"b":1.05,"c":1.0e3,"d":1.}"#, r#"{"a":0.5,"b":1.05,"c":1.0e3,"d":1.}"#),
+            (
+                r#"{"a":1048576.0,"b":[-1.00, 2.0 ]}"#,
+                r#"{"a":1048576,"b":[-1, 2 ]}"#,
+            ),
+            (
+                r#"{"a":"5.0","b\"":"\\","c":5.0}"#,
+                r#"{"a":"5.0","b\"":"\\","c":5}"#,
+            ),
+            (
+                r#"{"a":0.5,"b":1.05,"c":1.0e3,"d":1.}"#,
+                r#"{"a":0.5,"b":1.05,"c":1.0e3,"d":1.}"#,
+            ),
         ] {
             assert_eq!(text(input).as_deref(), Some(expected));
         }
@@ -242,9 +298,13 @@ mod tests {
 
     #[test]
     fn fuzzed_bodies_never_panic_or_become_invalid() {
-        fuzz(&[r#"{"a":1048576.0,"b\"":["5.0",-1.00,0.5,1.0e3]}"#], |body| {
-            let is_valid = |body: &[u8]| serde_json::from_slice::<serde_json::Value>(body).is_ok();
-            assert!(!is_valid(body) || is_valid(&strip_zero_fractions(body)));
-        });
+        fuzz(
+            &[r#"{"a":1048576.0,"b\"":["5.0",-1.00,0.5,1.0e3]}"#],
+            |body| {
+                let is_valid =
+                    |body: &[u8]| serde_json::from_slice::<serde_json::Value>(body).is_ok();
+                assert!(!is_valid(body) || is_valid(&strip_zero_fractions(body)));
+            },
+        );
     }
 }

@@ -22,8 +22,11 @@ pub(crate) fn change<T>(
         }
         change(&current).map(Some)
     };
-    let outdated = || Error::conflict("it was changed since you read it").with_hint("read it again");
-    retry(attempt).map_err(denied_as_conflict)?.ok_or_else(|| outdated().into())
+    let outdated =
+        || Error::conflict("it was changed since you read it").with_hint("read it again");
+    retry(attempt)
+        .map_err(denied_as_conflict)?
+        .ok_or_else(|| outdated().into())
 }
 
 /// Converts an error from a change that the caller is authorized to make. `Denied` then means that the change
@@ -31,5 +34,9 @@ pub(crate) fn change<T>(
 pub(crate) fn denied_as_conflict(error: Error) -> Failure {
     let is_denied = error.kind() == ErrorKind::Denied;
     let failure = Failure::from(error);
-    if is_denied { failure.status(StatusCode::CONFLICT) } else { failure }
+    if is_denied {
+        failure.status(StatusCode::CONFLICT)
+    } else {
+        failure
+    }
 }

@@ -98,8 +98,14 @@ pub(crate) fn run_idempotent(
     call: &ApiCall,
     change: impl FnOnce(Option<StepIds>) -> HandlerResult,
 ) -> HandlerResult {
-    let Some(request) = &call.idempotent else { return change(None) };
-    let _lock = call.services.idempotency().lock_request(request).ok_or_else(still_running)?;
+    let Some(request) = &call.idempotent else {
+        return change(None);
+    };
+    let _lock = call
+        .services
+        .idempotency()
+        .lock_request(request)
+        .ok_or_else(still_running)?;
     let ids = match call.services.idempotency().begin_steps(request)? {
         MultiStepRequest::InProgress(ids) => ids,
         MultiStepRequest::Completed(PriorResponse::Replay(response)) => {
@@ -131,8 +137,12 @@ impl Attempt {
 /// Returns the 422 for an idempotency key that was already used for a different request.
 fn key_reused() -> Failure {
     let message = "Idempotency-Key: already used for a different request";
-    Failure::new(StatusCode::UNPROCESSABLE_ENTITY, ErrorKind::Invalid, message)
-        .hint("use a new key for each new request")
+    Failure::new(
+        StatusCode::UNPROCESSABLE_ENTITY,
+        ErrorKind::Invalid,
+        message,
+    )
+    .hint("use a new key for each new request")
 }
 
 /// Returns the 409 for a retry that arrives while the original request is still running.
@@ -145,7 +155,9 @@ fn still_running() -> Failure {
 
 /// Returns the result of the first request with the same key, if there was one.
 fn find_attempt(call: &ApiCall) -> Result<Option<Attempt>> {
-    let Some(request) = &call.idempotent else { return Ok(None) };
+    let Some(request) = &call.idempotent else {
+        return Ok(None);
+    };
     Ok(match call.services.idempotency().prior_response(request)? {
         PriorResponse::New => None,
         PriorResponse::Replay(response) => Some(Attempt::Replied(Reply::from_bytes(&response)?)),

@@ -12,16 +12,25 @@ const HEAD: &str = include_str!("docs_page.html");
 pub(crate) fn render(document: &Value) -> String {
     let mut page = HEAD.replace("ABOUT", &escape_html(&document["info"]["description"]));
     let empty = Map::new();
-    let schemas = document["components"]["schemas"].as_object().unwrap_or(&empty);
+    let schemas = document["components"]["schemas"]
+        .as_object()
+        .unwrap_or(&empty);
     for (path, operations) in document["paths"].as_object().unwrap_or(&empty) {
         for (method, operation) in operations.as_object().unwrap_or(&empty) {
-            add_operation(&mut page, &format!("{} {path}", method.to_uppercase()), operation);
+            add_operation(
+                &mut page,
+                &format!("{} {path}", method.to_uppercase()),
+                operation,
+            );
         }
     }
     page += "<h2>Values</h2>\n";
     for (name, schema) in schemas {
         let description = escape_html(&schema["description"]).replace("\n- ", "<br>\n");
-        append(&mut page, format_args!("<h3 id=\"{name}\">{name}</h3>\n<p>{description}</p>\n"));
+        append(
+            &mut page,
+            format_args!("<h3 id=\"{name}\">{name}</h3>\n<p>{description}</p>\n"),
+        );
         add_fields(&mut page, schema);
     }
     page + "</main>\n"
@@ -29,12 +38,18 @@ pub(crate) fn render(document: &Value) -> String {
 
 fn add_operation(page: &mut String, title: &str, operation: &Value) {
     let [summary, access] = ["summary", "description"].map(|field| escape_html(&operation[field]));
-    append(page, format_args!("<h2><code>{title}</code></h2>\n<p>{summary}\n<em>{access}</em></p>\n<ul>\n"));
+    append(
+        page,
+        format_args!("<h2><code>{title}</code></h2>\n<p>{summary}\n<em>{access}</em></p>\n<ul>\n"),
+    );
     let empty = Vec::new();
     for parameter in operation["parameters"].as_array().unwrap_or(&empty) {
         let [name, location, description] =
             ["name", "in", "description"].map(|field| escape_html(&parameter[field]));
-        append(page, format_args!("<li><code>{name}</code> ({location}) {description}</li>\n"));
+        append(
+            page,
+            format_args!("<li><code>{name}</code> ({location}) {description}</li>\n"),
+        );
     }
     if let Some(body) = schema_link(&operation["requestBody"]) {
         append(page, format_args!("<li>takes {body}</li>\n"));
@@ -56,7 +71,10 @@ fn add_fields(page: &mut String, schema: &Value) {
         let kind = schema_link(field).unwrap_or_else(|| kind(field));
         append(
             page,
-            format_args!("<li><code>{name}</code> {kind} {}</li>\n", escape_html(&field["description"])),
+            format_args!(
+                "<li><code>{name}</code> {kind} {}</li>\n",
+                escape_html(&field["description"])
+            ),
         );
     }
     for part in schema["allOf"].as_array().unwrap_or(&Vec::new()) {
@@ -70,9 +88,15 @@ fn add_fields(page: &mut String, schema: &Value) {
 
 /// Returns a field's type, or its allowed values if it is an enum.
 fn kind(field: &Value) -> String {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let text = |value: &Value| {
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
+    };
     let join = |values: &Vec<Value>| values.iter().map(text).collect::<Vec<_>>().join(" | ");
-    let values = field["enum"].as_array().or_else(|| field["type"].as_array());
+    let values = field["enum"]
+        .as_array()
+        .or_else(|| field["type"].as_array());
     values.map_or_else(|| text(&field["type"]), join)
 }
 
@@ -82,15 +106,21 @@ fn schema_link(value: &Value) -> Option<String> {
     let (_, rest) = text.split_once("#/components/schemas/")?;
     let name = rest.split('"').next()?;
     let is_list = text.contains("next_cursor");
-    Some(format!("{}<a href=\"#{name}\">{name}</a>", if is_list { "a page of " } else { "" }))
+    Some(format!(
+        "{}<a href=\"#{name}\">{name}</a>",
+        if is_list { "a page of " } else { "" }
+    ))
 }
 
 /// Escapes a JSON string for HTML. Returns an empty string for any other value.
 fn escape_html(text: &Value) -> String {
     let text = text.as_str().unwrap_or_default();
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 fn append(page: &mut String, text: std::fmt::Arguments<'_>) {
-    page.write_fmt(text).expect("writing to a String cannot fail");
+    page.write_fmt(text)
+        .expect("writing to a String cannot fail");
 }

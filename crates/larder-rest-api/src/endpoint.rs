@@ -115,7 +115,10 @@ impl Endpoint {
         handler: fn(StreamedCall) -> PendingResponse,
     ) -> Self {
         let endpoint = Self::with_handler(Handler::Streamed(handler), method, path, access);
-        Self { memory_bytes: BODY_WRITER_BYTES, ..endpoint }
+        Self {
+            memory_bytes: BODY_WRITER_BYTES,
+            ..endpoint
+        }
     }
 
     const fn with_handler(
@@ -145,17 +148,28 @@ impl Endpoint {
 
     /// Returns a deprecated alias of this endpoint at its former path.
     pub(crate) const fn deprecated_path(self, path: &'static str) -> Self {
-        Self { path, is_deprecated: true, ..self }
+        Self {
+            path,
+            is_deprecated: true,
+            ..self
+        }
     }
 
     /// Returns a deprecated alias of this endpoint with its former method.
     pub(crate) const fn deprecated_method(self, method: &'static str) -> Self {
-        Self { method, is_deprecated: true, ..self }
+        Self {
+            method,
+            is_deprecated: true,
+            ..self
+        }
     }
 
     /// Marks the endpoint as superseded by a newer one.
     pub(crate) const fn deprecated(self) -> Self {
-        Self { is_deprecated: true, ..self }
+        Self {
+            is_deprecated: true,
+            ..self
+        }
     }
 
     /// Sets the summary.
@@ -170,12 +184,19 @@ impl Endpoint {
 
     /// Declares that the request body is a `T`.
     pub(crate) const fn takes<T: ToSchema>(self) -> Self {
-        Self { takes: Some(schema_of::<T>), ..self }
+        Self {
+            takes: Some(schema_of::<T>),
+            ..self
+        }
     }
 
     /// Raises the body size limit, and sets the memory that a request then needs. Both are in bytes.
     pub(crate) const fn body_limit(self, max_body_bytes: usize, memory_bytes: usize) -> Self {
-        Self { max_body_bytes, memory_bytes, ..self }
+        Self {
+            max_body_bytes,
+            memory_bytes,
+            ..self
+        }
     }
 
     /// Declares the body types that the handler streams.
@@ -185,78 +206,124 @@ impl Endpoint {
 
     /// Declares a 201 response that only contains the new resource's URL.
     pub(crate) const fn returns_location(self) -> Self {
-        Self { returns: ResponseKind::Single(201, None), ..self }
+        Self {
+            returns: ResponseKind::Single(201, None),
+            ..self
+        }
     }
 
     /// Declares a 200 response whose result is in its headers.
     pub(crate) const fn returns_headers(self) -> Self {
-        Self { returns: ResponseKind::Single(200, None), ..self }
+        Self {
+            returns: ResponseKind::Single(200, None),
+            ..self
+        }
     }
 
     /// Declares that the response is a `T` with this status.
     pub(crate) const fn returns<T: ToSchema>(self, status: u16) -> Self {
-        Self { returns: ResponseKind::Single(status, Some(schema_of::<T>)), ..self }
+        Self {
+            returns: ResponseKind::Single(status, Some(schema_of::<T>)),
+            ..self
+        }
     }
 
     /// Declares that the response can be as large as a page of a list.
     pub(crate) const fn large_response(self) -> Self {
-        Self { memory_bytes: PAGE_MEMORY_BYTES, ..self }
+        Self {
+            memory_bytes: PAGE_MEMORY_BYTES,
+            ..self
+        }
     }
 
     /// Declares that the response is a page of `T`.
     pub(crate) const fn lists<T: ToSchema>(self) -> Self {
-        Self { returns: ResponseKind::List(schema_of::<T>), memory_bytes: PAGE_MEMORY_BYTES, ..self }
+        Self {
+            returns: ResponseKind::List(schema_of::<T>),
+            memory_bytes: PAGE_MEMORY_BYTES,
+            ..self
+        }
     }
 
     /// Declares that the response is a file's content, or a `T` that describes the file.
     pub(crate) const fn returns_file<T: ToSchema>(self) -> Self {
-        Self { returns: ResponseKind::File(schema_of::<T>), ..self }
+        Self {
+            returns: ResponseKind::File(schema_of::<T>),
+            ..self
+        }
     }
 
     /// Declares that the response is raw bytes, or a range of them.
     pub(crate) const fn returns_content(self) -> Self {
-        Self { returns: ResponseKind::Content, ..self }
+        Self {
+            returns: ResponseKind::Content,
+            ..self
+        }
     }
 
     /// Declares that the response is a zip archive.
     pub(crate) const fn returns_archive(self) -> Self {
-        Self { returns: ResponseKind::Archive, ..self }
+        Self {
+            returns: ResponseKind::Archive,
+            ..self
+        }
     }
 
     /// Declares that the response is the OpenAPI document.
     pub(crate) const fn returns_document(self) -> Self {
-        Self { returns: ResponseKind::Document, ..self }
+        Self {
+            returns: ResponseKind::Document,
+            ..self
+        }
     }
 
     /// Declares that the response is an HTML page.
     pub(crate) const fn returns_html(self) -> Self {
-        Self { returns: ResponseKind::HtmlPage, ..self }
+        Self {
+            returns: ResponseKind::HtmlPage,
+            ..self
+        }
     }
 
     /// Declares that the endpoint opens a WebSocket.
     pub(crate) const fn opens_socket(self) -> Self {
-        Self { returns: ResponseKind::Socket, ..self }
+        Self {
+            returns: ResponseKind::Socket,
+            ..self
+        }
     }
 
     /// Reserves memory for hashing a password.
     pub(crate) const fn hashes_password(self) -> Self {
-        Self { memory_bytes: HASH_MEMORY_BYTES, ..self }
+        Self {
+            memory_bytes: HASH_MEMORY_BYTES,
+            ..self
+        }
     }
 
     /// Makes the endpoint accept an `Idempotency-Key` even though it does not return 201.
     pub(crate) const fn idempotent(self) -> Self {
-        Self { is_idempotent: true, ..self }
+        Self {
+            is_idempotent: true,
+            ..self
+        }
     }
 
     /// Lets clients run the request as a background job, because it can take a long time. See
     /// [`super::jobs`].
     pub(crate) const fn as_job(self) -> Self {
-        Self { can_run_as_job: true, ..self }
+        Self {
+            can_run_as_job: true,
+            ..self
+        }
     }
 
     /// Lets commands call the endpoint on a drive without a server, in which case `handler` handles the call.
     pub(crate) const fn on_drive(self, handler: fn(&DriveCall<'_>) -> HandlerResult) -> Self {
-        Self { on_drive: Some(handler), ..self }
+        Self {
+            on_drive: Some(handler),
+            ..self
+        }
     }
 
     /// Returns true if the endpoint accepts an `Idempotency-Key`. Every endpoint that creates something does,
@@ -338,13 +405,21 @@ impl Endpoint {
                 None
             }
             AccessRule::Project(action) | AccessRule::RecentLoginIn(action) => {
-                call.services.access().check(caller, call.param("project"), action)?;
+                call.services
+                    .access()
+                    .check(caller, call.param("project"), action)?;
                 None
             }
             AccessRule::SelfOr(action) => {
                 let is_self = call.param_or_query("user")? == caller.user;
-                let action = if is_self { ProjectAction::Describe } else { action };
-                call.services.access().check(caller, call.param("project"), action)?;
+                let action = if is_self {
+                    ProjectAction::Describe
+                } else {
+                    action
+                };
+                call.services
+                    .access()
+                    .check(caller, call.param("project"), action)?;
                 if is_self {
                     caller.require_password_login()?;
                 }
@@ -374,12 +449,18 @@ impl Endpoint {
 }
 
 /// Returns the path parameters if `path` matches `template`.
-fn match_template<'a>(template: &'static str, path: &'a str) -> Option<Vec<(&'static str, &'a str)>> {
+fn match_template<'a>(
+    template: &'static str,
+    path: &'a str,
+) -> Option<Vec<(&'static str, &'a str)>> {
     let mut params = Vec::new();
     let mut actual = path.split('/');
     for template in template.split('/') {
         let actual = actual.next()?;
-        match template.strip_prefix('{').and_then(|name| name.strip_suffix('}')) {
+        match template
+            .strip_prefix('{')
+            .and_then(|name| name.strip_suffix('}'))
+        {
             Some(name) if !actual.is_empty() => params.push((name, actual)),
             None if template == actual => {}
             _ => return None,
@@ -393,7 +474,10 @@ pub(crate) fn schema_of<T: ToSchema>(schemas: &mut Schemas) -> Value {
     let mut found = vec![(name.clone(), <T as PartialSchema>::schema())];
     T::schemas(&mut found);
     for (name, schema) in found {
-        schemas.insert(name, serde_json::to_value(schema).expect("schemas serialize to JSON"));
+        schemas.insert(
+            name,
+            serde_json::to_value(schema).expect("schemas serialize to JSON"),
+        );
     }
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }

@@ -19,7 +19,15 @@ use utoipa::ToSchema;
 pub(crate) const LIST_PARAMETERS: [Parameter; 7] = {
     let [_, sort, order, offset, from, ..] = folder::PARAMETERS;
     let path = ("path", Text, "The folder, relative to the shared folder.");
-    [path, sort, order, offset, from, page::PARAMETERS[0], page::PARAMETERS[1]]
+    [
+        path,
+        sort,
+        order,
+        offset,
+        from,
+        page::PARAMETERS[0],
+        page::PARAMETERS[1],
+    ]
 };
 
 /// A share link, as its guests see it.
@@ -46,9 +54,16 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
     let target = call.services.shares().open(link)?;
     let describer = FileDescriber::for_guests(&call.services, &target.drive, link.project);
     // A shared file's content is below the link, under the file's name.
-    let path = DrivePath::from(if target.node.is_file() { vec![target.name.clone()] } else { Vec::new() });
-    let entry =
-        if link.kind.allows_read() { Some(describer.with_total_size(&path, &target.node)?) } else { None };
+    let path = DrivePath::from(if target.node.is_file() {
+        vec![target.name.clone()]
+    } else {
+        Vec::new()
+    });
+    let entry = if link.kind.allows_read() {
+        Some(describer.with_total_size(&path, &target.node)?)
+    } else {
+        None
+    };
     Ok(Reply::ok(&GuestLink {
         name: target.name.to_text().into_owned(),
         by: call.services.accounts().display_name(&link.creator)?,

@@ -86,7 +86,10 @@ pub(crate) struct JobRequest {
 
 /// Returns true if the client prefers a background job to a long wait.
 pub(crate) fn prefers_async(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
+    let values = headers
+        .get_all(PREFER)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     values
         .flat_map(|value| value.split(','))
         .any(|preference| preference.trim().eq_ignore_ascii_case(RESPOND_ASYNC))
@@ -105,7 +108,10 @@ impl JobRequest {
         let api = require_http(&self.call)?.clone();
         let mut id = [0; ID_BYTES];
         (api.0.api.settings().random)(&mut id);
-        let job = api.0.jobs.add(hex::encode(&id), &self.call.require_caller()?.user)?;
+        let job = api
+            .0
+            .jobs
+            .add(hex::encode(&id), &self.call.require_caller()?.user)?;
         let url = self.call.services.url_for(&format!("/api/jobs/{}", job.id));
         let (sender, mut result_receiver) = oneshot::channel();
         let work = self.run(job.clone(), sender, head.clone());
@@ -115,7 +121,8 @@ impl JobRequest {
             api.0.jobs.remove(&id);
         };
         tokio::spawn(task.in_current_span());
-        let outcome = match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, &mut result_receiver).await {
+        let outcome = match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, &mut result_receiver).await
+        {
             Ok(outcome) => outcome.ok(),
             Err(_) => {
                 result_receiver.close();
@@ -134,8 +141,18 @@ impl JobRequest {
 
     /// Runs the change. The result goes to the request if it is still waiting, and is otherwise stored in the
     /// job.
-    async fn run(self, job: Arc<Job>, result_sender: oneshot::Sender<HandlerResult>, head: request::Parts) {
-        let Self { call, run, queue, reservation: _reservation } = self;
+    async fn run(
+        self,
+        job: Arc<Job>,
+        result_sender: oneshot::Sender<HandlerResult>,
+        head: request::Parts,
+    ) {
+        let Self {
+            call,
+            run,
+            queue,
+            reservation: _reservation,
+        } = self;
         let stop = job.stop.clone();
         let call = Arc::new(call);
         let shared_call = call.clone();
@@ -164,7 +181,13 @@ impl Jobs {
                 .with_hint("wait until one has finished")
                 .into());
         }
-        let job = Job { id, user, stop: Stop::new(), response: OnceLock::new(), dismissed: Notify::new() };
+        let job = Job {
+            id,
+            user,
+            stop: Stop::new(),
+            response: OnceLock::new(),
+            dismissed: Notify::new(),
+        };
         Ok(jobs.entry(job.id.clone()).or_insert(Arc::new(job)).clone())
     }
 
@@ -212,20 +235,32 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
 /// Returns true if the caller still has write access to the project. Only jobs need this check, because other
 /// requests stop when their connection closes.
 fn may_continue(call: &ApiCall, queue: &UserQueue) -> bool {
-    let may_write =
-        |by| call.services.access().check(by, call.param("project"), ProjectAction::Write).is_ok();
+    let may_write = |by| {
+        call.services
+            .access()
+            .check(by, call.param("project"), ProjectAction::Write)
+            .is_ok()
+    };
     queue.check_account().is_ok() && call.caller.as_ref().is_some_and(may_write)
 }
 
 fn find_job(call: &ApiCall) -> Result<Arc<Job>, Failure> {
     let user = &call.require_caller()?.user;
-    let job =
-        require_http(call)?.0.jobs.0.lock().get(call.param("id")).filter(|job| job.user == *user).cloned();
+    let job = require_http(call)?
+        .0
+        .jobs
+        .0
+        .lock()
+        .get(call.param("id"))
+        .filter(|job| job.user == *user)
+        .cloned();
     Ok(job.ok_or_else(|| Error::not_found("this job does not exist or has expired"))?)
 }
 
 fn require_http(call: &ApiCall) -> larder_core::Result<&Rest> {
-    call.api.as_ref().ok_or_else(|| Error::unsupported("jobs are only available over HTTP"))
+    call.api
+        .as_ref()
+        .ok_or_else(|| Error::unsupported("jobs are only available over HTTP"))
 }
 
 fn status_and_body(outcome: HandlerResult, head: &request::Parts) -> (u16, Value) {

@@ -11,14 +11,23 @@ use larder_api_common::{Failure, Query};
 /// # Errors
 /// 400 for an unknown parameter.
 pub(crate) fn check(endpoint: &Endpoint, query: &Query<'_>) -> Result<(), Failure> {
-    let list_params: &[Parameter] =
-        if matches!(endpoint.returns, ResponseKind::List(_)) { &PARAMETERS } else { &[] };
-    let supported: Vec<&str> = endpoint.query.iter().chain(list_params).map(|(name, ..)| *name).collect();
+    let list_params: &[Parameter] = if matches!(endpoint.returns, ResponseKind::List(_)) {
+        &PARAMETERS
+    } else {
+        &[]
+    };
+    let supported: Vec<&str> = endpoint
+        .query
+        .iter()
+        .chain(list_params)
+        .map(|(name, ..)| *name)
+        .collect();
     match query.names().find(|name| !supported.contains(name)) {
         None => Ok(()),
         Some(name) if supported.is_empty() => Err(Failure::invalid(name, "expected no parameters")),
-        Some(name) => {
-            Err(Failure::invalid(name, format_args!("unknown parameter: expected {}", supported.join(", "))))
-        }
+        Some(name) => Err(Failure::invalid(
+            name,
+            format_args!("unknown parameter: expected {}", supported.join(", ")),
+        )),
     }
 }

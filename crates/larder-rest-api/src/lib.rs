@@ -226,27 +226,42 @@ impl Rest {
         head: &request::Parts,
         caller: Result<Caller, AuthError>,
     ) -> Result<(&'static Endpoint, ApiCall), Failure> {
-        let EndpointMatch { endpoint, params } = lookup::find(effective_method(head), head.uri.path())?;
+        let EndpointMatch { endpoint, params } =
+            lookup::find(effective_method(head), head.uri.path())?;
         // A client whose credentials were rejected does not count as anonymous. Otherwise, a user with a
         // wrong password or an expired session could sign up for a second account when accepting an
         // invitation.
-        let is_anonymous =
-            !head.headers.contains_key(AUTHORIZATION) && head.extensions.get::<SessionCookie>().is_none();
-        let is_room_endpoint = matches!(endpoint.access, AccessRule::Participant | AccessRule::RoomCreator);
+        let is_anonymous = !head.headers.contains_key(AUTHORIZATION)
+            && head.extensions.get::<SessionCookie>().is_none();
+        let is_room_endpoint = matches!(
+            endpoint.access,
+            AccessRule::Participant | AccessRule::RoomCreator
+        );
         let caller = match caller {
             Ok(caller) => Some(caller),
             // Even endpoints that allow anonymous clients reject cross-site requests and rate-limited
             // clients.
             Err(rejection @ (AuthError::NeedsCsrfToken | AuthError::RateLimited(_))) => {
-                return Err(Failure::from_auth_error(rejection, endpoint.access.credentials()));
+                return Err(Failure::from_auth_error(
+                    rejection,
+                    endpoint.access.credentials(),
+                ));
             }
             Err(_) if endpoint.access == AccessRule::Public => None,
             Err(_) if is_room_endpoint && !head.headers.contains_key(AUTHORIZATION) => None,
             Err(_) if endpoint.access == AccessRule::Invitee && is_anonymous => None,
-            Err(rejection) => return Err(Failure::from_auth_error(rejection, endpoint.access.credentials())),
+            Err(rejection) => {
+                return Err(Failure::from_auth_error(
+                    rejection,
+                    endpoint.access.credentials(),
+                ));
+            }
         };
         let uri = head.uri.clone();
-        let client = head.extensions.get::<UnauthenticatedClient>().map(|client| client.0.clone());
+        let client = head
+            .extensions
+            .get::<UnauthenticatedClient>()
+            .map(|client| client.0.clone());
         let call = ApiCall {
             services: self.0.api.services().clone(),
             api: Some(self.clone()),
@@ -272,11 +287,15 @@ impl Rest {
         let (endpoint, call) = self.build_call(head, caller)?;
         let queue = match &call.caller {
             // A guest's request brings its own queue, so that users never wait behind guests.
-            Some(caller) => {
-                head.extensions.get::<UserQueue>().cloned().unwrap_or_else(|| self.0.api.queue(caller))
-            }
+            Some(caller) => head
+                .extensions
+                .get::<UserQueue>()
+                .cloned()
+                .unwrap_or_else(|| self.0.api.queue(caller)),
             None => self.0.api.pool().queue(
-                &access::participant(&call).map(|participant| participant.queue_name()).unwrap_or_default(),
+                &access::participant(&call)
+                    .map(|participant| participant.queue_name())
+                    .unwrap_or_default(),
             ),
         };
         // Authorize first, so that an unauthorized client cannot make the server read a body.
@@ -292,13 +311,18 @@ impl Rest {
             Handler::Buffered(_) => endpoint.memory_bytes,
             Handler::Streamed(_) => endpoint.memory_bytes.min(response::max_length(&body)),
         };
-        let reservation = if memory_bytes > 0 { Some(queue.reserve(memory_bytes).await?) } else { None };
+        let reservation = if memory_bytes > 0 {
+            Some(queue.reserve(memory_bytes).await?)
+        } else {
+            None
+        };
         let run = match endpoint.handler {
             Handler::Buffered(run) => run,
             Handler::Streamed(run) => {
                 if endpoint.accepts_idempotency_key() {
                     let content = streamed::idempotency_content(head);
-                    call.idempotent = call.idempotent_request(endpoint.method, &head.headers, &content)?;
+                    call.idempotent =
+                        call.idempotent_request(endpoint.method, &head.headers, &content)?;
                 }
                 let headers = head.headers.clone();
                 let call = Arc::new(call);
@@ -318,28 +342,54 @@ impl Rest {
         };
         if endpoint.takes.is_some() && !body.is_end_stream() {
             call.body =
-                response::read_body(&head.headers, body, response::JSON, endpoint.max_body_bytes).await?;
+                response::read_body(&head.headers, body, response::JSON, endpoint.max_body_bytes)
+                    .await?;
         }
         // Include the query in the request's identity, because it holds the destination of a restore.
-        let with_query = head.uri.query().map(|query| [query.as_bytes(), b"\n", &call.body[..]].concat());
+        let with_query = head
+            .uri
+            .query()
+            .map(|query| [query.as_bytes(), b"\n", &call.body[..]].concat());
         let content = with_query.as_deref().unwrap_or(&call.body);
         call.idempotent = call.idempotent_request(endpoint.method, &head.headers, content)?;
         if endpoint.can_run_as_job && jobs::prefers_async(&head.headers) {
-            return jobs::JobRequest { call, run, queue, reservation }.start(head).await;
+            return jobs::JobRequest {
+                call,
+                run,
+                queue,
+                reservation,
+            }
+            .start(head)
+            .await;
         }
-        let codings = head.headers.get_all(ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes);
+        let codings = head
+            .headers
+            .get_all(ACCEPT_ENCODING)
+            .iter()
+            .map(HeaderValue::as_bytes);
         let coding = Coding::negotiate(codings);
         let run = move || Ok::<Reply, Failure>(run(&call)?.compressed(coding)?);
-        let reply =
-            if head.method.is_safe() { queue.call(run).await? } else { queue.call_checked(run).await? };
-        Ok(response::with_reservation(reply.into_response(), reservation))
+        let reply = if head.method.is_safe() {
+            queue.call(run).await?
+        } else {
+            queue.call_checked(run).await?
+        };
+        Ok(response::with_reservation(
+            reply.into_response(),
+            reservation,
+        ))
     }
 }
 
 /// Returns a request's method, taking `X-HTTP-Method-Override` into account.
 fn effective_method(head: &request::Parts) -> &str {
-    let overridden = head.headers.get(METHOD_OVERRIDE).and_then(|method| method.to_str().ok());
-    overridden.filter(|_| head.method == Method::POST).unwrap_or(head.method.as_str())
+    let overridden = head
+        .headers
+        .get(METHOD_OVERRIDE)
+        .and_then(|method| method.to_str().ok());
+    overridden
+        .filter(|_| head.method == Method::POST)
+        .unwrap_or(head.method.as_str())
 }
 
 /// A REST API call made by a command, either over HTTP or in-process on the server's machine.
@@ -396,20 +446,41 @@ impl RestCall {
     ) -> larder_core::Result<Value> {
         let (uri, body) = self.encode()?;
         let endpoint = lookup::find(&self.method, uri.path())?.endpoint;
-        let run = endpoint.on_drive.ok_or_else(|| Error::unsupported("this call needs a server"))?;
-        let is_read_or_write =
-            matches!(endpoint.access, AccessRule::Project(ProjectAction::Read | ProjectAction::Write));
+        let run = endpoint
+            .on_drive
+            .ok_or_else(|| Error::unsupported("this call needs a server"))?;
+        let is_read_or_write = matches!(
+            endpoint.access,
+            AccessRule::Project(ProjectAction::Read | ProjectAction::Write)
+        );
         if mount_user.is_some() && !is_read_or_write {
-            return Err(drive_call::requires_root_error("only the owner of the drive may do that"));
+            return Err(drive_call::requires_root_error(
+                "only the owner of the drive may do that",
+            ));
         }
-        run(&DriveCall { uri: &uri, body: &body, drive, actor, member: None, mount_user })?.value()
+        run(&DriveCall {
+            uri: &uri,
+            body: &body,
+            drive,
+            actor,
+            member: None,
+            mount_user,
+        })?
+        .value()
     }
 
     /// Returns the URL and the body, as they would arrive over HTTP.
     fn encode(&self) -> larder_core::Result<(Uri, Vec<u8>)> {
-        let uri =
-            self.path.parse::<Uri>().map_err(|error| Error::invalid("invalid path").with_source(error))?;
-        Ok((uri, self.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes())))
+        let uri = self
+            .path
+            .parse::<Uri>()
+            .map_err(|error| Error::invalid("invalid path").with_source(error))?;
+        Ok((
+            uri,
+            self.body
+                .as_ref()
+                .map_or_else(Vec::new, |body| body.to_string().into_bytes()),
+        ))
     }
 
     /// Returns true if a device token may not be sufficient for this call, so that the server may require the
@@ -422,12 +493,14 @@ impl RestCall {
 
 /// Returns the OpenAPI document. It is generated only once, because anonymous clients can request it.
 fn document(_: &ApiCall) -> HandlerResult {
-    static TEXT: LazyLock<Bytes> = LazyLock::new(|| openapi::document(ENDPOINTS).to_string().into());
+    static TEXT: LazyLock<Bytes> =
+        LazyLock::new(|| openapi::document(ENDPOINTS).to_string().into());
     Ok(Reply::document(TEXT.clone()))
 }
 
 /// Returns the API documentation as an HTML page.
 fn docs(_: &ApiCall) -> HandlerResult {
-    static TEXT: LazyLock<Bytes> = LazyLock::new(|| docs_page::render(&openapi::document(ENDPOINTS)).into());
+    static TEXT: LazyLock<Bytes> =
+        LazyLock::new(|| docs_page::render(&openapi::document(ENDPOINTS)).into());
     Ok(Reply::page(TEXT.clone()))
 }

@@ -15,8 +15,10 @@ const API_DESCRIPTION: &str = "Manages the users, projects and files of a Larder
 
 /// Returns the OpenAPI document for `endpoints`.
 pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
-    let mut schemas =
-        Schemas::from([("Problem".to_owned(), problem()), ("ErrorCode".to_owned(), error_code_schema())]);
+    let mut schemas = Schemas::from([
+        ("Problem".to_owned(), problem()),
+        ("ErrorCode".to_owned(), error_code_schema()),
+    ]);
     let mut paths: Map<String, Value> = Map::new();
     for endpoint in endpoints {
         let operation = operation(endpoint, &mut schemas);
@@ -92,20 +94,32 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
 
 /// Returns true if the schema that `reference` points to has required fields.
 fn has_required_fields(reference: &Value, schemas: &Schemas) -> bool {
-    let name = reference["$ref"].as_str().and_then(|path| path.rsplit('/').next());
+    let name = reference["$ref"]
+        .as_str()
+        .and_then(|path| path.rsplit('/').next());
     let schema = name.and_then(|name| schemas.get(name));
-    schema.is_some_and(|schema| schema["required"].as_array().is_some_and(|fields| !fields.is_empty()))
+    schema.is_some_and(|schema| {
+        schema["required"]
+            .as_array()
+            .is_some_and(|fields| !fields.is_empty())
+    })
 }
 
 fn parameters(endpoint: &Endpoint) -> Vec<Value> {
-    let names = endpoint.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let names = endpoint
+        .path
+        .split('/')
+        .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = |name| {
         let schema = path_schema(name);
         json!({ "name": name, "in": "path", "required": true, "schema": schema })
     };
     let mut list: Vec<Value> = names.map(in_path).collect();
-    let list_params: &[_] =
-        if matches!(endpoint.returns, ResponseKind::List(_)) { &page::PARAMETERS } else { &[] };
+    let list_params: &[_] = if matches!(endpoint.returns, ResponseKind::List(_)) {
+        &page::PARAMETERS
+    } else {
+        &[]
+    };
     for (name, format, description) in endpoint.query.iter().chain(list_params) {
         let schema = format.schema();
         let mut parameter =
@@ -124,8 +138,7 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         );
     }
     if endpoint.can_run_as_job {
-        let description =
-            "With `respond-async`, a request that takes longer than a second continues as a background job.";
+        let description = "With `respond-async`, a request that takes longer than a second continues as a background job.";
         list.push(
             json!({ "name": PREFER, "in": "header", "description": description, "schema": { "type": "string" } }),
         );
@@ -136,18 +149,30 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
 fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
     let (status, media, schema) = match endpoint.returns {
         ResponseKind::Single(status, None) => (status, "", Value::Null),
-        ResponseKind::Single(status, Some(schema_of)) => (status, "application/json", schema_of(schemas)),
-        ResponseKind::List(schema_of) => (200, "application/json", page::schema(&schema_of(schemas))),
+        ResponseKind::Single(status, Some(schema_of)) => {
+            (status, "application/json", schema_of(schemas))
+        }
+        ResponseKind::List(schema_of) => {
+            (200, "application/json", page::schema(&schema_of(schemas)))
+        }
         ResponseKind::File(schema_of) => (200, "application/json", schema_of(schemas)),
         ResponseKind::Document => (200, "application/json", json!({ "type": "object" })),
-        ResponseKind::Content => {
-            (200, "application/octet-stream", json!({ "type": "string", "format": "binary" }))
-        }
-        ResponseKind::Archive => (200, "application/zip", json!({ "type": "string", "format": "binary" })),
+        ResponseKind::Content => (
+            200,
+            "application/octet-stream",
+            json!({ "type": "string", "format": "binary" }),
+        ),
+        ResponseKind::Archive => (
+            200,
+            "application/zip",
+            json!({ "type": "string", "format": "binary" }),
+        ),
         ResponseKind::HtmlPage => (200, "text/html", json!({ "type": "string" })),
         ResponseKind::Socket => (101, "", Value::Null),
     };
-    let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
+    let reason = StatusCode::from_u16(status)
+        .ok()
+        .and_then(|status| status.canonical_reason());
     let mut success = json!({ "description": reason.unwrap_or_default() });
     if !media.is_empty() {
         success["content"] = json!({ media: { "schema": schema } });
@@ -162,15 +187,19 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
     });
     if endpoint.can_run_as_job {
         let content = json!({ "application/json": { "schema": schema_of::<JobState>(schemas) } });
-        by_status["202"] =
-            json!({ "description": "The request continues as a background job", "content": content });
+        by_status["202"] = json!({ "description": "The request continues as a background job", "content": content });
     }
-    if matches!(endpoint.returns, ResponseKind::File(_) | ResponseKind::Content) {
-        by_status["206"] = json!({ "description": "A range of the content", "content": { "*/*": {} } });
+    if matches!(
+        endpoint.returns,
+        ResponseKind::File(_) | ResponseKind::Content
+    ) {
+        by_status["206"] =
+            json!({ "description": "A range of the content", "content": { "*/*": {} } });
     }
     if matches!(endpoint.returns, ResponseKind::File(_)) {
         by_status["200"]["content"]["*/*"] = json!({});
-        by_status["303"] = json!({ "description": "A folder, whose metadata is at the `Location`" });
+        by_status["303"] =
+            json!({ "description": "A folder, whose metadata is at the `Location`" });
         by_status["304"] = json!({ "description": "The client already has the content" });
     }
     by_status
@@ -236,23 +265,55 @@ mod tests {
     fn the_document_lists_each_endpoint() {
         let document = document(ENDPOINTS);
         let page = docs_page::render(&document);
-        for Endpoint { method, path, summary: description, .. } in ENDPOINTS {
+        for Endpoint {
+            method,
+            path,
+            summary: description,
+            ..
+        } in ENDPOINTS
+        {
             let operation = &document["paths"][path][method.to_ascii_lowercase()];
             assert_eq!(operation["summary"], *description, "{method} {path}");
-            assert!(page.contains(&format!("<code>{method} {path}</code>")), "{method} {path}");
-            let row = GUIDE.lines().find(|line| line.starts_with(&format!("| `{path}`")));
-            assert!(row.is_some_and(|row| row.contains(method)), "{method} {path} is not in the guide");
+            assert!(
+                page.contains(&format!("<code>{method} {path}</code>")),
+                "{method} {path}"
+            );
+            let row = GUIDE
+                .lines()
+                .find(|line| line.starts_with(&format!("| `{path}`")));
+            assert!(
+                row.is_some_and(|row| row.contains(method)),
+                "{method} {path} is not in the guide"
+            );
         }
-        let paths = document["paths"].as_object().expect("the document has paths");
-        let listed: usize =
-            paths.values().map(|path| path.as_object().expect("the path has methods").len()).sum();
-        assert_eq!(listed, ENDPOINTS.len(), "two endpoints have the same method and path");
+        let paths = document["paths"]
+            .as_object()
+            .expect("the document has paths");
+        let listed: usize = paths
+            .values()
+            .map(|path| path.as_object().expect("the path has methods").len())
+            .sum();
+        assert_eq!(
+            listed,
+            ENDPOINTS.len(),
+            "two endpoints have the same method and path"
+        );
         let text = document.to_string();
-        for name in text.split("#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next()) {
-            assert!(document["components"]["schemas"][name].is_object(), "{name}");
+        for name in text
+            .split("#/components/schemas/")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next())
+        {
+            assert!(
+                document["components"]["schemas"][name].is_object(),
+                "{name}"
+            );
             assert!(page.contains(&format!("<h3 id=\"{name}\">")), "{name}");
         }
-        assert!(!page.contains("src=") && !page.contains("://"), "the page loads an external resource");
+        assert!(
+            !page.contains("src=") && !page.contains("://"),
+            "the page loads an external resource"
+        );
     }
 
     #[test]
@@ -260,7 +321,10 @@ mod tests {
         let document = document(ENDPOINTS);
         let statuses = |path: &str, method: &str| {
             let all = document["paths"][path][method]["responses"].as_object();
-            all.expect("there are responses").keys().cloned().collect::<Vec<_>>()
+            all.expect("there are responses")
+                .keys()
+                .cloned()
+                .collect::<Vec<_>>()
         };
         let file_statuses = statuses("/api/projects/{project}/files/{path}", "get");
         assert_eq!(file_statuses, ["200", "206", "303", "304", "default"]);
@@ -272,13 +336,26 @@ mod tests {
         let document = document(ENDPOINTS);
         let change = &document["components"]["schemas"]["UserChange"];
         assert_eq!(change["additionalProperties"], false);
-        assert_eq!(change["properties"]["email"]["type"], json!(["string", "null"]));
-        assert_eq!(change["properties"]["server_role"]["enum"], json!(["admin", "user", null]));
+        assert_eq!(
+            change["properties"]["email"]["type"],
+            json!(["string", "null"])
+        );
+        assert_eq!(
+            change["properties"]["server_role"]["enum"],
+            json!(["admin", "user", null])
+        );
         let new = &document["components"]["schemas"]["NewUser"];
         assert_eq!(new["required"], json!(["name"]));
-        let parameters = &document["paths"]["/api/projects/{project}/versions"]["get"]["parameters"];
+        let parameters =
+            &document["paths"]["/api/projects/{project}/versions"]["get"]["parameters"];
         let [path, limit] = [&parameters[1], &parameters[3]];
-        assert_eq!((&path["name"], &path["required"]), (&json!("path"), &json!(true)));
-        assert_eq!((&limit["name"], &limit["schema"]["maximum"]), (&json!("limit"), &json!(1000)));
+        assert_eq!(
+            (&path["name"], &path["required"]),
+            (&json!("path"), &json!(true))
+        );
+        assert_eq!(
+            (&limit["name"], &limit["schema"]["maximum"]),
+            (&json!("limit"), &json!(1000))
+        );
     }
 }

@@ -28,7 +28,11 @@ const MAX_READS_PER_PAGE: usize = 16;
 
 /// The query parameters that every list accepts.
 pub(crate) const PARAMETERS: [Parameter; 2] = [
-    ("cursor", ParameterFormat::Text, "The `next_cursor` of the previous page"),
+    (
+        "cursor",
+        ParameterFormat::Text,
+        "The `next_cursor` of the previous page",
+    ),
     (
         "limit",
         ParameterFormat::Count(MAX_LIMIT),
@@ -60,7 +64,12 @@ impl<'a> PageRequest<'a> {
     /// # Errors
     /// 400 if the limit is out of range, or if the cursor belongs to another list.
     pub(crate) fn from_call(call: &'a ApiCall, filter: &str) -> Result<Self, Failure> {
-        Self::new(Some(&call.services), &call.require_caller()?.user, &call.uri, filter)
+        Self::new(
+            Some(&call.services),
+            &call.require_caller()?.user,
+            &call.uri,
+            filter,
+        )
     }
 
     /// Like `from_call`, but for a request by `user` to `uri`.
@@ -84,7 +93,13 @@ impl<'a> PageRequest<'a> {
                 Some(RecordCursor(cursor.ok_or_else(invalid_cursor)?))
             }
         };
-        Ok(Self { services, context, after, limit, max_reads: MAX_READS_PER_PAGE })
+        Ok(Self {
+            services,
+            context,
+            after,
+            limit,
+            max_reads: MAX_READS_PER_PAGE,
+        })
     }
 
     /// Returns the position after which the page starts, or `None` for the first page.
@@ -107,13 +122,19 @@ impl<'a> PageRequest<'a> {
 
     /// Lowers the page's limit, for lists whose entries are large.
     pub(crate) fn at_most(self, limit: usize) -> Self {
-        Self { limit: self.limit.min(limit.max(1)), ..self }
+        Self {
+            limit: self.limit.min(limit.max(1)),
+            ..self
+        }
     }
 
     /// Ends the page after a single read even if it is not full. Use this if the read function cuts its
     /// result short to bound memory and time, since reading again would defeat that.
     pub(crate) fn single_read(self) -> Self {
-        Self { max_reads: 1, ..self }
+        Self {
+            max_reads: 1,
+            ..self
+        }
     }
 
     /// Reads records until the page is full, and returns it. `to_entry` converts a record to an entry.
@@ -152,8 +173,11 @@ impl<'a> PageRequest<'a> {
     ) -> HandlerResult {
         entries.sort_by_cached_key(&key);
         let read = |after: Option<&RecordCursor>, limit: usize| {
-            let is_before = |entry: &T, after: &RecordCursor| key(entry).as_bytes() <= after.0.as_slice();
-            let start = after.map_or(0, |after| entries.partition_point(|entry| is_before(entry, after)));
+            let is_before =
+                |entry: &T, after: &RecordCursor| key(entry).as_bytes() <= after.0.as_slice();
+            let start = after.map_or(0, |after| {
+                entries.partition_point(|entry| is_before(entry, after))
+            });
             let items: Vec<T> = entries[start..].iter().take(limit).cloned().collect();
             let last = items.last().filter(|_| start + items.len() < entries.len());
             let next = last.map(|last| RecordCursor(key(last).into_bytes()));

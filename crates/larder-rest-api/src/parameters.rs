@@ -30,7 +30,9 @@ impl ParameterFormat {
         match self {
             ParameterFormat::Text | ParameterFormat::RequiredText => json!({ "type": "string" }),
             ParameterFormat::Time => json!({ "type": "string", "format": "date-time" }),
-            ParameterFormat::Count(max) => json!({ "type": "integer", "minimum": 1, "maximum": max }),
+            ParameterFormat::Count(max) => {
+                json!({ "type": "integer", "minimum": 1, "maximum": max })
+            }
             ParameterFormat::Index => json!({ "type": "integer", "minimum": 0 }),
             ParameterFormat::Flag => ParameterFormat::OneOf(&["", "true", "false"]).schema(),
             ParameterFormat::OneOf(values) => json!({ "type": "string", "enum": values }),

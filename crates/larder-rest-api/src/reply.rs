@@ -38,7 +38,13 @@ enum Content {
 
 impl Reply {
     fn new(status: StatusCode, content: Content) -> Self {
-        Self { status, content, cookie: None, room_cookie: None, coding: None }
+        Self {
+            status,
+            content,
+            cookie: None,
+            room_cookie: None,
+            coding: None,
+        }
     }
 
     /// Returns a reply with `value` as JSON.
@@ -49,12 +55,21 @@ impl Reply {
 
     /// Sets the session cookie to `secret`, or deletes the cookie and the browser's cache if it is `None`.
     pub(crate) fn with_cookie(self, secret: Option<String>) -> Self {
-        Self { cookie: Some(SessionCookie(secret)), ..self }
+        Self {
+            cookie: Some(SessionCookie(secret)),
+            ..self
+        }
     }
 
     /// Sets the cookie for the room named in the path.
     pub(crate) fn with_room_cookie(self, secret: String) -> Self {
-        Self { room_cookie: Some(RoomToken { secret, is_cookie: true }), ..self }
+        Self {
+            room_cookie: Some(RoomToken {
+                secret,
+                is_cookie: true,
+            }),
+            ..self
+        }
     }
 
     /// Compresses a large JSON body with `coding`, which is `None` if the client accepts no compression.
@@ -62,12 +77,18 @@ impl Reply {
     /// # Errors
     /// `Unavailable` if there is not enough memory.
     pub(crate) fn compressed(self, coding: Option<Coding>) -> Result<Self> {
-        let (Content::Json(text), Some(coding)) = (&self.content, coding) else { return Ok(self) };
+        let (Content::Json(text), Some(coding)) = (&self.content, coding) else {
+            return Ok(self);
+        };
         if text.len() <= MAX_UNCOMPRESSED_BYTES {
             return Ok(self);
         }
         let content = Content::Json(coding.compress(text)?.into());
-        Ok(Self { content, coding: Some(coding), ..self })
+        Ok(Self {
+            content,
+            coding: Some(coding),
+            ..self
+        })
     }
 
     /// Returns a 200 reply with `value` as JSON.
@@ -107,7 +128,11 @@ impl Reply {
         let damaged = || Error::corrupt("the stored response to an earlier request is damaged");
         let (status, text) = bytes.split_first_chunk::<2>().ok_or_else(damaged)?;
         let status = StatusCode::from_u16(u16::from_be_bytes(*status)).map_err(|_| damaged())?;
-        let content = if text.is_empty() { Content::Empty } else { Content::Json(text.to_vec().into()) };
+        let content = if text.is_empty() {
+            Content::Empty
+        } else {
+            Content::Json(text.to_vec().into())
+        };
         Ok(Self::new(status, content))
     }
 
@@ -135,7 +160,10 @@ impl Reply {
         *response.status_mut() = self.status;
         if let Some(coding) = self.coding {
             let headers = response.headers_mut();
-            headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
+            headers.insert(
+                header::CONTENT_ENCODING,
+                HeaderValue::from_static(coding.name()),
+            );
             headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
         if let Some(token) = self.room_cookie {
@@ -144,7 +172,9 @@ impl Reply {
         if let Some(cookie) = self.cookie {
             if cookie.0.is_none() {
                 // Browsers cache thumbnails without revalidating them, so they would outlive the session.
-                response.headers_mut().insert("clear-site-data", HeaderValue::from_static("\"cache\""));
+                response
+                    .headers_mut()
+                    .insert("clear-site-data", HeaderValue::from_static("\"cache\""));
             }
             response.extensions_mut().insert(cookie);
         }
@@ -160,12 +190,14 @@ impl Content {
             Content::Html(text) => (response::bytes("text/html", text), true),
         };
         // Responses are specific to one user and quickly become stale.
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if is_page {
             // Extending with a `HeaderMap` replaces the headers set above, rather than appending to them.
-            response
-                .headers_mut()
-                .extend(http::HeaderMap::from_iter(larder_http::pages::PageKind::Reference.headers()));
+            response.headers_mut().extend(http::HeaderMap::from_iter(
+                larder_http::pages::PageKind::Reference.headers(),
+            ));
         }
         response
     }

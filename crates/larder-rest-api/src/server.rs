@@ -100,16 +100,22 @@ pub(crate) struct Activity {
 /// Describes the server.
 pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
     let services: &Services = &call.services;
-    let provider = services
-        .oidc_provider_name()
-        .map(|name| Provider { name: name.to_owned(), url: services.url_for(PROVIDER_LOGIN_PATH) });
-    let url_source = call.api.as_ref().and_then(|api| api.0.deps.network_url.as_ref());
+    let provider = services.oidc_provider_name().map(|name| Provider {
+        name: name.to_owned(),
+        url: services.url_for(PROVIDER_LOGIN_PATH),
+    });
+    let url_source = call
+        .api
+        .as_ref()
+        .and_then(|api| api.0.deps.network_url.as_ref());
     Ok(Reply::ok(&ServerDescription {
         name: "Larder".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         provider,
         public_url: Some(services.url_for("")).filter(|url| !url.is_empty()),
-        network_url: url_source.filter(|_| call.require_caller().is_ok()).and_then(|source| source.0()),
+        network_url: url_source
+            .filter(|_| call.require_caller().is_ok())
+            .and_then(|source| source.0()),
         first_run: services.accounts().has_initial_password()?,
         user: call.require_caller().ok().map(|caller| caller.user.clone()),
     }))
@@ -120,9 +126,14 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
     let source = call.api.as_ref().and_then(|api| api.0.deps.health.as_ref());
     let source = source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
     let report = source.0()?;
-    let visible_projects = call.services.access().visible_projects(call.require_caller()?)?;
+    let visible_projects = call
+        .services
+        .access()
+        .visible_projects(call.require_caller()?)?;
     let project_name = |number| {
-        let project = visible_projects.iter().find(|project| project.number == number)?;
+        let project = visible_projects
+            .iter()
+            .find(|project| project.number == number)?;
         Some(project.name.to_string())
     };
     Ok(Reply::ok(&ServerStatus {
@@ -130,11 +141,19 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
         started_at: time::rfc3339(report.started_at),
         used: report.used_bytes,
         available: report.available_bytes,
-        space: report.space.map(|space| describe_space(space, project_name)),
+        space: report
+            .space
+            .map(|space| describe_space(space, project_name)),
         has_backup: report.has_backup,
-        missing_decoders: report.missing_decoders.iter().map(|&name| name.to_owned()).collect(),
+        missing_decoders: report
+            .missing_decoders
+            .iter()
+            .map(|&name| name.to_owned())
+            .collect(),
         warnings: report.warnings,
-        last_scrub: report.scrub.map(|scrub| describe_scrub(&scrub, &visible_projects)),
+        last_scrub: report
+            .scrub
+            .map(|scrub| describe_scrub(&scrub, &visible_projects)),
         activity: report.samples.into_iter().map(describe_sample).collect(),
     }))
 }
@@ -142,7 +161,9 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
 /// Formats a scrub summary, hiding files in projects that the admin is not a member of.
 fn describe_scrub(scrub: &ScrubSummary, visible_projects: &[VisibleProject]) -> LastScrub {
     let damaged = scrub.damaged.iter().filter_map(|(number, path)| {
-        let project = visible_projects.iter().find(|project| project.number == *number)?;
+        let project = visible_projects
+            .iter()
+            .find(|project| project.number == *number)?;
         Some(format!("{}/{}", project.name, path.trim_start_matches('/')))
     });
     LastScrub {
@@ -166,8 +187,11 @@ fn describe_sample(sample: ActivitySample) -> Activity {
 
 /// Returns the schema for a list of health warnings.
 fn warnings() -> ArrayBuilder {
-    let description = "Problems that need an admin's attention, most urgent first. Empty if all is well.";
-    ArrayBuilder::new().items(warning()).description(Some(description))
+    let description =
+        "Problems that need an admin's attention, most urgent first. Empty if all is well.";
+    ArrayBuilder::new()
+        .items(warning())
+        .description(Some(description))
 }
 
 fn warning() -> ObjectBuilder {
@@ -210,6 +234,9 @@ mod tests {
             LowOpenFileLimit,
             NotifyFailing,
         ];
-        assert_eq!(serde_json::json!(warning().build())["enum"], serde_json::json!(all));
+        assert_eq!(
+            serde_json::json!(warning().build())["enum"],
+            serde_json::json!(all)
+        );
     }
 }

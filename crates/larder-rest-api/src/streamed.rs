@@ -9,7 +9,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 /// The future returned by a streaming handler.
-pub(crate) type PendingResponse = Pin<Box<dyn Future<Output = Result<Response<Body>, Failure>> + Send>>;
+pub(crate) type PendingResponse =
+    Pin<Box<dyn Future<Output = Result<Response<Body>, Failure>> + Send>>;
 
 /// An authorized call whose body has not been read yet.
 pub(crate) struct StreamedCall {
@@ -29,7 +30,10 @@ pub(crate) struct StreamedCall {
 /// Returns the content that identifies a call for idempotency before its body has arrived: the query and the
 /// `Upload-*` headers.
 pub(crate) fn idempotency_content(head: &request::Parts) -> Vec<u8> {
-    let upload_headers = head.headers.iter().filter(|(name, _)| name.as_str().starts_with("upload-"));
+    let upload_headers = head
+        .headers
+        .iter()
+        .filter(|(name, _)| name.as_str().starts_with("upload-"));
     let mut lines: Vec<Vec<u8>> = upload_headers
         .map(|(name, value)| [name.as_str().as_bytes(), b":", value.as_bytes()].concat())
         .collect();

@@ -44,7 +44,9 @@ impl FileType {
 }
 
 pub(crate) fn file_type() -> ObjectBuilder {
-    ObjectBuilder::new().schema_type(Type::String).enum_values(Some(FILE_TYPE_NAMES))
+    ObjectBuilder::new()
+        .schema_type(Type::String)
+        .enum_values(Some(FILE_TYPE_NAMES))
 }
 
 /// A file or a folder.
@@ -162,8 +164,19 @@ mod tests {
 
     #[test]
     fn type_names_match_their_json_values() {
-        let kinds = [NodeKind::File, NodeKind::Folder, NodeKind::Symlink, NodeKind::Fifo];
-        assert_eq!(json!(kinds.map(FileType::from_kind)), json!(FILE_TYPE_NAMES));
-        assert_eq!(kinds.map(|kind| FileType::from_kind(kind).as_str()), FILE_TYPE_NAMES);
+        let kinds = [
+            NodeKind::File,
+            NodeKind::Folder,
+            NodeKind::Symlink,
+            NodeKind::Fifo,
+        ];
+        assert_eq!(
+            json!(kinds.map(FileType::from_kind)),
+            json!(FILE_TYPE_NAMES)
+        );
+        assert_eq!(
+            kinds.map(|kind| FileType::from_kind(kind).as_str()),
+            FILE_TYPE_NAMES
+        );
     }
 }

@@ -25,7 +25,10 @@
 //! assert!(page.next_cursor.is_none());
 //! ```
 
-#![allow(missing_docs, reason = "doc comments become the API description, where some fields need none")]
+#![allow(
+    missing_docs,
+    reason = "doc comments become the API description, where some fields need none"
+)]
 
 mod files;
 mod history;
@@ -44,8 +47,8 @@ mod users;
 pub mod words;
 
 pub use {
-    files::*, history::*, progress::*, projects::*, report::*, rooms::*, schedules::*, shares::*, space::*,
-    tokens::*, transfers::*, uploads::*, users::*,
+    files::*, history::*, progress::*, projects::*, report::*, rooms::*, schedules::*, shares::*,
+    space::*, tokens::*, transfers::*, uploads::*, users::*,
 };
 
 use serde::{Deserialize, Serialize};
@@ -67,8 +70,7 @@ mod tests {
 
     #[test]
     fn parses_responses_from_a_newer_release() {
-        let project =
-            json!({ "id": "p1", "name": "a", "role": "guest", "used": 0, "members": 1, "tags": [] });
+        let project = json!({ "id": "p1", "name": "a", "role": "guest", "used": 0, "members": 1, "tags": [] });
         let project: Project = serde_json::from_value(project).expect("the project is valid");
         assert_eq!(project.role, Some(Role::Viewer));
         let schedule = json!({
@@ -76,8 +78,12 @@ mod tests {
             "time_zone": "UTC", "sync_deletions": false, "resolve_conflicts": "keep_all", "enabled": true,
             "running": false, "next_runs": [],
         });
-        let schedule: ScheduleEntry = serde_json::from_value(schedule).expect("the schedule is valid");
-        assert_eq!((schedule.schedule_type, schedule.resolve_conflicts), (ScheduleType::Daily, None));
+        let schedule: ScheduleEntry =
+            serde_json::from_value(schedule).expect("the schedule is valid");
+        assert_eq!(
+            (schedule.schedule_type, schedule.resolve_conflicts),
+            (ScheduleType::Daily, None)
+        );
         let token = json!({
             "id": "1", "name": "a", "user": "ann", "kind": "watch", "scopes": "list", "project": null,
             "created_at": "2027-01-01T00:00:00Z", "expires": null, "last_used": null,
@@ -89,14 +95,25 @@ mod tests {
             "file": { "path": "a", "size": 1, "mime_type": "text/plain" },
             "transfer_info": { "protocol": "tunnel", "expires_at": "2027-01-01T00:00:00Z", "url": "/" },
         });
-        let download: RequestedDownload = serde_json::from_value(download).expect("the download is valid");
+        let download: RequestedDownload =
+            serde_json::from_value(download).expect("the download is valid");
         assert_eq!(download.download_id, "7");
         let transfer = json!({ "status": "failed", "error_code": "eaten" });
-        let transfer: RoomTransfer = serde_json::from_value(transfer).expect("the transfer is valid");
-        assert_eq!((transfer.status, transfer.error_code), (RoomStatus::Failed, None));
+        let transfer: RoomTransfer =
+            serde_json::from_value(transfer).expect("the transfer is valid");
+        assert_eq!(
+            (transfer.status, transfer.error_code),
+            (RoomStatus::Failed, None)
+        );
         let commands = json!({ "commands": [{ "action": "restart" }, { "action": "pause" }] });
         let DeviceCommands { commands, .. } =
             serde_json::from_value(commands).expect("the commands are valid");
-        assert_eq!(commands, [DeviceCommand { action: DeviceAction::Pause, file: None }]);
+        assert_eq!(
+            commands,
+            [DeviceCommand {
+                action: DeviceAction::Pause,
+                file: None
+            }]
+        );
     }
 }

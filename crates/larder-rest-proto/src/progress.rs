@@ -41,7 +41,11 @@ impl FileProgress {
         let total_slices = size_bytes.div_ceil(SLICE_BYTES);
         Self {
             filename: path.rsplit('/').next().unwrap_or_default().to_owned(),
-            slices_received: if is_complete { total_slices } else { done_bytes / SLICE_BYTES },
+            slices_received: if is_complete {
+                total_slices
+            } else {
+                done_bytes / SLICE_BYTES
+            },
             total_slices,
             percentage_complete: percent_of(done_bytes, size_bytes),
             is_complete,
@@ -49,7 +53,9 @@ impl FileProgress {
             size_human: ByteSize(size_bytes).to_string(),
             speed_bytes_per_sec,
             speed_human: format!("{}/s", ByteSize(speed_bytes_per_sec)),
-            eta_seconds: size_bytes.saturating_sub(done_bytes).checked_div(speed_bytes_per_sec),
+            eta_seconds: size_bytes
+                .saturating_sub(done_bytes)
+                .checked_div(speed_bytes_per_sec),
         }
     }
 }
@@ -61,11 +67,31 @@ mod tests {
     #[test]
     fn only_a_whole_file_is_complete() {
         let almost = FileProgress::new("a/film", (4 << 20) - 1, 4 << 20, 1 << 20);
-        assert_eq!((almost.filename.as_str(), almost.percentage_complete), ("film", 99));
-        assert_eq!((almost.slices_received, almost.total_slices, almost.is_complete), (3, 4, false));
-        assert_eq!((almost.size_human.as_str(), almost.speed_human.as_str()), ("4.0 MiB", "1.0 MiB/s"));
+        assert_eq!(
+            (almost.filename.as_str(), almost.percentage_complete),
+            ("film", 99)
+        );
+        assert_eq!(
+            (
+                almost.slices_received,
+                almost.total_slices,
+                almost.is_complete
+            ),
+            (3, 4, false)
+        );
+        assert_eq!(
+            (almost.size_human.as_str(), almost.speed_human.as_str()),
+            ("4.0 MiB", "1.0 MiB/s")
+        );
         assert_eq!(almost.eta_seconds, Some(0));
         let empty = FileProgress::new("empty", 0, 0, 0);
-        assert_eq!((empty.percentage_complete, empty.is_complete, empty.eta_seconds), (100, true, None));
+        assert_eq!(
+            (
+                empty.percentage_complete,
+                empty.is_complete,
+                empty.eta_seconds
+            ),
+            (100, true, None)
+        );
     }
 }

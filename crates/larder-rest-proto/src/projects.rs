@@ -80,12 +80,20 @@ pub struct ProjectChange {
     pub name: Option<String>,
     /// The maximum total size of the project's files in bytes. Null removes the limit. Only admins can change
     /// it.
-    #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(value_type = Option<u64>)]
     pub quota: Option<Option<u64>>,
     /// How many days of history to keep. Null means the server's default. A lower value takes effect after
     /// 7 days.
-    #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(value_type = Option<u32>)]
     pub history_days: Option<Option<u32>>,
     /// Whether devices of different members may download from each other on a local network. Any member can

@@ -124,16 +124,27 @@ pub struct WantedFile {
 }
 
 /// Deserializes a list of commands, skipping any that this release does not understand.
-fn known_commands<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<DeviceCommand>, D::Error> {
+fn known_commands<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<DeviceCommand>, D::Error> {
     let all = Vec::<Value>::deserialize(deserializer)?;
-    Ok(all.into_iter().filter_map(|order| serde_json::from_value(order).ok()).collect())
+    Ok(all
+        .into_iter()
+        .filter_map(|order| serde_json::from_value(order).ok())
+        .collect())
 }
 
 impl DeviceReport {
     /// Returns true if all lists and strings in the report are within their size limits.
     pub fn is_within_limits(&self) -> bool {
-        let conflicts = self.conflict_files.iter().flat_map(|file| [&file.id, &file.path, &file.copy]);
-        let fetches = self.fetch_files.iter().flat_map(|file| [&file.id, &file.path]);
+        let conflicts = self
+            .conflict_files
+            .iter()
+            .flat_map(|file| [&file.id, &file.path, &file.copy]);
+        let fetches = self
+            .fetch_files
+            .iter()
+            .flat_map(|file| [&file.id, &file.path]);
         let mut texts = conflicts.chain(fetches).chain([&self.system]);
         self.conflict_files.len().max(self.fetch_files.len()) <= MAX_REPORTED_FILES
             && texts.all(|text| text.len() <= MAX_REPORTED_TEXT_BYTES)

@@ -122,8 +122,15 @@ pub fn room_folder_count(files: &[RoomFile]) -> usize {
     let mut count = 0;
     let mut previous: &[u8] = &[];
     for path in paths {
-        let shared_bytes = path.iter().zip(previous).take_while(|(own, other)| own == other).count();
-        count += path[shared_bytes..].iter().filter(|byte| **byte == b'/').count();
+        let shared_bytes = path
+            .iter()
+            .zip(previous)
+            .take_while(|(own, other)| own == other)
+            .count();
+        count += path[shared_bytes..]
+            .iter()
+            .filter(|byte| **byte == b'/')
+            .count();
         previous = path;
     }
     count
@@ -301,7 +308,15 @@ pub struct RoomTransfer {
 }
 
 fn status() -> ObjectBuilder {
-    words::one_of(&["pending", "active", "paused", "completed", "failed", "cancelled", "rejected"])
+    words::one_of(&[
+        "pending",
+        "active",
+        "paused",
+        "completed",
+        "failed",
+        "cancelled",
+        "rejected",
+    ])
 }
 
 /// A message from the server. A message that carries a transfer replaces the client's previous state for that
@@ -401,7 +416,8 @@ pub struct RoomPieces {
 impl RoomPieces {
     /// Returns the number of chunks in a full part.
     pub fn chunks_per_part(self) -> u64 {
-        ((MAX_ROOM_PART_BYTES - ROOM_ENCRYPTION_OVERHEAD_BYTES) / u64::from(self.chunk_size.max(1))).max(1)
+        ((MAX_ROOM_PART_BYTES - ROOM_ENCRYPTION_OVERHEAD_BYTES) / u64::from(self.chunk_size.max(1)))
+            .max(1)
     }
 
     /// Returns the plaintext length of a full part, in bytes.
@@ -422,24 +438,38 @@ impl RoomPieces {
     /// Returns the plaintext byte range of the given part. The part's first chunk is `part *
     /// chunks_per_part()`.
     pub fn plaintext_range(self, part: u64) -> Range<u64> {
-        let start = part.saturating_mul(self.plaintext_bytes()).min(self.file_size);
-        start..start.saturating_add(self.plaintext_bytes()).min(self.file_size)
+        let start = part
+            .saturating_mul(self.plaintext_bytes())
+            .min(self.file_size);
+        start
+            ..start
+                .saturating_add(self.plaintext_bytes())
+                .min(self.file_size)
     }
 
     /// Returns the length of the whole content on the wire, in bytes.
     pub fn content_bytes(self) -> u64 {
-        self.file_size.saturating_add(self.count().saturating_mul(self.overhead_bytes()))
+        self.file_size
+            .saturating_add(self.count().saturating_mul(self.overhead_bytes()))
     }
 
     /// Returns the encryption overhead per part, in bytes.
     pub fn overhead_bytes(self) -> u64 {
-        if self.encrypted { ROOM_ENCRYPTION_OVERHEAD_BYTES } else { 0 }
+        if self.encrypted {
+            ROOM_ENCRYPTION_OVERHEAD_BYTES
+        } else {
+            0
+        }
     }
 }
 
 impl RoomTransfer {
     /// Returns how the content is split into parts.
     pub fn part_layout(&self) -> RoomPieces {
-        RoomPieces { file_size: self.file_size, chunk_size: self.chunk_size, encrypted: self.sealed }
+        RoomPieces {
+            file_size: self.file_size,
+            chunk_size: self.chunk_size,
+            encrypted: self.sealed,
+        }
     }
 }

@@ -105,9 +105,12 @@ pub struct NewSchedule {
 
 /// Returns the schema of a day of the week in a request.
 fn day_of_week() -> ObjectBuilder {
-    let description = "For `weekly`: a name such as `monday`, or a number from 1 for Monday to 7 for Sunday";
+    let description =
+        "For `weekly`: a name such as `monday`, or a number from 1 for Monday to 7 for Sunday";
     let kinds = SchemaType::from_iter([Type::String, Type::Integer, Type::Null]);
-    ObjectBuilder::new().schema_type(kinds).description(Some(description))
+    ObjectBuilder::new()
+        .schema_type(kinds)
+        .description(Some(description))
 }
 
 /// A schedule.
@@ -181,7 +184,11 @@ pub struct RunResult {
 impl From<RunOutcome> for RunResult {
     fn from(outcome: RunOutcome) -> Self {
         let RunOutcome { counts, error } = outcome;
-        Self { success: error.is_none(), counts, error }
+        Self {
+            success: error.is_none(),
+            counts,
+            error,
+        }
     }
 }
 
@@ -200,10 +207,19 @@ impl RunOutcome {
     /// Extracts statistics from a command's JSON output: the value of each numeric field and the length of
     /// each array.
     pub fn from_response(response: &Value) -> Self {
-        let amount = |value: &Value| value.as_u64().or_else(|| Some(value.as_array()?.len() as u64));
+        let amount = |value: &Value| {
+            value
+                .as_u64()
+                .or_else(|| Some(value.as_array()?.len() as u64))
+        };
         let fields = response.as_object().into_iter().flatten();
-        let counts = fields.filter_map(|(name, value)| Some((name.clone(), amount(value)?))).collect();
-        Self { counts, error: None }
+        let counts = fields
+            .filter_map(|(name, value)| Some((name.clone(), amount(value)?)))
+            .collect();
+        Self {
+            counts,
+            error: None,
+        }
     }
 }
 

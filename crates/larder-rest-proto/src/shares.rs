@@ -104,15 +104,27 @@ pub struct ShareUpdate {
     #[schema(schema_with = words::share_kind_or_null)]
     pub kind: Option<ShareKind>,
     /// When the link expires. Null makes the link valid until it is removed.
-    #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub expires: Option<Option<String>>,
     /// The password required to open the link, 8 to 1,024 bytes. Null removes the password.
-    #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(value_type = Option<String>)]
     pub password: Option<Option<String>>,
     /// The number of downloads remaining. Null removes the limit.
-    #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(value_type = Option<u64>)]
     pub downloads: Option<Option<u64>>,
     /// The total number of files that visitors can upload.

@@ -9,8 +9,14 @@ use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
 /// The JSON values of [`TransferState`].
-pub const TRANSFER_STATES: [&str; 6] =
-    ["in_progress", "pending", "paused", "failed", "cancelled", "completed"];
+pub const TRANSFER_STATES: [&str; 6] = [
+    "in_progress",
+    "pending",
+    "paused",
+    "failed",
+    "cancelled",
+    "completed",
+];
 
 /// The JSON values of [`TransferAction`].
 const ACTIONS: [&str; 5] = ["pause", "resume", "cancel", "progress", "fail"];
@@ -116,7 +122,10 @@ pub struct TransferChange {
 impl TransferChange {
     /// Creates an update that contains only an action.
     pub fn new(action: TransferAction) -> Self {
-        Self { action: Some(action), ..Self::default() }
+        Self {
+            action: Some(action),
+            ..Self::default()
+        }
     }
 }
 
@@ -254,23 +263,34 @@ mod tests {
 
     #[test]
     fn change_serializes_only_the_fields_that_are_set() {
-        let report =
-            TransferChange { bytes_transferred: Some(7), ..TransferChange::new(TransferAction::Progress) };
-        assert_eq!(json!(report), json!({ "action": "progress", "bytes_transferred": 7 }));
-        assert_eq!(json!(TransferChange::new(TransferAction::Pause)), json!({ "action": "pause" }));
+        let report = TransferChange {
+            bytes_transferred: Some(7),
+            ..TransferChange::new(TransferAction::Progress)
+        };
+        assert_eq!(
+            json!(report),
+            json!({ "action": "progress", "bytes_transferred": 7 })
+        );
+        assert_eq!(
+            json!(TransferChange::new(TransferAction::Pause)),
+            json!({ "action": "pause" })
+        );
     }
 
     #[test]
     fn failed_transfer_without_a_code_gets_the_generic_code() {
-        let stored =
-            json!({ "state": "failed", "total_bytes": 9, "done_bytes": 0, "sources": [], "reason": "x" });
-        let file: larder_policy::FileTransfer = serde_json::from_value(stored).expect("the record is valid");
+        let stored = json!({ "state": "failed", "total_bytes": 9, "done_bytes": 0, "sources": [], "reason": "x" });
+        let file: larder_policy::FileTransfer =
+            serde_json::from_value(stored).expect("the record is valid");
         assert_eq!(file.error_code(), Some(ErrorCode::TransferFailed));
     }
 
     #[test]
     fn mode_names_match_their_json_values() {
         assert_eq!(json!([RequestMode::Full, RequestMode::Delta]), json!(MODES));
-        assert_eq!(json!([TransferProtocol::Http, TransferProtocol::Relay]), json!(PROTOCOLS));
+        assert_eq!(
+            json!([TransferProtocol::Http, TransferProtocol::Relay]),
+            json!(PROTOCOLS)
+        );
     }
 }

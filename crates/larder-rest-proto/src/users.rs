@@ -114,12 +114,20 @@ pub struct UserChange {
     #[schema(schema_with = words::server_role_or_null)]
     pub server_role: Option<ServerRole>,
     /// The email address. Null removes it.
-    #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(value_type = Option<String>)]
     pub email: Option<Option<String>>,
     /// The maximum total size in bytes of the projects that count against this user's quota. Null removes the
     /// limit.
-    #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schema(value_type = Option<u64>)]
     pub quota: Option<Option<u64>>,
     /// If true, the user cannot log in.

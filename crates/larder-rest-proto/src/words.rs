@@ -33,7 +33,10 @@ pub fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 
 /// Returns the string that represents `value` in JSON.
 pub fn json_name(value: impl Serialize) -> String {
-    serde_json::json!(value).as_str().unwrap_or_default().to_owned()
+    serde_json::json!(value)
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// The schema of a project role.
@@ -98,7 +101,12 @@ pub fn short_month_or_null() -> ObjectBuilder {
 
 /// The schema of a server task, or `null` for a device schedule.
 pub fn server_task_or_null() -> ObjectBuilder {
-    one_of_or_null(&["scrub", "garbage_collection", "audit_report", "restore_drill"])
+    one_of_or_null(&[
+        "scrub",
+        "garbage_collection",
+        "audit_report",
+        "restore_drill",
+    ])
 }
 
 /// The schema of a conflict resolution, or `null` for the device's default.
@@ -108,21 +116,26 @@ pub fn resolution_or_null() -> ObjectBuilder {
 
 /// Returns the schema of a string enum with the given values.
 pub fn one_of(names: &[&str]) -> ObjectBuilder {
-    ObjectBuilder::new().schema_type(Type::String).enum_values(Some(names.to_vec()))
+    ObjectBuilder::new()
+        .schema_type(Type::String)
+        .enum_values(Some(names.to_vec()))
 }
 
 /// Returns the schema of a nullable string enum with the given values.
 pub fn one_of_or_null(names: &[&str]) -> ObjectBuilder {
     let values = names.iter().map(|name| Some(*name)).chain([None]);
     let kinds = SchemaType::from_iter([Type::String, Type::Null]);
-    ObjectBuilder::new().schema_type(kinds).enum_values(Some(values))
+    ObjectBuilder::new()
+        .schema_type(kinds)
+        .enum_values(Some(values))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        AccountState, Resolution, ScheduleType, Scopes, ServerRole, ServerTask, ShareKind, TokenKind,
+        AccountState, Resolution, ScheduleType, Scopes, ServerRole, ServerTask, ShareKind,
+        TokenKind,
     };
     use larder_policy::schedule::ShortMonth;
     use serde_json::json;
@@ -140,17 +153,37 @@ mod tests {
         let [owner, editor, viewer] = roles.map(Some);
         check(role_or_null(), &[owner, editor, viewer, None]);
         check(server_role(), &[ServerRole::Admin, ServerRole::User]);
-        check(server_role_or_null(), &[Some(ServerRole::Admin), Some(ServerRole::User), None]);
-        check(state(), &[AccountState::Active, AccountState::Disabled, AccountState::BeingRemoved]);
+        check(
+            server_role_or_null(),
+            &[Some(ServerRole::Admin), Some(ServerRole::User), None],
+        );
+        check(
+            state(),
+            &[
+                AccountState::Active,
+                AccountState::Disabled,
+                AccountState::BeingRemoved,
+            ],
+        );
         check(scopes(), &[Scopes::Read, Scopes::Write, Scopes::Admin]);
         check(kind(), &[TokenKind::Device, TokenKind::App]);
         let shares = [ShareKind::Read, ShareKind::Upload, ShareKind::Both];
         check(share_kind(), &shares);
-        check(share_kind_or_null(), &[&shares.map(Some)[..], &[None]].concat());
-        let types =
-            [ScheduleType::Daily, ScheduleType::Weekly, ScheduleType::Monthly, ScheduleType::OnChange];
+        check(
+            share_kind_or_null(),
+            &[&shares.map(Some)[..], &[None]].concat(),
+        );
+        let types = [
+            ScheduleType::Daily,
+            ScheduleType::Weekly,
+            ScheduleType::Monthly,
+            ScheduleType::OnChange,
+        ];
         check(schedule_type(), &types);
-        check(short_month_or_null(), &[Some(ShortMonth::LastDay), Some(ShortMonth::Skip), None]);
+        check(
+            short_month_or_null(),
+            &[Some(ShortMonth::LastDay), Some(ShortMonth::Skip), None],
+        );
         let tasks = [
             ServerTask::Scrub,
             ServerTask::GarbageCollection,
@@ -159,8 +192,15 @@ mod tests {
         ]
         .map(Some);
         check(server_task_or_null(), &[&tasks[..], &[None]].concat());
-        let resolutions =
-            [Resolution::KeepBoth, Resolution::KeepNewest, Resolution::KeepLocal, Resolution::KeepServer];
-        check(resolution_or_null(), &[&resolutions.map(Some)[..], &[None]].concat());
+        let resolutions = [
+            Resolution::KeepBoth,
+            Resolution::KeepNewest,
+            Resolution::KeepLocal,
+            Resolution::KeepServer,
+        ];
+        check(
+            resolution_or_null(),
+            &[&resolutions.map(Some)[..], &[None]].concat(),
+        );
     }
 }

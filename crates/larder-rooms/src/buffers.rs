@@ -19,8 +19,14 @@ struct Limit {
 }
 
 /// Up to this limit, transfers run at full speed. It covers the default of ten transfers in a room.
-const SOFT_LIMIT: Limit = Limit { creator: 80, total: 160 };
-const HARD_LIMIT: Limit = Limit { creator: 112, total: 320 };
+const SOFT_LIMIT: Limit = Limit {
+    creator: 80,
+    total: 160,
+};
+const HARD_LIMIT: Limit = Limit {
+    creator: 112,
+    total: 320,
+};
 
 /// The number of parts that a transfer may buffer. They count toward the limits until this is dropped.
 pub(crate) type Window = Arc<u64>;
@@ -44,7 +50,10 @@ impl BufferMemory {
             return current.cloned();
         }
         self.0.retain(|(window, _)| window.strong_count() > 0);
-        let mut used = Limit { creator: 0, total: 0 };
+        let mut used = Limit {
+            creator: 0,
+            total: 0,
+        };
         for (window, owner) in &self.0 {
             let parts = window.upgrade().map_or(0, |window| *window);
             used.total += parts;

@@ -96,8 +96,13 @@ impl Participant {
         };
 
         let targets = self.push_targets(room, &chunk.transfer_id);
-        let mut sent = room.transfers.iter().filter(|transfer| transfer.entry.sender_id == self.id);
-        if targets.iter().any(|index| room.transfers[*index].relay.is_too_early(chunk.index))
+        let mut sent = room
+            .transfers
+            .iter()
+            .filter(|transfer| transfer.entry.sender_id == self.id);
+        if targets
+            .iter()
+            .any(|index| room.transfers[*index].relay.is_too_early(chunk.index))
             && !sent.any(|transfer| transfer.is_starved(now.tick))
         {
             return Ok(false);
@@ -155,7 +160,11 @@ impl Participant {
 
     /// Returns the chunks to send over the socket of `connection`.
     pub fn chunk_feed(&self, connection: &Connection) -> ChunkFeed {
-        ChunkFeed { receiver: self.clone(), socket_number: connection.number, readers: VecDeque::new() }
+        ChunkFeed {
+            receiver: self.clone(),
+            socket_number: connection.number,
+            readers: VecDeque::new(),
+        }
     }
 }
 
@@ -171,8 +180,13 @@ impl ChunkFeed {
             self.update_readers();
             let mut bandwidth_wait: Option<Duration> = None;
             for _ in 0..self.readers.len() {
-                let Some(mut reader) = self.readers.pop_front() else { break };
-                match reader.content.step(reader.length_bytes - reader.buffer.len() as u64) {
+                let Some(mut reader) = self.readers.pop_front() else {
+                    break;
+                };
+                match reader
+                    .content
+                    .step(reader.length_bytes - reader.buffer.len() as u64)
+                {
                     Ok(Step::Return(bytes)) => reader.buffer.extend_from_slice(&bytes),
                     Ok(Step::Sleep(wait)) => bandwidth_wait = Some(wait),
                     Ok(Step::Wait) => {}
@@ -197,7 +211,9 @@ impl ChunkFeed {
         // Declared before the guard, because dropping a reader locks the room.
         let mut stale = Vec::new();
         let mut room = self.receiver.room.lock();
-        let newest = room.person(&self.receiver.id).and_then(|person| person.sockets.last());
+        let newest = room
+            .person(&self.receiver.id)
+            .and_then(|person| person.sockets.last());
         let is_newest = newest.is_some_and(|socket| socket.number == self.socket_number);
         let mut unread = Vec::new();
         for (index, transfer) in room.transfers.iter().enumerate() {
@@ -209,7 +225,8 @@ impl ChunkFeed {
         for reader in std::mem::take(&mut self.readers) {
             match room.index_of(&reader.content.transfer_id) {
                 Some(index)
-                    if unread.contains(&index) && room.transfers[index].next_chunk == reader.index =>
+                    if unread.contains(&index)
+                        && room.transfers[index].next_chunk == reader.index =>
                 {
                     unread.retain(|other| *other != index);
                     self.readers.push_back(reader);
@@ -224,10 +241,16 @@ impl ChunkFeed {
             let index = transfer.next_chunk;
             let length_bytes = chunk_bytes(&transfer.entry, index);
             let start = index * u64::from(transfer.entry.chunk_size);
-            match self.receiver.add_reader(&mut room, position, start..u64::MAX) {
-                Ok(content) => {
-                    self.readers.push_back(ChunkReader { content, index, length_bytes, buffer: Vec::new() })
-                }
+            match self
+                .receiver
+                .add_reader(&mut room, position, start..u64::MAX)
+            {
+                Ok(content) => self.readers.push_back(ChunkReader {
+                    content,
+                    index,
+                    length_bytes,
+                    buffer: Vec::new(),
+                }),
                 // The next change or sweep tries again.
                 Err(error) if error.kind() == ErrorKind::RateLimited => {}
                 Err(_) => room.transfers[position].delivery = None,
@@ -262,5 +285,8 @@ impl ChunkReader {
 /// Returns the length of a chunk, which is 0 past the end of the content.
 fn chunk_bytes(transfer: &RoomTransfer, index: u64) -> u64 {
     let full_bytes = u64::from(transfer.chunk_size);
-    transfer.file_size.saturating_sub(index * full_bytes).min(full_bytes)
+    transfer
+        .file_size
+        .saturating_sub(index * full_bytes)
+        .min(full_bytes)
 }

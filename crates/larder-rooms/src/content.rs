@@ -77,8 +77,11 @@ impl Participant {
         let range = range.start..range.end.min(entry.part_layout().content_bytes());
         if !range.is_empty() {
             let readers = relay.reader_count() + 1;
-            let window =
-                room.shared.buffers.lock().reserve(&room.creator.name, relay.window.as_ref(), readers);
+            let window = room.shared.buffers.lock().reserve(
+                &room.creator.name,
+                relay.window.as_ref(),
+                readers,
+            );
             room.transfers[index].relay.window = Some(window.ok_or_else(|| {
                 rate_limited("too many downloads are running".to_owned())
                     .with_hint("try again when one has finished")
@@ -97,18 +100,27 @@ impl Participant {
         if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
             return Err(Error::conflict(SENDER_LEFT).with_code(ErrorCode::SenderLeft));
         }
-        Ok(ContentReader { receiver: self.clone(), transfer_id, range, wake })
+        Ok(ContentReader {
+            receiver: self.clone(),
+            transfer_id,
+            range,
+            wake,
+        })
     }
 
     /// Returns a transfer's checksums, which are computed as the receiver reads.
     pub fn checksums(&self, transfer_id: &str) -> Result<Arc<Mutex<Checksums>>> {
         let room = self.room.lock();
-        Ok(room.transfers[self.readable_index(&room, transfer_id)?].relay.checksums.clone())
+        Ok(room.transfers[self.readable_index(&room, transfer_id)?]
+            .relay
+            .checksums
+            .clone())
     }
 
     /// Checks that [`Participant::read`] is allowed, without changing anything.
     pub fn check_readable(&self, transfer_id: &str) -> Result<()> {
-        self.readable_index(&self.room.lock(), transfer_id).map(drop)
+        self.readable_index(&self.room.lock(), transfer_id)
+            .map(drop)
     }
 
     fn readable_index(&self, room: &Room, transfer_id: &str) -> Result<usize> {
@@ -130,24 +142,38 @@ impl Participant {
         let part = first_chunk / layout.chunks_per_part();
         let is_aligned = first_chunk.is_multiple_of(layout.chunks_per_part());
         // Transfers that share an ID each request the part, so prefer one to which it is not being uploaded.
-        let needing = room.find_all(&self.id, transfer_id).into_iter().filter_map(|index| {
-            let relay = &room.transfers[index].relay;
-            let slot = relay.slots.get(&part)?;
-            (is_aligned && relay.push.is_none() && slot.complete.is_none())
-                .then_some((slot.upload_number, index))
-        });
+        let needing = room
+            .find_all(&self.id, transfer_id)
+            .into_iter()
+            .filter_map(|index| {
+                let relay = &room.transfers[index].relay;
+                let slot = relay.slots.get(&part)?;
+                (is_aligned && relay.push.is_none() && slot.complete.is_none())
+                    .then_some((slot.upload_number, index))
+            });
         let Some((_, index)) = needing.min() else {
             room.transfers[index].require_not_stopped()?;
             return Err(part_not_needed_error());
         };
         let transfer = &mut room.transfers[index];
-        let slot = transfer.relay.slots.get_mut(&part).ok_or_else(part_not_needed_error)?;
+        let slot = transfer
+            .relay
+            .slots
+            .get_mut(&part)
+            .ok_or_else(part_not_needed_error)?;
         let plaintext_range = layout.plaintext_range(part);
-        let length_bytes = (plaintext_range.end - plaintext_range.start + layout.overhead_bytes()) as usize;
+        let length_bytes =
+            (plaintext_range.end - plaintext_range.start + layout.overhead_bytes()) as usize;
         slot.upload_number = upload_number;
         slot.buffer = Vec::with_capacity(length_bytes);
         let transfer_id = transfer.entry.transfer_id.clone();
-        Ok(PartUpload { sender: self.clone(), transfer_id, part, upload_number, length_bytes })
+        Ok(PartUpload {
+            sender: self.clone(),
+            transfer_id,
+            part,
+            upload_number,
+            length_bytes,
+        })
     }
 }
 
@@ -181,13 +207,19 @@ impl ContentReader {
         let index = self.index(room)?;
         let now = room.now();
         let transfer = &mut room.transfers[index];
-        let Some(position) = transfer.relay.position(&self.wake) else { return Err(transfer.ended_error()) };
+        let Some(position) = transfer.relay.position(&self.wake) else {
+            return Err(transfer.ended_error());
+        };
         let layout = transfer.entry.part_layout();
         if transfer.status() == RoomStatus::Paused {
             return Ok(Step::Wait);
         }
-        let Some(bytes) = transfer.relay.bytes_at(position, layout) else { return Ok(Step::Wait) };
-        let mut length = max_bytes.min(bytes.len() as u64).min(self.range.end - position);
+        let Some(bytes) = transfer.relay.bytes_at(position, layout) else {
+            return Ok(Step::Wait);
+        };
+        let mut length = max_bytes
+            .min(bytes.len() as u64)
+            .min(self.range.end - position);
         if let Some(bucket) = &mut room.bandwidth {
             length = length.min(bucket.grant_bytes());
             if let Err(at) = bucket.reserve(length, now.tick) {
@@ -195,9 +227,13 @@ impl ContentReader {
             }
             bucket.spend(length);
         }
-        room.shared.relayed_bytes.fetch_add(length, Ordering::Relaxed);
+        room.shared
+            .relayed_bytes
+            .fetch_add(length, Ordering::Relaxed);
         self.range.start = position + length;
-        transfer.relay.advance(&self.wake, position..self.range.start);
+        transfer
+            .relay
+            .advance(&self.wake, position..self.range.start);
         let scaled = u128::from(transfer.relay.delivered_bytes()) * u128::from(layout.file_size);
         transfer.record_progress((scaled / u128::from(layout.content_bytes())) as u64, now);
         room.update(index, now);
@@ -225,7 +261,9 @@ impl PartUpload {
         let now = room.now().tick;
         let (index, slot) = self.slot(&mut room)?;
         if slot.buffer.len() + bytes.len() > self.length_bytes {
-            return Err(self.reject_corrupt(&mut room, &format!("expected {} bytes", self.length_bytes)));
+            return Err(
+                self.reject_corrupt(&mut room, &format!("expected {} bytes", self.length_bytes))
+            );
         }
         slot.buffer.extend_from_slice(bytes);
         room.transfers[index].touch(now);
@@ -243,19 +281,28 @@ impl PartUpload {
         let (index, slot) = self.slot(&mut room)?;
         let bytes = std::mem::take(&mut slot.buffer);
         if bytes.len() != self.length_bytes {
-            return Err(self.reject_corrupt(&mut room, &format!("expected {} bytes", self.length_bytes)));
+            return Err(
+                self.reject_corrupt(&mut room, &format!("expected {} bytes", self.length_bytes))
+            );
         }
         if !checksum_matches {
             return Err(self.reject_corrupt(&mut room, "wrong checksum"));
         }
-        let start = room.transfers[index].entry.part_layout().plaintext_range(self.part).start;
+        let start = room.transfers[index]
+            .entry
+            .part_layout()
+            .plaintext_range(self.part)
+            .start;
         store_part(&mut room, index, self.part, start, bytes.into())
     }
 
     fn slot<'a>(&self, room: &'a mut Room) -> Result<(usize, &'a mut Slot)> {
-        let index = room.index_of(&self.transfer_id).ok_or_else(part_not_needed_error)?;
+        let index = room
+            .index_of(&self.transfer_id)
+            .ok_or_else(part_not_needed_error)?;
         let slot = room.transfers[index].relay.slots.get_mut(&self.part);
-        let slot = slot.filter(|slot| slot.upload_number == self.upload_number && slot.complete.is_none());
+        let slot =
+            slot.filter(|slot| slot.upload_number == self.upload_number && slot.complete.is_none());
         Ok((index, slot.ok_or_else(part_not_needed_error)?))
     }
 
@@ -266,7 +313,8 @@ impl PartUpload {
             retry_corrupt(&mut room.transfers[index], self.part, reason);
             room.update_all();
         }
-        Error::invalid(format!("body: the part is corrupted: {reason}")).with_code(ErrorCode::PartDamaged)
+        Error::invalid(format!("body: the part is corrupted: {reason}"))
+            .with_code(ErrorCode::PartDamaged)
     }
 }
 
@@ -274,7 +322,10 @@ impl Drop for PartUpload {
     fn drop(&mut self) {
         let mut room = self.sender.room.lock();
         if let Ok((_, slot)) = self.slot(&mut room) {
-            *slot = Slot { corrupt_count: slot.corrupt_count, ..Slot::default() };
+            *slot = Slot {
+                corrupt_count: slot.corrupt_count,
+                ..Slot::default()
+            };
             room.update_all();
         }
     }
@@ -282,16 +333,30 @@ impl Drop for PartUpload {
 
 /// Requests the content of a slot again, or fails the transfer after too many attempts.
 pub(crate) fn retry_corrupt(transfer: &mut Transfer, part: u64, reason: &str) {
-    let Some(slot) = transfer.relay.slots.get_mut(&part) else { return };
-    *slot = Slot { corrupt_count: slot.corrupt_count + 1, ..Slot::default() };
+    let Some(slot) = transfer.relay.slots.get_mut(&part) else {
+        return;
+    };
+    *slot = Slot {
+        corrupt_count: slot.corrupt_count + 1,
+        ..Slot::default()
+    };
     if slot.corrupt_count > MAX_RETRIES {
-        transfer.fail(ErrorCode::PartDamaged, format!("a part repeatedly arrived corrupted: {reason}"));
+        transfer.fail(
+            ErrorCode::PartDamaged,
+            format!("a part repeatedly arrived corrupted: {reason}"),
+        );
     }
 }
 
 /// Hands a complete part to the readers, unless a file of a disallowed type starts in it. `offset` is the
 /// position of the part in the plaintext.
-pub(crate) fn store_part(room: &mut Room, index: usize, part: u64, offset: u64, bytes: Bytes) -> Result<()> {
+pub(crate) fn store_part(
+    room: &mut Room,
+    index: usize,
+    part: u64,
+    offset: u64,
+    bytes: Bytes,
+) -> Result<()> {
     let now = room.now();
     let transfer = &mut room.transfers[index];
     let checked = check_types(&room.shared.deps.limits.types, transfer, offset, &bytes);
@@ -310,12 +375,23 @@ fn check_types(types: &MediaTypes, transfer: &Transfer, offset: u64, bytes: &[u8
         return Ok(());
     }
     let range = offset..offset + bytes.len() as u64;
-    let single = transfer.files.is_empty().then_some((&entry.filename, entry.file_size));
+    let single = transfer
+        .files
+        .is_empty()
+        .then_some((&entry.filename, entry.file_size));
     let mut start = 0;
-    for (name, size) in transfer.files.iter().map(|file| (&file.path, file.size)).chain(single) {
+    for (name, size) in transfer
+        .files
+        .iter()
+        .map(|file| (&file.path, file.size))
+        .chain(single)
+    {
         let end = start + size.min(SNIFF_BYTES);
         if size > 0 && range.start <= start && end <= range.end {
-            types.check_magic(name, &bytes[(start - range.start) as usize..(end - range.start) as usize])?;
+            types.check_magic(
+                name,
+                &bytes[(start - range.start) as usize..(end - range.start) as usize],
+            )?;
         }
         start += size;
     }
@@ -323,5 +399,6 @@ fn check_types(types: &MediaTypes, transfer: &Transfer, offset: u64, bytes: &[u8
 }
 
 fn part_not_needed_error() -> Error {
-    Error::conflict("this part is not needed").with_hint("only send parts that a FILE_SHARE_REQUEST asks for")
+    Error::conflict("this part is not needed")
+        .with_hint("only send parts that a FILE_SHARE_REQUEST asks for")
 }

@@ -193,7 +193,14 @@ impl SharedState {
     /// Returns a version 4 UUID. Source: RFC 9562 § 5.4.
     fn random_uuid(&self) -> String {
         let hex = self.random_hex(15);
-        format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[12..15], &hex[15..18], &hex[18..])
+        format!(
+            "{}-{}-4{}-8{}-{}",
+            &hex[..8],
+            &hex[8..12],
+            &hex[12..15],
+            &hex[15..18],
+            &hex[18..]
+        )
     }
 }
 
@@ -207,7 +214,10 @@ impl Rooms {
             buffers: Mutex::default(),
             relayed_bytes: 0.into(),
         };
-        Self { shared: Arc::new(shared), rooms: Mutex::default() }
+        Self {
+            shared: Arc::new(shared),
+            rooms: Mutex::default(),
+        }
     }
 
     /// Creates a room. If the same user already has this room open with the same proof, extends its lifetime
@@ -216,10 +226,14 @@ impl Rooms {
     /// # Errors
     /// `Exists` if another room has the ID; `RateLimited` if the user has too many rooms.
     pub fn open(&self, request: &NewRoom, creator: RoomUser) -> Result<OpenedRoom> {
-        let is_valid_id =
-            request.room_id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        let is_valid_id = request
+            .room_id
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         if !(1..=64).contains(&request.room_id.len()) || !is_valid_id {
-            return Err(Error::invalid("room_id: expected 1 to 64 letters, digits, - and _"));
+            return Err(Error::invalid(
+                "room_id: expected 1 to 64 letters, digits, - and _",
+            ));
         }
         if !(16..=128).contains(&request.proof.len()) {
             return Err(Error::invalid("proof: expected 16 to 128 characters"));
@@ -232,20 +246,40 @@ impl Rooms {
         let room = match rooms.get(&request.room_id) {
             // Check the creator as well as the proof. Other users must not learn whether their proof matches,
             // because failed attempts are not counted on this path.
-            Some(open) if open.creator == creator.name && open.proof_hash == proof_hash => open.room.clone(),
-            Some(_) => return Err(Error::exists("another room has this number").with_hint("choose another")),
-            None if rooms.values().filter(|open| open.creator == creator.name).count()
+            Some(open) if open.creator == creator.name && open.proof_hash == proof_hash => {
+                open.room.clone()
+            }
+            Some(_) => {
+                return Err(
+                    Error::exists("another room has this number").with_hint("choose another")
+                );
+            }
+            None if rooms
+                .values()
+                .filter(|open| open.creator == creator.name)
+                .count()
                 >= MAX_ROOMS_PER_USER =>
             {
-                let message = format!("user {} already has {MAX_ROOMS_PER_USER} rooms open", creator.name);
+                let message = format!(
+                    "user {} already has {MAX_ROOMS_PER_USER} rooms open",
+                    creator.name
+                );
                 return Err(rate_limited(message).with_hint("close one, or close its page"));
             }
             None => {
                 let name = creator.name.clone();
-                let room = Arc::new(Mutex::new(Room::new(self.shared.clone(), &request.room_id, creator)));
+                let room = Arc::new(Mutex::new(Room::new(
+                    self.shared.clone(),
+                    &request.room_id,
+                    creator,
+                )));
                 rooms.insert(
                     request.room_id.clone(),
-                    OpenRoom { creator: name, proof_hash, room: room.clone() },
+                    OpenRoom {
+                        creator: name,
+                        proof_hash,
+                        room: room.clone(),
+                    },
                 );
                 room
             }
@@ -258,9 +292,14 @@ impl Rooms {
     fn evict_empty_room(&self, user: &str) {
         let rooms = self.rooms.lock();
         let user_rooms = rooms.iter().filter(|(_, open)| open.creator == user);
-        let user_rooms: Vec<_> = user_rooms.map(|(id, open)| (id.clone(), open.room.clone())).collect();
+        let user_rooms: Vec<_> = user_rooms
+            .map(|(id, open)| (id.clone(), open.room.clone()))
+            .collect();
         drop(rooms);
-        let longest_empty = user_rooms.iter().map(|(id, room)| (room.lock().empty_time(), id)).max();
+        let longest_empty = user_rooms
+            .iter()
+            .map(|(id, room)| (room.lock().empty_time(), id))
+            .max();
         if let Some((_, id)) = longest_empty
             .filter(|(time, _)| user_rooms.len() >= MAX_ROOMS_PER_USER && *time >= EVICTABLE_AFTER)
         {
@@ -270,7 +309,10 @@ impl Rooms {
 
     /// Returns the user who created a room, or `None` if the room is not open.
     pub fn creator(&self, room_id: &str) -> Option<String> {
-        self.rooms.lock().get(room_id).map(|open| open.creator.clone())
+        self.rooms
+            .lock()
+            .get(room_id)
+            .map(|open| open.creator.clone())
     }
 
     /// Admits a client that presents the correct proof. A client that passes its earlier `token` rejoins as
@@ -287,8 +329,12 @@ impl Rooms {
         user: Option<RoomUser>,
     ) -> Result<JoinedRoom> {
         let proof = blake3::hash(join.proof.as_bytes());
-        let room =
-            self.rooms.lock().get(room_id).filter(|open| open.proof_hash == proof).map(|o| o.room.clone());
+        let room = self
+            .rooms
+            .lock()
+            .get(room_id)
+            .filter(|open| open.proof_hash == proof)
+            .map(|o| o.room.clone());
         let room = room.ok_or_else(|| {
             Error::not_found("no open room has this code")
                 .with_code(ErrorCode::RoomNotFound)
@@ -296,8 +342,13 @@ impl Rooms {
         })?;
         let token = token.filter(|token| offer::is_hex(token, 64));
         let token = token.map_or_else(|| self.shared.random_hex(32), str::to_owned);
-        let participant_id = room.lock().join(token_hash(room_id, &token), &join.name, user)?;
-        Ok(JoinedRoom { participant_id, token })
+        let participant_id = room
+            .lock()
+            .join(token_hash(room_id, &token), &join.name, user)?;
+        Ok(JoinedRoom {
+            participant_id,
+            token,
+        })
     }
 
     /// Returns the participant who has this token.
@@ -308,7 +359,9 @@ impl Rooms {
 
     /// Returns the first participant who has joined as this user.
     pub fn find_by_user(&self, room_id: &str, user: &str) -> Option<Participant> {
-        Participant::find(&self.room(room_id)?, &|person| person.user_name() == Some(user))
+        Participant::find(&self.room(room_id)?, &|person| {
+            person.user_name() == Some(user)
+        })
     }
 
     /// Closes a room and cancels all of its transfers.
@@ -326,7 +379,9 @@ impl Rooms {
             let (creator, mut users) = room.lock().access_checks();
             users.retain(|(_, check)| check.check().is_err());
             if creator.check().is_err() || !room.lock().sweep(&users) {
-                self.rooms.lock().retain(|_, open| !Arc::ptr_eq(&open.room, &room));
+                self.rooms
+                    .lock()
+                    .retain(|_, open| !Arc::ptr_eq(&open.room, &room));
                 room.lock().close();
             }
         }
@@ -336,19 +391,33 @@ impl Rooms {
     /// Returns metrics across all rooms.
     pub fn counts(&self) -> RoomCounts {
         let relayed_bytes = self.shared.relayed_bytes.load(Ordering::Relaxed);
-        let mut counts = RoomCounts { relayed_bytes, ..RoomCounts::default() };
+        let mut counts = RoomCounts {
+            relayed_bytes,
+            ..RoomCounts::default()
+        };
         for room in self.all_rooms() {
             let room = room.lock();
             counts.rooms += 1;
-            counts.participants +=
-                room.people.iter().filter(|person| !person.sockets.is_empty()).count() as u64;
-            counts.transfers += room.transfers.iter().filter(|transfer| transfer.is_running()).count() as u64;
+            counts.participants += room
+                .people
+                .iter()
+                .filter(|person| !person.sockets.is_empty())
+                .count() as u64;
+            counts.transfers += room
+                .transfers
+                .iter()
+                .filter(|transfer| transfer.is_running())
+                .count() as u64;
         }
         counts
     }
 
     fn all_rooms(&self) -> Vec<Arc<Mutex<Room>>> {
-        self.rooms.lock().values().map(|open| open.room.clone()).collect()
+        self.rooms
+            .lock()
+            .values()
+            .map(|open| open.room.clone())
+            .collect()
     }
 
     fn room(&self, room_id: &str) -> Option<Arc<Mutex<Room>>> {
@@ -358,7 +427,8 @@ impl Rooms {
 
 /// Returns the error for a client that has not joined a room. It does not reveal whether the room is open.
 pub fn not_joined() -> Error {
-    Error::not_found("the room is not open, or you have not joined it").with_hint("join it with its code")
+    Error::not_found("the room is not open, or you have not joined it")
+        .with_hint("join it with its code")
 }
 
 /// Returns the hash that a room stores instead of a token.

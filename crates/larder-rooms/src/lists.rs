@@ -38,8 +38,13 @@ impl ListMemory {
         let creator_lists = self.0.iter().filter(|list| list.creator == creator);
         let creator_bytes: usize = creator_lists.map(|list| list.bytes).sum();
         let bytes = transfer.list_bytes;
-        let fits = total_bytes + bytes <= MAX_TOTAL_BYTES && creator_bytes + bytes <= MAX_BYTES_PER_CREATOR;
-        self.0.extend(fits.then(|| CountedList { files, bytes, creator: creator.to_owned() }));
+        let fits = total_bytes + bytes <= MAX_TOTAL_BYTES
+            && creator_bytes + bytes <= MAX_BYTES_PER_CREATOR;
+        self.0.extend(fits.then(|| CountedList {
+            files,
+            bytes,
+            creator: creator.to_owned(),
+        }));
         fits
     }
 }

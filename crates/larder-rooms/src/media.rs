@@ -7,8 +7,13 @@ use std::str::FromStr;
 
 const ZIP: &str = "application/zip";
 /// Substrings of the media types whose files are zip archives.
-const ZIP_BASED_TYPES: [&str; 5] =
-    ["zip", "openxmlformats", "opendocument", "java-archive", "android.package"];
+const ZIP_BASED_TYPES: [&str; 5] = [
+    "zip",
+    "openxmlformats",
+    "opendocument",
+    "java-archive",
+    "android.package",
+];
 /// Magic bytes, with their offset and the type they indicate. Sources: WHATWG MIME Sniffing § 6, and
 /// magic(5).
 const MAGIC: [(usize, &[u8], &str); 16] = [
@@ -48,22 +53,28 @@ impl MediaTypes {
             return Ok(());
         }
         self.check(name, type_from_name(name))?;
-        let declared = declared.and_then(|media| media.split(';').next()).filter(|media| !media.is_empty());
-        declared.map_or(Ok(()), |media| self.check(name, &media.trim().to_ascii_lowercase()))
+        let declared = declared
+            .and_then(|media| media.split(';').next())
+            .filter(|media| !media.is_empty());
+        declared.map_or(Ok(()), |media| {
+            self.check(name, &media.trim().to_ascii_lowercase())
+        })
     }
 
     /// Checks the leading bytes of a file whose name has already been accepted.
     pub(crate) fn check_magic(&self, name: &str, leading_bytes: &[u8]) -> Result<()> {
         let by_name = type_from_name(name);
-        let by_magic = MAGIC
-            .iter()
-            .find(|(offset, magic, _)| leading_bytes.get(*offset..offset + magic.len()) == Some(magic));
+        let by_magic = MAGIC.iter().find(|(offset, magic, _)| {
+            leading_bytes.get(*offset..offset + magic.len()) == Some(magic)
+        });
         match by_magic.map(|(.., media)| *media) {
             Some(ZIP) if ZIP_BASED_TYPES.iter().any(|part| by_name.contains(part)) => Ok(()),
             Some(media) => self.check(name, media),
             // The name implies a type with known magic bytes, but the content lacks them, so treat the type
             // as unknown. Scripts are exempt, because they do not need a shebang line.
-            None if by_name != "application/x-sh" && MAGIC.iter().any(|(.., media)| *media == by_name) => {
+            None if by_name != "application/x-sh"
+                && MAGIC.iter().any(|(.., media)| *media == by_name) =>
+            {
                 self.check(name, "application/octet-stream")
             }
             None => Ok(()),
@@ -71,11 +82,24 @@ impl MediaTypes {
     }
 
     fn check(&self, name: &str, media: &str) -> Result<()> {
-        let matches =
-            |entry: &str| entry.strip_suffix('*').map_or(entry == media, |top| media.starts_with(top));
-        let mut allowed = self.0.iter().filter(|entry| !entry.starts_with('!')).peekable();
+        let matches = |entry: &str| {
+            entry
+                .strip_suffix('*')
+                .map_or(entry == media, |top| media.starts_with(top))
+        };
+        let mut allowed = self
+            .0
+            .iter()
+            .filter(|entry| !entry.starts_with('!'))
+            .peekable();
         let is_allowed = allowed.peek().is_none() || allowed.any(|entry| matches(entry));
-        if is_allowed && !self.0.iter().filter_map(|entry| entry.strip_prefix('!')).any(matches) {
+        if is_allowed
+            && !self
+                .0
+                .iter()
+                .filter_map(|entry| entry.strip_prefix('!'))
+                .any(matches)
+        {
             return Ok(());
         }
         let message = format!("{name}: this server does not relay files of type {media}");
@@ -87,10 +111,16 @@ impl MediaTypes {
 fn type_from_name(name: &str) -> &'static str {
     match name.rsplit_once('.') {
         // `mime_guess` has no specific type for these extensions.
-        Some((_, extension)) if ["exe", "dll"].iter().any(|own| extension.eq_ignore_ascii_case(own)) => {
+        Some((_, extension))
+            if ["exe", "dll"]
+                .iter()
+                .any(|own| extension.eq_ignore_ascii_case(own)) =>
+        {
             "application/x-msdownload"
         }
-        _ => mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream"),
+        _ => mime_guess::from_path(name)
+            .first_raw()
+            .unwrap_or("application/octet-stream"),
     }
 }
 
@@ -99,9 +129,16 @@ impl FromStr for MediaTypes {
 
     fn from_str(text: &str) -> Result<Self> {
         let mut entries = Vec::new();
-        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+        for entry in text
+            .split(',')
+            .map(str::trim)
+            .filter(|entry| !entry.is_empty())
+        {
             let is_word = |word: &str| {
-                !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-._".contains(&b))
+                !word.is_empty()
+                    && word
+                        .bytes()
+                        .all(|b| b.is_ascii_alphanumeric() || b"+-._".contains(&b))
             };
             let parts = entry.strip_prefix('!').unwrap_or(entry).split_once('/');
             if !parts.is_some_and(|(top, sub)| is_word(top) && (sub == "*" || is_word(sub))) {
@@ -128,7 +165,8 @@ mod tests {
 
     #[test]
     fn filters_by_name_and_magic_bytes() {
-        const WORD: &str = "application/vnd.openxmlformats-officedocument.wordprocessingml.document";
+        const WORD: &str =
+            "application/vnd.openxmlformats-officedocument.wordprocessingml.document";
         let rows: [(&str, &str, &[u8], bool); 11] = [
             ("", "a.exe", b"MZ", true),
             ("image/*", "a.PNG", b"\x89PNG\r\n\x1a\n", true),
@@ -144,20 +182,37 @@ mod tests {
         ];
         for (list, name, start, expected) in rows {
             let types: MediaTypes = list.parse().expect("the list is valid");
-            let checked = types.check_name(name, None).and_then(|()| types.check_magic(name, start));
+            let checked = types
+                .check_name(name, None)
+                .and_then(|()| types.check_magic(name, start));
             assert_eq!(checked.is_ok(), expected, "{list}: {name}");
         }
         let types: MediaTypes = "!text/html".parse().expect("the list is valid");
-        assert!(types.check_name("a.txt", Some("Text/HTML; charset=utf-8")).is_err());
+        assert!(
+            types
+                .check_name("a.txt", Some("Text/HTML; charset=utf-8"))
+                .is_err()
+        );
     }
 
     #[test]
     fn fuzzed_filters_never_panic_and_round_trip() {
-        assert!(["image", "*/*", "!", "a/b c"].iter().all(|list| list.parse::<MediaTypes>().is_err()));
+        assert!(
+            ["image", "*/*", "!", "a/b c"]
+                .iter()
+                .all(|list| list.parse::<MediaTypes>().is_err())
+        );
         fuzz_text(&["image/*, application/pdf,!image/gif"], |text| {
-            let Ok(types) = text.parse::<MediaTypes>() else { return };
-            assert_eq!(types.to_string().parse::<MediaTypes>().ok(), Some(types.clone()));
-            let _ = types.check_name(text, Some(text)).and(types.check_magic(text, text.as_bytes()));
+            let Ok(types) = text.parse::<MediaTypes>() else {
+                return;
+            };
+            assert_eq!(
+                types.to_string().parse::<MediaTypes>().ok(),
+                Some(types.clone())
+            );
+            let _ = types
+                .check_name(text, Some(text))
+                .and(types.check_magic(text, text.as_bytes()));
         });
     }
 }

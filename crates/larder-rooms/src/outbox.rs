@@ -31,8 +31,19 @@ impl Outbox {
     pub(crate) fn new(number: u64, browser_address: Option<IpAddr>) -> (Self, Inbox) {
         let (sender, messages) = unbounded_channel();
         let queued_bytes = Arc::<AtomicUsize>::default();
-        let outbox = Self { messages: sender, queued_bytes: queued_bytes.clone(), number, browser_address };
-        (outbox, Inbox { messages, queued_bytes })
+        let outbox = Self {
+            messages: sender,
+            queued_bytes: queued_bytes.clone(),
+            number,
+            browser_address,
+        };
+        (
+            outbox,
+            Inbox {
+                messages,
+                queued_bytes,
+            },
+        )
     }
 
     /// Queues a message. Returns false if the socket is too far behind.

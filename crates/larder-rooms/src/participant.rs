@@ -50,7 +50,13 @@ impl Connection {
 
     /// Returns how long the participant may stay silent before the socket must be closed.
     pub fn silence_timeout(&self) -> Duration {
-        self.room.lock().shared.deps.limits.timeouts.socket_silence()
+        self.room
+            .lock()
+            .shared
+            .deps
+            .limits
+            .timeouts
+            .socket_silence()
     }
 }
 
@@ -62,13 +68,24 @@ impl Drop for Connection {
 }
 
 impl Participant {
-    pub(crate) fn find(room: &Arc<Mutex<Room>>, predicate: &dyn Fn(&Person) -> bool) -> Option<Self> {
+    pub(crate) fn find(
+        room: &Arc<Mutex<Room>>,
+        predicate: &dyn Fn(&Person) -> bool,
+    ) -> Option<Self> {
         let locked = room.lock();
         let person = locked.people.iter().find(|person| predicate(person))?;
-        let guest_account = RoomUser { name: format!("room {}", locked.id), ..locked.creator.clone() };
+        let guest_account = RoomUser {
+            name: format!("room {}", locked.id),
+            ..locked.creator.clone()
+        };
         let account = person.user.clone().unwrap_or(guest_account);
         let guest_of = person.user.is_none().then(|| locked.creator.name.clone());
-        Some(Self { room: room.clone(), id: person.id.clone(), account, guest_of })
+        Some(Self {
+            room: room.clone(),
+            id: person.id.clone(),
+            account,
+            guest_of,
+        })
     }
 
     /// Returns the participant's user name, or `None` for a guest.
@@ -86,7 +103,10 @@ impl Participant {
     /// memory. The guests in all of a user's rooms share one queue. With a queue per room, the guests of four
     /// rooms could exhaust the thread pool.
     pub fn queue_name(&self) -> String {
-        self.guest_of.as_ref().map_or_else(|| self.account.name.clone(), |user| format!("guests of {user}"))
+        self.guest_of.as_ref().map_or_else(
+            || self.account.name.clone(),
+            |user| format!("guests of {user}"),
+        )
     }
 
     /// Returns the room as this participant sees it.
@@ -101,7 +121,11 @@ impl Participant {
         room.socket_count += 1;
         let (outbox, inbox) = Outbox::new(room.socket_count, browser_address);
         room.connect(&self.id, outbox);
-        Connection { inbox, number: room.socket_count, room: self.room.clone() }
+        Connection {
+            inbox,
+            number: room.socket_count,
+            room: self.room.clone(),
+        }
     }
 
     /// Relays a message to another participant.
@@ -110,13 +134,21 @@ impl Participant {
     /// `NotFound` if the recipient is not online; `RateLimited` if the recipient is not keeping up.
     pub fn signal(&self, to: &str, mut fields: Map<String, Value>) -> Result<()> {
         fields.retain(|name, _| name != "type" && name != "from");
-        let text = serialize(&RoomMessage::Signal { from: self.id.clone(), fields });
+        let text = serialize(&RoomMessage::Signal {
+            from: self.id.clone(),
+            fields,
+        });
         let mut room = self.room.lock();
         room.person(&self.id).ok_or_else(not_joined)?;
-        let other = room.people.iter_mut().find(|person| person.id == to && !person.sockets.is_empty());
+        let other = room
+            .people
+            .iter_mut()
+            .find(|person| person.id == to && !person.sockets.is_empty());
         let other = other.ok_or_else(|| Error::not_found("to: this participant is not online"))?;
         if other.sockets.iter().any(Outbox::is_congested) {
-            return Err(rate_limited("to: too many messages are queued for this participant".to_owned()));
+            return Err(rate_limited(
+                "to: too many messages are queued for this participant".to_owned(),
+            ));
         }
         other.send(&text);
         Ok(())
@@ -128,16 +160,23 @@ impl Participant {
     /// `Invalid`; `TooLarge`, `Unsupported` or `RateLimited` if the limits reject the offer.
     pub fn offer(&self, offer: RoomOffer) -> Result<RoomTransfer> {
         let shared = self.room.lock().shared.clone();
-        let id = offer.transfer_id.as_deref().map_or_else(|| shared.random_uuid(), str::to_ascii_lowercase);
+        let id = offer
+            .transfer_id
+            .as_deref()
+            .map_or_else(|| shared.random_uuid(), str::to_ascii_lowercase);
         if !offer::is_uuid(&id) && !offer::is_hex(&id, 32) {
-            return Err(Error::invalid("transfer_id: expected a UUID, or 32 hexadecimal digits"));
+            return Err(Error::invalid(
+                "transfer_id: expected a UUID, or 32 hexadecimal digits",
+            ));
         }
         let hash = validate_field("file_hash", &offer.file_hash)?;
         let hash_signature = validate_field("hash_signature", &offer.hash_signature)?;
         let has_hash = hash.is_some() || hash_signature.is_some();
         let has_metadata = offer.transfer_id.is_none() || !offer.filename.is_empty();
         // Validating a long list takes a few milliseconds, so do it without holding the room's lock.
-        let entry = has_metadata.then(|| offer::validate(&offer, &shared.deps.limits)).transpose()?;
+        let entry = has_metadata
+            .then(|| offer::validate(&offer, &shared.deps.limits))
+            .transpose()?;
         let mut room = self.room.lock();
         let now = room.now().tick;
         let index = match (entry, room.index_of(&id)) {
@@ -149,14 +188,24 @@ impl Participant {
                     sender_id: self.id.clone(),
                     ..entry
                 };
-                let transfer =
-                    Transfer::new(entry, Arc::new(offer.files), room.shared.deps.limits.timeouts, now);
+                let transfer = Transfer::new(
+                    entry,
+                    Arc::new(offer.files),
+                    room.shared.deps.limits.timeouts,
+                    now,
+                );
                 self.add_offer(&mut room, transfer)?
             }
-            (Some(entry), Some(index)) => self.repeat_offer(&mut room, index, &entry).map(|()| index)?,
+            (Some(entry), Some(index)) => self
+                .repeat_offer(&mut room, index, &entry)
+                .map(|()| index)?,
             (None, _) => self.find_as_sender(&room, &id)?,
         };
-        for transfer in room.transfers.iter_mut().filter(|transfer| transfer.entry.offer_id == id) {
+        for transfer in room
+            .transfers
+            .iter_mut()
+            .filter(|transfer| transfer.entry.offer_id == id)
+        {
             let entry = &mut transfer.entry;
             if has_hash && (&entry.file_hash, &entry.hash_signature) != (&hash, &hash_signature) {
                 entry.file_hash.clone_from(&hash);
@@ -179,7 +228,9 @@ impl Participant {
         }
         if let Some(receiver) = &transfer.entry.receiver_id {
             if *receiver == self.id || room.person(receiver).is_none() {
-                return Err(Error::invalid("receiver_id: expected another participant of the room"));
+                return Err(Error::invalid(
+                    "receiver_id: expected another participant of the room",
+                ));
             }
             room.admit(&self.id)?;
         }
@@ -202,7 +253,11 @@ impl Participant {
         if room.transfers[index].has_timed_out() && old.receiver_id.is_some() && !old.accepted {
             room.admit(&self.id)?;
         }
-        for transfer in room.transfers.iter_mut().filter(|transfer| transfer.entry.offer_id == id) {
+        for transfer in room
+            .transfers
+            .iter_mut()
+            .filter(|transfer| transfer.entry.offer_id == id)
+        {
             if transfer.has_timed_out() {
                 transfer.revive(now);
             } else if !transfer.entry.accepted {
@@ -242,8 +297,14 @@ impl Participant {
             entry.sealed = accept.sealed && entry.offer_sealed;
             entry.accept_signature.clone_from(&accept.signature);
             entry.direct = is_direct && !entry.sealed;
-            let RoomTransfer { room_id, transfer_id, .. } = &*entry;
-            entry.content_url = Some(format!("/api/rooms/{room_id}/file-transfer/{transfer_id}/content"));
+            let RoomTransfer {
+                room_id,
+                transfer_id,
+                ..
+            } = &*entry;
+            entry.content_url = Some(format!(
+                "/api/rooms/{room_id}/file-transfer/{transfer_id}/content"
+            ));
             transfer.accept();
         }
         transfer.touch(now);
@@ -277,17 +338,23 @@ impl Participant {
         if requested.entry.sender_id == self.id {
             return Err(reserved_for_error("receiver"));
         }
-        let offer = room.index_of(&requested.entry.offer_id).map(|index| &room.transfers[index]);
-        let Some(offer) = offer.filter(|offer| offer.entry.receiver_id.is_none()) else { return Ok(index) };
+        let offer = room
+            .index_of(&requested.entry.offer_id)
+            .map(|index| &room.transfers[index]);
+        let Some(offer) = offer.filter(|offer| offer.entry.receiver_id.is_none()) else {
+            return Ok(index);
+        };
         // Derive the ID deterministically, so that a download URL stays valid after a server restart.
         let key = room.person(&self.id).ok_or_else(not_joined)?.token_hash;
-        let id =
-            blake3::keyed_hash(key.as_bytes(), offer.entry.offer_id.as_bytes()).to_hex()[..32].to_owned();
+        let id = blake3::keyed_hash(key.as_bytes(), offer.entry.offer_id.as_bytes()).to_hex()[..32]
+            .to_owned();
         let earlier = room.index_of(&id);
         if let Some(earlier) = earlier {
             let existing = &room.transfers[earlier];
             if !existing.involves(&self.id) || existing.entry.offer_id != offer.entry.offer_id {
-                return Err(Error::exists("another offer already has this transfer's ID"));
+                return Err(Error::exists(
+                    "another offer already has this transfer's ID",
+                ));
             }
             if !is_accepting || existing.require_not_stopped().is_ok() {
                 return Ok(earlier);
@@ -297,10 +364,17 @@ impl Participant {
         if is_accepting {
             room.admit(&offer.entry.sender_id)?;
         }
-        let entry =
-            RoomTransfer { transfer_id: id, receiver_id: Some(self.id.clone()), ..offer.entry.clone() };
-        let transfer =
-            Transfer::new(entry, offer.files.clone(), room.shared.deps.limits.timeouts, room.now().tick);
+        let entry = RoomTransfer {
+            transfer_id: id,
+            receiver_id: Some(self.id.clone()),
+            ..offer.entry.clone()
+        };
+        let transfer = Transfer::new(
+            entry,
+            offer.files.clone(),
+            room.shared.deps.limits.timeouts,
+            room.now().tick,
+        );
         if let Some(earlier) = earlier {
             room.transfers.remove(earlier);
         }
@@ -332,7 +406,11 @@ impl Participant {
         if room.transfers[index].entry.receiver_id.is_none() {
             self.find_as_sender(&room, transfer_id)?;
         }
-        let who = if room.transfers[index].entry.sender_id == self.id { "sender" } else { "receiver" };
+        let who = if room.transfers[index].entry.sender_id == self.id {
+            "sender"
+        } else {
+            "receiver"
+        };
         for transfer in transfer_and_children(&mut room, index, &self.id) {
             transfer.cancel_on_request(format!("the {who} canceled the transfer"));
         }
@@ -392,7 +470,9 @@ impl Participant {
     /// Returns a transfer's file list, which is empty for a single file.
     pub fn files(&self, transfer_id: &str) -> Result<Arc<Vec<RoomFile>>> {
         let room = self.room.lock();
-        Ok(room.transfers[room.find(&self.id, transfer_id)?].files.clone())
+        Ok(room.transfers[room.find(&self.id, transfer_id)?]
+            .files
+            .clone())
     }
 
     pub(crate) fn find_as_sender(&self, room: &Room, transfer_id: &str) -> Result<usize> {
@@ -407,13 +487,19 @@ impl Participant {
     pub(crate) fn find_as_receiver(&self, room: &Room, transfer_id: &str) -> Result<usize> {
         let index = room.find(&self.id, transfer_id)?;
         let receiver = room.transfers[index].entry.receiver_id.as_ref();
-        if receiver == Some(&self.id) { Ok(index) } else { Err(reserved_for_error("receiver")) }
+        if receiver == Some(&self.id) {
+            Ok(index)
+        } else {
+            Err(reserved_for_error("receiver"))
+        }
     }
 }
 
 /// Checks that the content can be delivered as `accept` asks.
 fn check_delivery(transfer: &Transfer, accept: &RoomAccept) -> Result<()> {
-    let uses_socket = accept.delivery.is_some_and(|delivery| delivery != RoomDelivery::Http);
+    let uses_socket = accept
+        .delivery
+        .is_some_and(|delivery| delivery != RoomDelivery::Http);
     if uses_socket && (accept.sealed || !transfer.fits_socket()) {
         return Err(unfit_for_socket_error());
     }
@@ -438,8 +524,14 @@ fn transfer_and_children<'a>(
 ) -> impl Iterator<Item = &'a mut Transfer> {
     let transfer = &room.transfers[index];
     let is_sender = transfer.entry.sender_id == participant;
-    let id = if is_sender { transfer.public_id().to_owned() } else { transfer.entry.transfer_id.clone() };
-    room.transfers.iter_mut().filter(move |t| t.entry.transfer_id == id || t.entry.offer_id == id)
+    let id = if is_sender {
+        transfer.public_id().to_owned()
+    } else {
+        transfer.entry.transfer_id.clone()
+    };
+    room.transfers
+        .iter_mut()
+        .filter(move |t| t.entry.transfer_id == id || t.entry.offer_id == id)
 }
 
 /// Sends the messages about a change, and returns the transfer.
@@ -449,7 +541,11 @@ fn update_and_describe(room: &mut Room, index: usize) -> RoomTransfer {
 }
 
 pub(crate) fn require_accepted(transfer: &Transfer) -> Result<()> {
-    if transfer.entry.accepted { Ok(()) } else { Err(Error::conflict("the transfer has not been accepted")) }
+    if transfer.entry.accepted {
+        Ok(())
+    } else {
+        Err(Error::conflict("the transfer has not been accepted"))
+    }
 }
 
 fn reserved_for_error(who: &str) -> Error {

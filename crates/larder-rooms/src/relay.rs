@@ -94,7 +94,8 @@ impl Relay {
     }
 
     pub(crate) fn remove_reader(&mut self, wake: &Arc<Notify>) {
-        self.readers.retain(|reader| !Arc::ptr_eq(&reader.wake, wake));
+        self.readers
+            .retain(|reader| !Arc::ptr_eq(&reader.wake, wake));
     }
 
     pub(crate) fn remove_readers(&mut self) {
@@ -111,45 +112,69 @@ impl Relay {
 
     /// Returns the position of a reader, or `None` if it was removed.
     pub(crate) fn position(&self, wake: &Arc<Notify>) -> Option<u64> {
-        self.readers.iter().find(|reader| Arc::ptr_eq(&reader.wake, wake)).map(|reader| reader.range.start)
+        self.readers
+            .iter()
+            .find(|reader| Arc::ptr_eq(&reader.wake, wake))
+            .map(|reader| reader.range.start)
     }
 
     /// Returns the remainder of the part at `position`, if the part has arrived.
     pub(crate) fn bytes_at(&self, position: u64, layout: RoomPieces) -> Option<Bytes> {
         let slot_bytes = self.slot_bytes(layout);
-        let complete = self.slots.get(&(position / slot_bytes))?.complete.as_ref()?;
+        let complete = self
+            .slots
+            .get(&(position / slot_bytes))?
+            .complete
+            .as_ref()?;
         Some(complete.slice((position % slot_bytes) as usize..))
     }
 
     fn slot_bytes(&self, layout: RoomPieces) -> u64 {
-        if self.push.is_some() { layout.chunk_size.into() } else { layout.wire_bytes() }
+        if self.push.is_some() {
+            layout.chunk_size.into()
+        } else {
+            layout.wire_bytes()
+        }
     }
 
     /// Returns true if a pushed chunk has to wait for the receiver to make space. It never waits while an
     /// earlier chunk is missing, because that chunk can only arrive behind it on the same socket.
     pub(crate) fn is_too_early(&self, chunk: u64) -> bool {
-        self.push.is_some_and(|push| chunk >= push.next_chunk && !push.is_ahead)
+        self.push
+            .is_some_and(|push| chunk >= push.next_chunk && !push.is_ahead)
             && self.slots.values().all(|slot| slot.complete.is_some())
     }
 
     /// Records that the sender has pushed `chunk`, so that the chunks which it skipped are requested.
     pub(crate) fn record_pushed(&mut self, chunk: u64) {
-        let Some(push) = self.push.filter(|push| chunk >= push.next_chunk) else { return };
+        let Some(push) = self.push.filter(|push| chunk >= push.next_chunk) else {
+            return;
+        };
         for (_, skipped) in self.slots.range_mut(push.next_chunk..chunk) {
             skipped.is_requested = false;
         }
-        self.push = Some(Push { next_chunk: chunk + 1, is_ahead: !self.slots.contains_key(&chunk) });
+        self.push = Some(Push {
+            next_chunk: chunk + 1,
+            is_ahead: !self.slots.contains_key(&chunk),
+        });
     }
 
     /// Returns true if the transfer is waiting on the receiver, because every reader has bytes available.
     pub(crate) fn is_waiting_on_readers(&self, layout: RoomPieces) -> bool {
         self.has_readers()
-            && self.readers.iter().all(|reader| self.bytes_at(reader.range.start, layout).is_some())
+            && self
+                .readers
+                .iter()
+                .all(|reader| self.bytes_at(reader.range.start, layout).is_some())
     }
 
     /// Advances a reader past the bytes it has read, and removes it at the end of its range.
     pub(crate) fn advance(&mut self, wake: &Arc<Notify>, delivered: Range<u64>) {
-        if let Some(reader) = self.readers.iter_mut().find(|reader| Arc::ptr_eq(&reader.wake, wake)) {
+        if let Some(reader) = self
+            .readers
+            .iter_mut()
+            .find(|reader| Arc::ptr_eq(&reader.wake, wake))
+        {
             reader.range.start = delivered.end;
         }
         self.readers.retain(|reader| !reader.range.is_empty());
@@ -158,7 +183,10 @@ impl Relay {
 
     /// Returns how many distinct bytes have been delivered to the receiver.
     pub(crate) fn delivered_bytes(&self) -> u64 {
-        self.delivered.iter().map(|range| range.end - range.start).sum()
+        self.delivered
+            .iter()
+            .map(|range| range.end - range.start)
+            .sum()
     }
 
     fn record_delivered(&mut self, mut range: Range<u64>) {
@@ -169,7 +197,11 @@ impl Relay {
             }
             !touches
         });
-        self.delivered.insert(self.delivered.partition_point(|old| old.start < range.start), range);
+        self.delivered.insert(
+            self.delivered
+                .partition_point(|old| old.start < range.start),
+            range,
+        );
         self.delivered.truncate(MAX_RANGES);
     }
 
@@ -178,18 +210,33 @@ impl Relay {
         if self.readers.is_empty() {
             self.window = None;
         }
-        let parts_per_reader = self.window.as_ref().map_or(0, |parts| **parts / self.reader_count() - 1);
+        let parts_per_reader = self
+            .window
+            .as_ref()
+            .map_or(0, |parts| **parts / self.reader_count() - 1);
         let slot_bytes = self.slot_bytes(layout);
         let slots_per_reader = parts_per_reader * layout.wire_bytes() / slot_bytes;
         let needed = |reader: &Reader| {
             let first = reader.range.start / slot_bytes;
-            first..reader.range.end.div_ceil(slot_bytes).min(first + slots_per_reader)
+            first
+                ..reader
+                    .range
+                    .end
+                    .div_ceil(slot_bytes)
+                    .min(first + slots_per_reader)
         };
-        self.slots.retain(|part, _| self.readers.iter().any(|reader| needed(reader).contains(part)));
+        self.slots.retain(|part, _| {
+            self.readers
+                .iter()
+                .any(|reader| needed(reader).contains(part))
+        });
         for reader in &self.readers {
             for part in needed(reader) {
                 let is_requested = self.push.is_some_and(|push| part >= push.next_chunk);
-                self.slots.entry(part).or_insert_with(|| Slot { is_requested, ..Slot::default() });
+                self.slots.entry(part).or_insert_with(|| Slot {
+                    is_requested,
+                    ..Slot::default()
+                });
             }
             reader.wake.notify_one();
         }
@@ -208,7 +255,9 @@ impl Relay {
 
     /// Allows the missing parts to be requested again.
     pub(crate) fn reset_requests(&mut self) {
-        self.slots.values_mut().for_each(|slot| slot.is_requested = false);
+        self.slots
+            .values_mut()
+            .for_each(|slot| slot.is_requested = false);
     }
 
     /// Drops all readers and frees all parts.

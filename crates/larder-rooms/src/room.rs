@@ -65,7 +65,8 @@ impl Person {
     pub(crate) fn send(&mut self, text: &str) {
         // Keep a closed socket in the list, so that `drop_closed_sockets` removes it and announces the
         // disconnect.
-        self.sockets.retain(|socket| socket.is_closed() || socket.send(text));
+        self.sockets
+            .retain(|socket| socket.is_closed() || socket.send(text));
     }
 }
 
@@ -73,7 +74,11 @@ impl Room {
     pub(crate) fn new(shared: Arc<SharedState>, id: &str, creator: RoomUser) -> Self {
         let opened = (shared.deps.clock)();
         Self {
-            bandwidth: shared.deps.limits.bandwidth.map(|rate| Bucket::new(rate, opened.tick)),
+            bandwidth: shared
+                .deps
+                .limits
+                .bandwidth
+                .map(|rate| Bucket::new(rate, opened.tick)),
             shared,
             id: id.to_owned(),
             creator,
@@ -99,11 +104,17 @@ impl Room {
         }
         self.opened = self.now();
         self.last_used_at = self.opened.tick;
-        Ok(OpenedRoom { room_id: self.id.clone(), expires_at: self.expires_at() })
+        Ok(OpenedRoom {
+            room_id: self.id.clone(),
+            expires_at: self.expires_at(),
+        })
     }
 
     fn expires_at(&self) -> String {
-        time::rfc3339(Timestamp::new(self.opened.time.secs() + LIFETIME.as_secs() as i64, 0))
+        time::rfc3339(Timestamp::new(
+            self.opened.time.secs() + LIFETIME.as_secs() as i64,
+            0,
+        ))
     }
 
     pub(crate) fn person(&self, id: &str) -> Option<&Person> {
@@ -111,7 +122,8 @@ impl Room {
     }
 
     fn is_online(&self, id: &str) -> bool {
-        self.person(id).is_some_and(|person| !person.sockets.is_empty())
+        self.person(id)
+            .is_some_and(|person| !person.sockets.is_empty())
     }
 
     /// Adds a participant, unless one with this token hash already exists. Returns the participant's ID.
@@ -124,16 +136,29 @@ impl Room {
         if self.is_closed {
             return Err(not_joined());
         }
-        let existing = self.people.iter().position(|person| person.token_hash == token_hash);
+        let existing = self
+            .people
+            .iter()
+            .position(|person| person.token_hash == token_hash);
         if existing.is_none() {
             self.evict_participant_if_full()?;
             let user_name = user.as_ref().map(|user| user.name.clone());
             let stem = user_name.as_deref().unwrap_or("guest");
-            let suffixed_ids = [8, 64].map(|digits| format!("{stem}-{}", &token_hash.to_hex()[..digits]));
+            let suffixed_ids =
+                [8, 64].map(|digits| format!("{stem}-{}", &token_hash.to_hex()[..digits]));
             let name = user_name.clone().unwrap_or_else(|| "Guest".to_owned());
-            let id = user_name.into_iter().chain(suffixed_ids).find(|id| self.person(id).is_none());
+            let id = user_name
+                .into_iter()
+                .chain(suffixed_ids)
+                .find(|id| self.person(id).is_none());
             let id = id.ok_or_else(not_joined)?;
-            self.people.push(Person { id, token_hash, user: None, sockets: Vec::new(), name });
+            self.people.push(Person {
+                id,
+                token_hash,
+                user: None,
+                sockets: Vec::new(),
+                name,
+            });
         }
         let index = existing.unwrap_or(self.people.len() - 1);
         let person = &mut self.people[index];
@@ -154,22 +179,33 @@ impl Room {
             return Ok(());
         }
         let has_transfer = |person: &Person, predicate: fn(&Transfer) -> bool| {
-            self.transfers.iter().any(|transfer| is_party_to(transfer, &person.id) && predicate(transfer))
+            self.transfers
+                .iter()
+                .any(|transfer| is_party_to(transfer, &person.id) && predicate(transfer))
         };
+        let absent = self
+            .people
+            .iter()
+            .filter(|person| person.sockets.is_empty() && !has_transfer(person, is_in_use));
         let absent =
-            self.people.iter().filter(|person| person.sockets.is_empty() && !has_transfer(person, is_in_use));
-        let absent = absent.min_by_key(|person| has_transfer(person, |transfer| !transfer.has_ended()));
+            absent.min_by_key(|person| has_transfer(person, |transfer| !transfer.has_ended()));
         let id = absent.map(|person| person.id.clone());
-        self.remove(
-            &id.ok_or_else(|| rate_limited(format!("the room already has {MAX_PARTICIPANTS} participants")))?,
-        );
+        self.remove(&id.ok_or_else(|| {
+            rate_limited(format!(
+                "the room already has {MAX_PARTICIPANTS} participants"
+            ))
+        })?);
         Ok(())
     }
 
     /// Removes a participant, along with all transfers that they send or receive.
     fn remove(&mut self, id: &str) {
         self.people.retain(|person| person.id != id);
-        for transfer in self.transfers.iter_mut().filter(|transfer| is_party_to(transfer, id)) {
+        for transfer in self
+            .transfers
+            .iter_mut()
+            .filter(|transfer| is_party_to(transfer, id))
+        {
             if transfer.entry.sender_id == id {
                 transfer.cancel(ErrorCode::SenderLeft, SENDER_LEFT);
             } else {
@@ -184,19 +220,26 @@ impl Room {
 
     /// Adds a socket, and sends it the room state and the requests for all missing parts.
     pub(crate) fn connect(&mut self, id: &str, outbox: Outbox) {
-        let Some(person) = self.people.iter_mut().find(|person| person.id == id) else { return };
+        let Some(person) = self.people.iter_mut().find(|person| person.id == id) else {
+            return;
+        };
         if person.sockets.len() >= MAX_SOCKETS {
             person.sockets.remove(0);
         }
         person.sockets.push(outbox);
         self.broadcast_state();
-        let sent = self.transfers.iter_mut().filter(|transfer| transfer.entry.sender_id == id);
+        let sent = self
+            .transfers
+            .iter_mut()
+            .filter(|transfer| transfer.entry.sender_id == id);
         sent.for_each(|transfer| transfer.relay.reset_requests());
         self.update_all();
     }
 
     pub(crate) fn drop_closed_sockets(&mut self) {
-        self.people.iter_mut().for_each(|person| person.sockets.retain(|socket| !socket.is_closed()));
+        self.people
+            .iter_mut()
+            .for_each(|person| person.sockets.retain(|socket| !socket.is_closed()));
         self.last_used_at = self.now().tick;
         self.update_all();
         self.broadcast_state();
@@ -211,7 +254,10 @@ impl Room {
             user: person.user_name().map(str::to_owned),
             online: !person.sockets.is_empty(),
         });
-        let transfers = self.transfers.iter().filter(|transfer| is_shown(&self.transfers, transfer, id));
+        let transfers = self
+            .transfers
+            .iter()
+            .filter(|transfer| is_shown(&self.transfers, transfer, id));
         RoomEntry {
             room_id: self.id.clone(),
             expires_at: self.expires_at(),
@@ -237,10 +283,17 @@ impl Room {
     /// `NotFound`, including for other participants' transfers.
     pub(crate) fn find(&self, participant: &str, transfer_id: &str) -> Result<usize> {
         self.person(participant).ok_or_else(not_joined)?;
-        let found = self.find_all(participant, transfer_id).into_iter().min_by_key(|index| {
-            let transfer = &self.transfers[*index];
-            (transfer.entry.receiver_id.is_none(), transfer.has_ended(), !transfer.entry.accepted)
-        });
+        let found = self
+            .find_all(participant, transfer_id)
+            .into_iter()
+            .min_by_key(|index| {
+                let transfer = &self.transfers[*index];
+                (
+                    transfer.entry.receiver_id.is_none(),
+                    transfer.has_ended(),
+                    !transfer.entry.accepted,
+                )
+            });
         found.ok_or_else(|| Error::not_found("the transfer does not exist"))
     }
 
@@ -250,8 +303,11 @@ impl Room {
         let mut found = Vec::new();
         for (index, transfer) in self.transfers.iter().enumerate() {
             let entry = &transfer.entry;
-            let alias =
-                if entry.sender_id == participant { transfer.public_id() } else { entry.offer_id.as_str() };
+            let alias = if entry.sender_id == participant {
+                transfer.public_id()
+            } else {
+                entry.offer_id.as_str()
+            };
             let has_id = entry.transfer_id.eq_ignore_ascii_case(transfer_id)
                 || alias.eq_ignore_ascii_case(transfer_id);
             if has_id && transfer.involves(participant) {
@@ -262,7 +318,9 @@ impl Room {
     }
 
     pub(crate) fn index_of(&self, transfer_id: &str) -> Option<usize> {
-        self.transfers.iter().position(|transfer| transfer.entry.transfer_id == transfer_id)
+        self.transfers
+            .iter()
+            .position(|transfer| transfer.entry.transfer_id == transfer_id)
     }
 
     /// Checks that the limits allow this sender another running transfer.
@@ -271,15 +329,34 @@ impl Room {
     /// `RateLimited`.
     pub(crate) fn admit(&self, sender_id: &str) -> Result<()> {
         let limits = &self.shared.deps.limits;
-        let running = || self.transfers.iter().filter(|transfer| transfer.is_running());
+        let running = || {
+            self.transfers
+                .iter()
+                .filter(|transfer| transfer.is_running())
+        };
         let sender_count = match self.person(sender_id).and_then(Person::user_name) {
-            Some(user) => self.shared.senders.lock().values().flatten().filter(|own| *own == user).count(),
-            None => running().filter(|transfer| transfer.entry.sender_id == sender_id).count(),
+            Some(user) => self
+                .shared
+                .senders
+                .lock()
+                .values()
+                .flatten()
+                .filter(|own| *own == user)
+                .count(),
+            None => running()
+                .filter(|transfer| transfer.entry.sender_id == sender_id)
+                .count(),
         };
         let message = if running().count() >= limits.room_transfers {
-            format!("the room already has {} concurrent transfers", limits.room_transfers)
+            format!(
+                "the room already has {} concurrent transfers",
+                limits.room_transfers
+            )
         } else if sender_count >= limits.user_transfers {
-            format!("{sender_id} is already sending {} concurrent transfers", limits.user_transfers)
+            format!(
+                "{sender_id} is already sending {} concurrent transfers",
+                limits.user_transfers
+            )
         } else {
             return Ok(());
         };
@@ -292,7 +369,11 @@ impl Room {
     /// `RateLimited`.
     pub(crate) fn admit_existing(&self, index: usize) -> Result<()> {
         let transfer = &self.transfers[index];
-        if transfer.is_running() { Ok(()) } else { self.admit(&transfer.entry.sender_id) }
+        if transfer.is_running() {
+            Ok(())
+        } else {
+            self.admit(&transfer.entry.sender_id)
+        }
     }
 
     /// Adds a transfer, and returns its index. The indexes of other transfers may change.
@@ -301,8 +382,14 @@ impl Room {
     /// `RateLimited` if there are too many unfinished transfers, or no memory for the file list.
     pub(crate) fn add(&mut self, new_transfer: Transfer) -> Result<usize> {
         let is_evictable = |transfer: &Transfer| transfer.has_ended() && !transfer.is_running();
-        if !fits(self.transfers.iter().filter(|transfer| !is_evictable(transfer)), &new_transfer) {
-            let error = rate_limited("the room has too many offers, or too many files in them".to_owned());
+        if !fits(
+            self.transfers
+                .iter()
+                .filter(|transfer| !is_evictable(transfer)),
+            &new_transfer,
+        ) {
+            let error =
+                rate_limited("the room has too many offers, or too many files in them".to_owned());
             return Err(error.with_hint("cancel an offer, or open another room"));
         }
         while !fits(self.transfers.iter(), &new_transfer)
@@ -310,10 +397,19 @@ impl Room {
         {
             self.transfers.remove(oldest);
         }
-        while !self.shared.lists.lock().try_add(&self.creator.name, &new_transfer) {
-            let spare = self.transfers.iter().position(|old| is_evictable(old) && old.list_bytes > 0);
+        while !self
+            .shared
+            .lists
+            .lock()
+            .try_add(&self.creator.name, &new_transfer)
+        {
+            let spare = self
+                .transfers
+                .iter()
+                .position(|old| is_evictable(old) && old.list_bytes > 0);
             self.transfers.remove(spare.ok_or_else(|| {
-                let error = rate_limited("the offers in other rooms contain too many files".to_owned());
+                let error =
+                    rate_limited("the offers in other rooms contain too many files".to_owned());
                 error.with_hint("close a room, or send an archive")
             })?);
         }
@@ -324,10 +420,17 @@ impl Room {
     /// Applies timeouts to a transfer, requests parts, and sends any pending message.
     pub(crate) fn update(&mut self, index: usize, now: Now) {
         let entry = &self.transfers[index].entry;
-        let is_online = entry.receiver_id.as_ref().is_some_and(|id| self.is_online(id));
+        let is_online = entry
+            .receiver_id
+            .as_ref()
+            .is_some_and(|id| self.is_online(id));
         // A receiver who reconnects has to wait until the limits allow the transfer to run.
-        let receiver = is_online && !self.transfers[index].has_ended() && self.admit_existing(index).is_ok();
-        let present = Presence { sender: self.is_online(&entry.sender_id), receiver };
+        let receiver =
+            is_online && !self.transfers[index].has_ended() && self.admit_existing(index).is_ok();
+        let present = Presence {
+            sender: self.is_online(&entry.sender_id),
+            receiver,
+        };
         let transfer = &mut self.transfers[index];
         let was_running = transfer.is_running();
         let due = transfer.update(present, now);
@@ -335,13 +438,18 @@ impl Room {
         let message = transfer.claim_message(now.tick);
         let transfer = &self.transfers[index];
         if let Some(text) = message {
-            let involved =
-                self.people.iter_mut().filter(|person| is_shown(&self.transfers, transfer, &person.id));
+            let involved = self
+                .people
+                .iter_mut()
+                .filter(|person| is_shown(&self.transfers, transfer, &person.id));
             involved.for_each(|person| person.send(&text));
         }
         for slot in due {
             let text = serialize(&transfer.request_message(slot));
-            let sender = self.people.iter_mut().filter(|person| person.id == transfer.entry.sender_id);
+            let sender = self
+                .people
+                .iter_mut()
+                .filter(|person| person.id == transfer.entry.sender_id);
             sender.for_each(|person| person.send(&text));
         }
         if has_changed || transfer.relay.push.is_some() || transfer.has_chunks_to_deliver() {
@@ -360,8 +468,12 @@ impl Room {
 
     /// Publishes this room's sending users, so that per-user limits apply across rooms.
     fn publish_senders(&self) {
-        let running = self.transfers.iter().filter(|transfer| transfer.is_running());
-        let users = running.filter_map(|transfer| self.person(&transfer.entry.sender_id)?.user_name());
+        let running = self
+            .transfers
+            .iter()
+            .filter(|transfer| transfer.is_running());
+        let users =
+            running.filter_map(|transfer| self.person(&transfer.entry.sender_id)?.user_name());
         let users: Vec<String> = users.map(str::to_owned).collect();
         // A closed room must not write its entry, because a new room may have taken its ID.
         if !self.is_closed {
@@ -371,7 +483,10 @@ impl Room {
 
     /// Returns the creator's account check, and the ID and check of each participant who has an account.
     pub(crate) fn access_checks(&self) -> (AccountCheck, Vec<(String, AccountCheck)>) {
-        let users = self.people.iter().filter_map(|p| Some((p.id.clone(), p.user.as_ref()?.check.clone())));
+        let users = self
+            .people
+            .iter()
+            .filter_map(|p| Some((p.id.clone(), p.user.as_ref()?.check.clone())));
         (self.creator.check.clone(), users.collect())
     }
 
@@ -384,18 +499,32 @@ impl Room {
             self.broadcast_state();
         }
         // An offer made to everyone does not expire while it is in use.
-        let running =
-            self.transfers.iter().filter(|transfer| transfer.entry.accepted && !transfer.has_ended());
-        for offer_id in running.map(|transfer| transfer.entry.offer_id.clone()).collect::<Vec<_>>() {
-            let offer = self.index_of(&offer_id).filter(|index| !self.transfers[*index].entry.accepted);
-            offer.into_iter().for_each(|index| self.transfers[index].touch(now));
+        let running = self
+            .transfers
+            .iter()
+            .filter(|transfer| transfer.entry.accepted && !transfer.has_ended());
+        for offer_id in running
+            .map(|transfer| transfer.entry.offer_id.clone())
+            .collect::<Vec<_>>()
+        {
+            let offer = self
+                .index_of(&offer_id)
+                .filter(|index| !self.transfers[*index].entry.accepted);
+            offer
+                .into_iter()
+                .for_each(|index| self.transfers[index].touch(now));
         }
         self.update_all();
-        let is_read = self.transfers.iter().any(|transfer| transfer.relay.has_readers());
+        let is_read = self
+            .transfers
+            .iter()
+            .any(|transfer| transfer.relay.has_readers());
         if is_read || self.people.iter().any(|person| !person.sockets.is_empty()) {
             self.last_used_at = now;
         }
-        is_read || (now.since(self.opened.tick) < LIFETIME && now.since(self.last_used_at) < EMPTY_TIMEOUT)
+        is_read
+            || (now.since(self.opened.tick) < LIFETIME
+                && now.since(self.last_used_at) < EMPTY_TIMEOUT)
     }
 
     /// Returns how long the room has had no sockets and no readers.
@@ -420,10 +549,14 @@ impl Room {
 /// Returns true if the participant `id` is told about `transfer`. A transfer that has the same ID as its
 /// offer replaces the offer for its sender and its receiver, but the sender still learns when the offer ends.
 fn is_shown(all: &[Transfer], transfer: &Transfer, id: &str) -> bool {
-    if transfer.entry.receiver_id.is_some() || (transfer.entry.sender_id == id && transfer.has_ended()) {
+    if transfer.entry.receiver_id.is_some()
+        || (transfer.entry.sender_id == id && transfer.has_ended())
+    {
         return transfer.involves(id);
     }
-    let mut own = all.iter().filter(|other| other.entry.receiver_id.is_some() && other.involves(id));
+    let mut own = all
+        .iter()
+        .filter(|other| other.entry.receiver_id.is_some() && other.involves(id));
     !own.any(|other| other.public_id() == transfer.public_id())
 }
 
@@ -440,10 +573,13 @@ fn is_party_to(transfer: &Transfer, id: &str) -> bool {
 /// Returns true if a room can hold the new transfer in addition to `others`. All transfers of one offer share
 /// its file list, which counts only once.
 fn fits<'a>(others: impl Iterator<Item = &'a Transfer>, new_transfer: &'a Transfer) -> bool {
-    let mut lists: Vec<_> =
-        others.chain([new_transfer]).map(|t| (Arc::as_ptr(&t.files), t.list_bytes)).collect();
+    let mut lists: Vec<_> = others
+        .chain([new_transfer])
+        .map(|t| (Arc::as_ptr(&t.files), t.list_bytes))
+        .collect();
     let count = lists.len();
     lists.sort_unstable();
     lists.dedup();
-    count <= MAX_TRANSFERS && lists.iter().map(|(_, bytes)| bytes).sum::<usize>() <= lists::MAX_BYTES_PER_ROOM
+    count <= MAX_TRANSFERS
+        && lists.iter().map(|(_, bytes)| bytes).sum::<usize>() <= lists::MAX_BYTES_PER_ROOM
 }

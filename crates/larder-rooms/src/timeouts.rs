@@ -12,7 +12,9 @@ pub struct RoomTimeouts {
 
 impl Default for RoomTimeouts {
     fn default() -> Self {
-        Self { stall: Duration::from_secs(30) }
+        Self {
+            stall: Duration::from_secs(30),
+        }
     }
 }
 

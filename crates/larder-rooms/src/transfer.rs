@@ -161,10 +161,16 @@ impl Timeout {
         let (code, message) = match self {
             Timeout::SenderLeft => (ErrorCode::SenderLeft, SENDER_LEFT),
             Timeout::NoActivity => (ErrorCode::NoActivity, "no activity"),
-            Timeout::NotAccepted => (ErrorCode::TransferExpired, "it was not accepted for an hour"),
+            Timeout::NotAccepted => (
+                ErrorCode::TransferExpired,
+                "it was not accepted for an hour",
+            ),
             Timeout::NotResumed => (ErrorCode::TransferExpired, "it was paused for an hour"),
         };
-        Reason { code, message: message.to_owned() }
+        Reason {
+            code,
+            message: message.to_owned(),
+        }
     }
 }
 
@@ -201,8 +207,17 @@ impl Transfer {
     /// Returns the ID that participants see. All transfers of an offer share its UUID, unless the offer is
     /// sealed: its sender has to tell the receivers apart, because only some may get encrypted parts.
     pub(crate) fn public_id(&self) -> &str {
-        let RoomTransfer { offer_id, transfer_id, offer_sealed, .. } = &self.entry;
-        if offer_id.contains('-') && !offer_sealed { offer_id } else { transfer_id }
+        let RoomTransfer {
+            offer_id,
+            transfer_id,
+            offer_sealed,
+            ..
+        } = &self.entry;
+        if offer_id.contains('-') && !offer_sealed {
+            offer_id
+        } else {
+            transfer_id
+        }
     }
 
     /// Returns true if the content can travel over sockets.
@@ -213,8 +228,10 @@ impl Transfer {
     /// Returns true if there is content left to deliver over the receiver's socket.
     pub(crate) fn has_chunks_to_deliver(&self) -> bool {
         let is_unread_empty_file = self.entry.file_size == 0 && !self.has_ended();
-        matches!(self.delivery, Some(RoomDelivery::Json | RoomDelivery::Binary))
-            && (self.next_chunk < self.entry.total_chunks || is_unread_empty_file)
+        matches!(
+            self.delivery,
+            Some(RoomDelivery::Json | RoomDelivery::Binary)
+        ) && (self.next_chunk < self.entry.total_chunks || is_unread_empty_file)
             && self.require_not_stopped().is_ok()
     }
 
@@ -241,7 +258,10 @@ impl Transfer {
 
     /// Returns true if the transfer has completed or has been stopped, which includes a timeout.
     pub(crate) fn has_ended(&self) -> bool {
-        !matches!(self.state, State::Offered | State::Waiting | State::Running | State::Paused(_))
+        !matches!(
+            self.state,
+            State::Offered | State::Waiting | State::Running | State::Paused(_)
+        )
     }
 
     /// Returns true if a timeout has stopped the transfer, so that [`Transfer::revive`] can restart it.
@@ -258,7 +278,12 @@ impl Transfer {
 
     /// Returns true if the participant `id` may see this transfer.
     pub(crate) fn involves(&self, id: &str) -> bool {
-        self.entry.sender_id == id || self.entry.receiver_id.as_ref().is_none_or(|receiver| receiver == id)
+        self.entry.sender_id == id
+            || self
+                .entry
+                .receiver_id
+                .as_ref()
+                .is_none_or(|receiver| receiver == id)
     }
 
     /// Fails if the transfer has been stopped. A completed transfer passes, because the last bytes may have
@@ -284,7 +309,9 @@ impl Transfer {
         let reason = match &self.state {
             State::TimedOut(timeout) => timeout.reason(),
             State::Failed(reason) | State::Cancelled(reason) => reason.clone(),
-            State::Rejected(message) => return (Some(ErrorCode::TransferRejected), message.clone()),
+            State::Rejected(message) => {
+                return (Some(ErrorCode::TransferRejected), message.clone());
+            }
             _ => return (None, None),
         };
         (Some(reason.code), Some(reason.message))
@@ -292,10 +319,19 @@ impl Transfer {
 
     /// Returns the transfer as participants see it.
     pub(crate) fn snapshot(&self, now: Tick) -> RoomTransfer {
-        let RoomTransfer { file_size, chunk_size, total_chunks, .. } = self.entry;
+        let RoomTransfer {
+            file_size,
+            chunk_size,
+            total_chunks,
+            ..
+        } = self.entry;
         let status = self.status();
         let done = self.done_bytes;
-        let speed = if status == RoomStatus::Active { self.meter.speed_bytes_per_s(now) } else { 0 };
+        let speed = if status == RoomStatus::Active {
+            self.meter.speed_bytes_per_s(now)
+        } else {
+            0
+        };
         let is_complete = status == RoomStatus::Completed;
         let waiting_for = if self.is_sender_absent() {
             Some(self.entry.sender_id.clone())
@@ -309,7 +345,11 @@ impl Transfer {
             transfer_id: self.public_id().to_owned(),
             status,
             bytes_transferred: done,
-            chunks_sent: if is_complete { total_chunks } else { done / u64::from(chunk_size) },
+            chunks_sent: if is_complete {
+                total_chunks
+            } else {
+                done / u64::from(chunk_size)
+            },
             progress_percent: if is_complete {
                 100.0
             } else {
@@ -331,7 +371,10 @@ impl Transfer {
     }
 
     fn is_receiver_absent(&self) -> bool {
-        matches!(self.state, State::Paused(PausedBy::Absence | PausedBy::Both))
+        matches!(
+            self.state,
+            State::Paused(PausedBy::Absence | PausedBy::Both)
+        )
     }
 
     /// Records activity, which restarts the current timeout.
@@ -421,7 +464,10 @@ impl Transfer {
                 _ => State::Cancelled(timeout.reason()),
             };
         } else if !self.has_ended() {
-            self.state = State::Cancelled(Reason { code, message: message.to_owned() });
+            self.state = State::Cancelled(Reason {
+                code,
+                message: message.to_owned(),
+            });
         }
     }
 
@@ -434,7 +480,10 @@ impl Transfer {
         } else if self.has_ended() {
             return;
         }
-        self.state = State::Cancelled(Reason { code: ErrorCode::TransferCancelled, message });
+        self.state = State::Cancelled(Reason {
+            code: ErrorCode::TransferCancelled,
+            message,
+        });
     }
 
     /// Records that the receiver has declined the transfer, unless it has ended.
@@ -450,7 +499,10 @@ impl Transfer {
     /// not been verified.
     pub(crate) fn fail(&mut self, code: ErrorCode, message: String) {
         self.relay.clear();
-        if matches!(self.state, State::TimedOut(_) | State::Completed { verified: false }) {
+        if matches!(
+            self.state,
+            State::TimedOut(_) | State::Completed { verified: false }
+        ) {
             self.notification.get_or_insert(Notification::Change);
         } else if self.has_ended() {
             return;
@@ -485,7 +537,10 @@ impl Transfer {
         if !present.sender || self.status() == RoomStatus::Paused {
             return Vec::new();
         }
-        if now.tick.since(self.timer_started_at.max(self.parts_requested_at)) >= self.timeouts.request_retry()
+        if now
+            .tick
+            .since(self.timer_started_at.max(self.parts_requested_at))
+            >= self.timeouts.request_retry()
         {
             self.relay.reset_requests();
         }
@@ -510,7 +565,10 @@ impl Transfer {
     }
 
     fn track_receiver(&mut self, has_socket: bool, now: Tick) {
-        if !matches!(self.state, State::Waiting | State::Running | State::Paused(_)) {
+        if !matches!(
+            self.state,
+            State::Waiting | State::Running | State::Paused(_)
+        ) {
             return;
         }
         if self.relay.has_readers() || (has_socket && !self.has_read) {
@@ -533,12 +591,16 @@ impl Transfer {
         let is_receivers_turn = self.relay.is_waiting_on_readers(self.entry.part_layout());
         // In a direct transfer, where the content goes from browser to browser without the server, the
         // receiver reports the last byte only after it has checked the hash, which can take minutes.
-        let awaits_check = self.entry.direct && !self.has_read && self.done_bytes + 1 == self.entry.file_size;
+        let awaits_check =
+            self.entry.direct && !self.has_read && self.done_bytes + 1 == self.entry.file_size;
         let wait = if is_finished {
             Wait::Other
         } else if matches!(self.state, State::Offered | State::Paused(_)) || awaits_check {
             Wait::Person
-        } else if self.sender_left_at.is_some() || self.receiver_left_at.is_some() || is_receivers_turn {
+        } else if self.sender_left_at.is_some()
+            || self.receiver_left_at.is_some()
+            || is_receivers_turn
+        {
             Wait::Other
         } else {
             Wait::Bytes
@@ -549,7 +611,11 @@ impl Transfer {
         if wait == Wait::Bytes && now.since(self.timer_started_at) >= self.timeouts.stall {
             self.time_out(Timeout::NoActivity);
         } else if wait == Wait::Person && now.since(self.timer_started_at) >= PERSON_TIMEOUT {
-            self.time_out(if self.entry.accepted { Timeout::NotResumed } else { Timeout::NotAccepted });
+            self.time_out(if self.entry.accepted {
+                Timeout::NotResumed
+            } else {
+                Timeout::NotAccepted
+            });
         }
     }
 
@@ -571,12 +637,19 @@ impl Transfer {
     pub(crate) fn request_message(&self, slot: u64) -> RoomMessage {
         let transfer_id = self.public_id().to_owned();
         if self.relay.push.is_some() {
-            return RoomMessage::FileShareResend { transfer_id, chunk_index: slot };
+            return RoomMessage::FileShareResend {
+                transfer_id,
+                chunk_index: slot,
+            };
         }
         let chunks_per_part = self.entry.part_layout().chunks_per_part();
         let first_chunk = slot * chunks_per_part;
         let chunks = chunks_per_part.min(self.entry.total_chunks - first_chunk);
-        RoomMessage::FileShareRequest { transfer_id, first_chunk, chunks }
+        RoomMessage::FileShareRequest {
+            transfer_id,
+            first_chunk,
+            chunks,
+        }
     }
 
     /// Returns the text of the message that is due, if any, and marks it as sent.
@@ -587,14 +660,19 @@ impl Transfer {
         }
         self.announced = (self.status(), self.is_sender_absent(), self.done_bytes);
         let transfer = self.snapshot(now);
-        let RoomTransfer { status, progress_percent, .. } = transfer;
+        let RoomTransfer {
+            status,
+            progress_percent,
+            ..
+        } = transfer;
         let message = match (self.notification.take(), status) {
             (Some(Notification::Offer), _) => RoomMessage::FileShareOffer { transfer },
             (Some(Notification::Accept), _) => RoomMessage::FileShareAccept { transfer },
             (_, RoomStatus::Completed) => RoomMessage::FileShareComplete { transfer },
-            (_, RoomStatus::Rejected) => {
-                RoomMessage::FileShareReject { reason: transfer.error.clone(), transfer }
-            }
+            (_, RoomStatus::Rejected) => RoomMessage::FileShareReject {
+                reason: transfer.error.clone(),
+                transfer,
+            },
             _ => RoomMessage::FileShareProgress { transfer },
         };
         Some(serialize(&Announcement {

@@ -32,14 +32,18 @@ fn parse_archive_request(
 ) -> Option<(Uri, RequestedArchive)> {
     let (project, rest) = uri.path().strip_prefix("/api/projects/")?.split_once('/')?;
     let (folder, selection) = match rest.split_once('/')? {
-        ("files", folder) if is_flag_set(uri, ZIP) => (folder.replace("%2F", "/").replace("%2f", "/"), None),
+        ("files", folder) if is_flag_set(uri, ZIP) => {
+            (folder.replace("%2F", "/").replace("%2f", "/"), None)
+        }
         ("archives", id) => {
             let ArchiveSelection { folder, paths } = find(id)?;
             (encode_path(&folder), Some(paths))
         }
         _ => return None,
     };
-    let url = format!("/dav/{project}/{folder}").parse::<PathAndQuery>().ok()?;
+    let url = format!("/dav/{project}/{folder}")
+        .parse::<PathAndQuery>()
+        .ok()?;
     Some((url.into(), RequestedArchive { selection }))
 }
 
@@ -59,16 +63,25 @@ mod tests {
     #[test]
     fn rewrites_archive_requests_to_webdav() {
         let path = |text| DrivePath::parse(text).expect("the path is valid");
-        let selection = ArchiveSelection { folder: path("a b/c"), paths: [path("d")].into() };
+        let selection = ArchiveSelection {
+            folder: path("a b/c"),
+            paths: [path("d")].into(),
+        };
         let rewrite = |url: &str| {
             let find = |id: &str| (id == "12").then(|| selection.clone());
             let found = parse_archive_request(&url.parse().expect("the address is valid"), find);
             found.map(|(uri, archive)| (uri.to_string(), archive.selection.is_some()))
         };
         for (url, expected) in [
-            ("/api/projects/p/files/a%20b%2Fc?zip", Some(("/dav/p/a%20b/c", false))),
+            (
+                "/api/projects/p/files/a%20b%2Fc?zip",
+                Some(("/dav/p/a%20b/c", false)),
+            ),
             ("/api/projects/p/files/?zip", Some(("/dav/p/", false))),
-            ("/api/projects/p/archives/12", Some(("/dav/p/a%20b/c/", true))),
+            (
+                "/api/projects/p/archives/12",
+                Some(("/dav/p/a%20b/c/", true)),
+            ),
             ("/api/projects/p/archives/13", None),
             ("/api/projects/p/files/a?meta", None),
             ("/api/projects/p/files/a?zip=false", None),

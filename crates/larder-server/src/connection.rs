@@ -85,7 +85,9 @@ impl Connection {
         if let Err(error) = socket.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        let Some(acceptor) = tls else { return self.serve(socket).await };
+        let Some(acceptor) = tls else {
+            return self.serve(socket).await;
+        };
         let mut stop = self.stop.clone();
         let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
         let stopped = async {
@@ -108,12 +110,20 @@ impl Connection {
     async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static>(self, socket: S) {
         let descriptor = socket.as_raw_fd();
         let access = ConnectionAccess::new(self.http_service.auth.services());
-        let account = Arc::new(ConnectionAccount::new(&self.accounts, self.slot.clone(), access));
+        let account = Arc::new(ConnectionAccount::new(
+            &self.accounts,
+            self.slot.clone(),
+            access,
+        ));
         let access_lost = account.access.lost();
         let is_awaiting_response = &AtomicBool::new(false);
         let gate = &self.http_service.gate.as_ref().map(ConnectionGate::new);
-        let stream =
-            LimitedStream::new(socket, account.clone(), self.open_socket.clone(), self.client_timeout);
+        let stream = LimitedStream::new(
+            socket,
+            account.clone(),
+            self.open_socket.clone(),
+            self.client_timeout,
+        );
         let address = self.peer.ip();
         let request_received = Notify::new();
         let first_request_deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
@@ -136,24 +146,32 @@ impl Connection {
                     open_socket.mark_upgraded();
                     busy.0.mark_upgraded();
                 } else if !drain_body(unread, &busy.0, &account.access).await {
-                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                    response
+                        .headers_mut()
+                        .insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
                 Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy: busy }))
             }
         });
         let stream = TokioIo::new(GatedStream::new(stream, gate.clone()));
-        let mut connection =
-            pin!(http_builder(self.client_timeout).serve_connection(stream, service).with_upgrades());
+        let mut connection = pin!(
+            http_builder(self.client_timeout)
+                .serve_connection(stream, service)
+                .with_upgrades()
+        );
         // The `select!` below is polled for every request. Wrapping `close_reason` in `FuturesUnordered`
         // means that it is polled only when it was woken itself. This matters because polling it takes
         // several locks, some of which are shared by all connections.
-        let mut reasons = FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);
+        let mut reasons =
+            FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);
         let closing = async {
             let reason = reasons.next().await;
             if matches!(reason, Some(CloseReason::Shutdown)) {
                 // A new connection may be about to send its first request, and hyper would close it without
                 // reading.
-                let _ = tokio::time::timeout_at(first_request_deadline, request_received.notified()).await;
+                let _ =
+                    tokio::time::timeout_at(first_request_deadline, request_received.notified())
+                        .await;
             }
             reason
         };
@@ -202,9 +220,13 @@ async fn handshake(
         let service = service_fn(|request: Request<Incoming>| {
             std::future::ready(Ok::<_, Infallible>(redirect::to_https(&request)))
         });
-        let connection =
-            http_builder(HANDSHAKE_TIMEOUT).keep_alive(false).serve_connection(TokioIo::new(socket), service);
-        return connection.await.map(|()| None).map_err(std::io::Error::other);
+        let connection = http_builder(HANDSHAKE_TIMEOUT)
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(socket), service);
+        return connection
+            .await
+            .map(|()| None)
+            .map_err(std::io::Error::other);
     }
     let stream = acceptor.accept(socket).await?;
     let is_challenge = stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN_PROTOCOL);
@@ -236,7 +258,11 @@ async fn finish_replaced<C: Future>(
         // A single poll closes an idle connection. A partial request head is not worth waiting for, because
         // the rest may never arrive.
         let is_busy = slot.is_busy() || socket.is_writing();
-        let wait = if is_busy { REPLACED_GRACE_PERIOD } else { Duration::ZERO };
+        let wait = if is_busy {
+            REPLACED_GRACE_PERIOD
+        } else {
+            Duration::ZERO
+        };
         match tokio::time::timeout(wait, connection.as_mut()).await {
             Ok(result) => return Some(result),
             // A request has just arrived, so keep waiting for its response.
@@ -278,7 +304,11 @@ fn http_builder(header_timeout: Duration) -> http1::Builder {
 
 /// Drains the part of a request body that the service did not read. Returns false if the connection must be
 /// closed after the response.
-async fn drain_body(unread: Option<UnreadBody>, slot: &ConnectionSlot, access: &ConnectionAccess) -> bool {
+async fn drain_body(
+    unread: Option<UnreadBody>,
+    slot: &ConnectionSlot,
+    access: &ConnectionAccess,
+) -> bool {
     let rest = unread.and_then(|unread| unread.take_remainder());
     let is_anonymous = access.anonymous_address().is_some();
     if rest.is_some() || is_anonymous {

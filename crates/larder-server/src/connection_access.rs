@@ -30,13 +30,21 @@ struct LastClient {
 impl ConnectionAccess {
     /// Creates the state for a connection on which no user has logged in yet.
     pub(crate) fn new(services: &Arc<Services>) -> Self {
-        Self { services: services.clone(), last_client: Mutex::default(), recheck_needed: Notify::new() }
+        Self {
+            services: services.clone(),
+            last_client: Mutex::default(),
+            recheck_needed: Notify::new(),
+        }
     }
 
     /// Resets the state for a new request from `address`. Must be called before the client is authenticated.
     pub(crate) fn begin_request(&self, address: IpAddr) {
         let access_version = self.services.records().access_version();
-        *self.last_client.lock() = LastClient { check: None, address: Some(address), access_version };
+        *self.last_client.lock() = LastClient {
+            check: None,
+            address: Some(address),
+            access_version,
+        };
     }
 
     /// Returns the address of the client if it is not authenticated.
@@ -59,7 +67,9 @@ impl ConnectionAccess {
     pub(crate) fn depend_on_caller(&self, caller: &Caller) {
         let services = self.services.clone();
         let caller = caller.clone();
-        self.depend_on(AccountCheck::new(move || services.callers().is_still_valid(&caller)));
+        self.depend_on(AccountCheck::new(move || {
+            services.callers().is_still_valid(&caller)
+        }));
     }
 
     /// Resolves once the client has lost access. Changes are observed from the time of this call, even before

@@ -49,7 +49,13 @@ impl ConnectionAccount {
             pause_kind: None,
         };
         let version = AtomicUsize::new(1);
-        Self { accounts: accounts.clone(), state: Mutex::new(state), version, slot, access }
+        Self {
+            accounts: accounts.clone(),
+            state: Mutex::new(state),
+            version,
+            slot,
+            access,
+        }
     }
 
     /// Charges the bytes from now on to `user`, or to one of the user's devices.
@@ -58,17 +64,25 @@ impl ConnectionAccount {
     /// `Busy` if the user has too many connections.
     pub(crate) fn charge_to(&self, user: &str, device: Option<&str>) -> Result<(), Rejection> {
         let mut state = self.state.lock();
-        if state.charged_to.as_ref().is_some_and(|(current_user, current_device)| {
-            current_user == user && current_device.as_deref() == device
-        }) {
+        if state
+            .charged_to
+            .as_ref()
+            .is_some_and(|(current_user, current_device)| {
+                current_user == user && current_device.as_deref() == device
+            })
+        {
             return Ok(());
         }
         if !self.slot.assign_to(user) {
             return Err(Rejection::Busy);
         }
-        let user_limits = self.accounts.limits(LimitTarget::User(user.to_owned()), self.accounts.root());
+        let user_limits = self
+            .accounts
+            .limits(LimitTarget::User(user.to_owned()), self.accounts.root());
         state.limits = match device {
-            Some(id) => self.accounts.limits(LimitTarget::Device(id.to_owned()), &user_limits),
+            Some(id) => self
+                .accounts
+                .limits(LimitTarget::Device(id.to_owned()), &user_limits),
             None => user_limits.clone(),
         };
         state.user_limits = Some(user_limits);
@@ -126,6 +140,7 @@ impl ConnectionAccount {
     /// `seen_version`.
     pub(crate) fn limits_if_changed(&self, seen_version: &mut usize) -> Option<Arc<LimitPair>> {
         let version = self.version.load(Ordering::Acquire);
-        (std::mem::replace(seen_version, version) != version).then(|| self.state.lock().limits.clone())
+        (std::mem::replace(seen_version, version) != version)
+            .then(|| self.state.lock().limits.clone())
     }
 }

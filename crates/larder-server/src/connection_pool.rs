@@ -22,10 +22,16 @@ use tokio::sync::Notify;
 /// Maximum number of connections that are being closed. Once it is reached, no new connections are accepted.
 const MAX_CLOSING: usize = 128;
 /// The limits for one address.
-const PER_ADDRESS: SourceLimits = SourceLimits { anonymous: 64, closing: 16 };
+const PER_ADDRESS: SourceLimits = SourceLimits {
+    anonymous: 64,
+    closing: 16,
+};
 /// The limits for all networks of an IPv6 site (a /48). They are a quarter of the default connection limit
 /// and a quarter of [`MAX_CLOSING`].
-const PER_SITE: SourceLimits = SourceLimits { anonymous: 256, closing: 32 };
+const PER_SITE: SourceLimits = SourceLimits {
+    anonymous: 256,
+    closing: 32,
+};
 /// The maximum number of paused transfers. Each holds 2 or 3 MiB of the memory budget.
 const MAX_PAUSES: usize = 32;
 /// The maximum number of paused transfers of one user or share link.
@@ -112,7 +118,12 @@ pub(crate) struct ConnectionSlot {
 impl ConnectionPool {
     /// Allows at most `max_connections` connections, and `max_websockets` WebSockets besides them.
     pub(crate) fn new(max_connections: usize, max_websockets: usize) -> Arc<Self> {
-        Arc::new(Self { max_connections, max_websockets, clock: AtomicU64::new(0), state: Mutex::default() })
+        Arc::new(Self {
+            max_connections,
+            max_websockets,
+            clock: AtomicU64::new(0),
+            state: Mutex::default(),
+        })
     }
 
     /// Returns a slot for a new connection from `address`, or `None` if no room can be made. Pass no address
@@ -146,7 +157,12 @@ impl ConnectionPool {
             close: close.clone(),
         };
         state.connections.insert(id, connection);
-        Some(ConnectionSlot { pool: self.clone(), id, idle, close })
+        Some(ConnectionSlot {
+            pool: self.clone(),
+            id,
+            idle,
+            close,
+        })
     }
 
     fn next_tick(&self) -> u64 {
@@ -162,7 +178,10 @@ impl ConnectionState {
 
 impl PooledConnections {
     fn count(&self, is_counted: impl Fn(&ConnectionState) -> bool) -> usize {
-        self.connections.values().filter(|connection| is_counted(connection)).count()
+        self.connections
+            .values()
+            .filter(|connection| is_counted(connection))
+            .count()
     }
 
     /// Returns true if there is room for another connection from a network.
@@ -174,11 +193,13 @@ impl PooledConnections {
     /// Returns true if `limits` allow another connection from the source whose addresses match
     /// `matches_source`. If necessary, makes room by closing one of the source's idle anonymous connections.
     fn has_room(&mut self, matches_source: impl Fn(IpAddr) -> bool, limits: &SourceLimits) -> bool {
-        let is_from_source = |connection: &ConnectionState| connection.address.is_some_and(&matches_source);
+        let is_from_source =
+            |connection: &ConnectionState| connection.address.is_some_and(&matches_source);
         let is_anonymous = |connection: &ConnectionState| {
             is_from_source(connection) && !connection.is_authenticated() && !connection.is_closing
         };
-        self.count(|connection| is_from_source(connection) && connection.is_closing) < limits.closing
+        self.count(|connection| is_from_source(connection) && connection.is_closing)
+            < limits.closing
             && (self.count(is_anonymous) < limits.anonymous || self.close_idle(is_anonymous))
     }
 
@@ -190,7 +211,9 @@ impl PooledConnections {
             .filter(|connection| !connection.is_closing && may_close(connection));
         let idle = idle.filter(|connection| !connection.is_upgraded);
         let idle = idle.map(|connection| (connection.idle.load(Ordering::Acquire), connection));
-        let Some((_, connection)) = idle.filter(|(since, _)| *since != BUSY).min_by_key(|(since, _)| *since)
+        let Some((_, connection)) = idle
+            .filter(|(since, _)| *since != BUSY)
+            .min_by_key(|(since, _)| *since)
         else {
             return false;
         };
@@ -240,7 +263,9 @@ impl ConnectionSlot {
     pub(crate) fn mark_upgraded(&self) {
         let mut state = self.pool.state.lock();
         let has_room = state.websockets < self.pool.max_websockets;
-        let Some(connection) = state.connections.get_mut(&self.id) else { return };
+        let Some(connection) = state.connections.get_mut(&self.id) else {
+            return;
+        };
         let has_websocket_slot = has_room && !connection.is_closing;
         connection.is_upgraded = true;
         connection.has_websocket_slot = has_websocket_slot;
@@ -251,8 +276,16 @@ impl ConnectionSlot {
     pub(crate) fn begin_pause(&self, kind: PauseKind) -> Option<Pause> {
         let mut state = self.pool.state.lock();
         let user = state.connections.get(&self.id)?.user.clone()?;
-        let own = state.pauses.values().filter(|(other, _)| *other == user).count();
-        let guests = state.pauses.values().filter(|(_, kind)| *kind == PauseKind::Guest).count();
+        let own = state
+            .pauses
+            .values()
+            .filter(|(other, _)| *other == user)
+            .count();
+        let guests = state
+            .pauses
+            .values()
+            .filter(|(_, kind)| *kind == PauseKind::Guest)
+            .count();
         if state.pauses.len() >= MAX_PAUSES
             || own >= MAX_PAUSES_PER_USER
             || (kind == PauseKind::Guest && guests >= MAX_GUEST_PAUSES)
@@ -261,7 +294,10 @@ impl ConnectionSlot {
         }
         let id = self.pool.next_tick();
         state.pauses.insert(id, (user, kind));
-        Some(Pause { pool: self.pool.clone(), id })
+        Some(Pause {
+            pool: self.pool.clone(),
+            id,
+        })
     }
 
     /// Returns true while a request is being handled.
@@ -296,7 +332,9 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut state = self.pool.state.lock();
-        let Some(connection) = state.connections.remove(&self.id) else { return };
+        let Some(connection) = state.connections.remove(&self.id) else {
+            return;
+        };
         state.closing -= usize::from(connection.is_closing);
         state.websockets -= usize::from(connection.has_websocket_slot);
     }
@@ -311,7 +349,10 @@ mod tests {
     }
 
     fn authenticate(slot: &ConnectionSlot) {
-        assert!(slot.assign_to(&format!("user {}", slot.id)), "a user may have one connection");
+        assert!(
+            slot.assign_to(&format!("user {}", slot.id)),
+            "a user may have one connection"
+        );
     }
 
     fn must_close(slot: &ConnectionSlot) -> bool {
@@ -321,8 +362,9 @@ mod tests {
     #[test]
     fn one_address_cannot_take_all_slots() {
         let pool = ConnectionPool::new(1024, 0);
-        let greedy: Vec<ConnectionSlot> =
-            (0..PER_ADDRESS.anonymous).filter_map(|_| pool.admit(ip(1))).collect();
+        let greedy: Vec<ConnectionSlot> = (0..PER_ADDRESS.anonymous)
+            .filter_map(|_| pool.admit(ip(1)))
+            .collect();
         greedy.iter().for_each(ConnectionSlot::busy);
         assert!(pool.admit(ip(1)).is_none(), "no connection is idle");
         assert!(pool.admit(ip(2)).is_some());
@@ -334,7 +376,10 @@ mod tests {
             "the connection that was idle longest is closed"
         );
         greedy.iter().for_each(authenticate);
-        assert!(pool.admit(ip(1)).is_some(), "authenticated connections do not count");
+        assert!(
+            pool.admit(ip(1)).is_some(),
+            "authenticated connections do not count"
+        );
     }
 
     #[test]
@@ -344,10 +389,16 @@ mod tests {
         authenticate(&slots[0]);
         slots[1].busy();
         let _fourth = pool.admit(ip(4)).expect("an idle connection is replaced");
-        assert!(must_close(&slots[2]), "the idle connection without a user is closed first");
+        assert!(
+            must_close(&slots[2]),
+            "the idle connection without a user is closed first"
+        );
         _fourth.busy();
         let _fifth = pool.admit(ip(5)).expect("an idle connection is replaced");
-        assert!(must_close(&slots[0]), "then the idle connection of a user is closed");
+        assert!(
+            must_close(&slots[0]),
+            "then the idle connection of a user is closed"
+        );
         _fifth.busy();
         assert!(pool.admit(ip(6)).is_none(), "all connections are busy");
         drop(slots);
@@ -365,7 +416,13 @@ mod tests {
         };
         let guests = ["link 1", "link 2", "link 3"].map(|link| take_all(link, PauseKind::Guest));
         let users = ["ann", "ben", "cy"].map(|user| take_all(user, PauseKind::User));
-        assert_eq!([guests.each_ref().map(Vec::len), users.each_ref().map(Vec::len)], [[8, 8, 0]; 2]);
+        assert_eq!(
+            [
+                guests.each_ref().map(Vec::len),
+                users.each_ref().map(Vec::len)
+            ],
+            [[8, 8, 0]; 2]
+        );
         drop(guests);
         assert_eq!(take_all("cy", PauseKind::User).len(), 8);
     }
@@ -382,7 +439,10 @@ mod tests {
         );
         assert!(is_assigned(&slots[0]) && slots[4].assign_to("modest"));
         slots[1].idle();
-        assert!(is_assigned(&slots[5]) && must_close(&slots[1]), "an idle connection is closed");
+        assert!(
+            is_assigned(&slots[5]) && must_close(&slots[1]),
+            "an idle connection is closed"
+        );
     }
 
     #[test]
@@ -417,7 +477,9 @@ mod tests {
         let pool = ConnectionPool::new(2, 1);
         let sockets: Vec<ConnectionSlot> = (1..=2).filter_map(|n| pool.admit(ip(n))).collect();
         sockets.iter().for_each(ConnectionSlot::mark_upgraded);
-        let third = pool.admit(ip(3)).expect("one WebSocket has a dedicated slot");
+        let third = pool
+            .admit(ip(3))
+            .expect("one WebSocket has a dedicated slot");
         third.busy();
         assert!(pool.admit(ip(4)).is_none());
         drop(sockets);
@@ -431,15 +493,24 @@ mod tests {
         for address in [ip(1), None] {
             let client = IpAddr::from([10, 0, 0, 1]);
             let begin = || {
-                let slot = pool.admit(address).expect("there is room for a new connection");
+                let slot = pool
+                    .admit(address)
+                    .expect("there is room for a new connection");
                 slot.busy();
-                assert!(slot.begin_anonymous_wait(client), "there is room for another form");
+                assert!(
+                    slot.begin_anonymous_wait(client),
+                    "there is room for another form"
+                );
                 slot
             };
-            let waiting: Vec<ConnectionSlot> = (0..PER_ADDRESS.anonymous).map(|_| begin()).collect();
+            let waiting: Vec<ConnectionSlot> =
+                (0..PER_ADDRESS.anonymous).map(|_| begin()).collect();
             assert!(!waiting.iter().any(must_close));
             let _next = begin();
-            assert!(must_close(&waiting[0]) && !must_close(&waiting[1]), "{address:?}: the oldest is closed");
+            assert!(
+                must_close(&waiting[0]) && !must_close(&waiting[1]),
+                "{address:?}: the oldest is closed"
+            );
         }
     }
 

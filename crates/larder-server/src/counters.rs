@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// Methods with counters of their own. All others count as `other`.
 const METHODS: [&str; 13] = [
-    "GET", "HEAD", "OPTIONS", "POST", "PROPFIND", "PUT", "DELETE", "MKCOL", "COPY", "MOVE", "LOCK", "UNLOCK",
-    "other",
+    "GET", "HEAD", "OPTIONS", "POST", "PROPFIND", "PUT", "DELETE", "MKCOL", "COPY", "MOVE", "LOCK",
+    "UNLOCK", "other",
 ];
 /// The status code classes.
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
@@ -42,7 +42,10 @@ pub struct MethodCounters {
 impl HttpCounters {
     /// Records a response with `status`. `elapsed` is the time until its headers were ready.
     pub(crate) fn record_response(&self, method: &str, status: u16, elapsed: Duration) {
-        let method = METHODS.iter().position(|known| *known == method).unwrap_or(METHODS.len() - 1);
+        let method = METHODS
+            .iter()
+            .position(|known| *known == method)
+            .unwrap_or(METHODS.len() - 1);
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         self.methods[method].classes[class].fetch_add(1, Ordering::Relaxed);
         self.methods[method].durations.record(elapsed);
@@ -62,7 +65,11 @@ impl HttpCounters {
 impl MethodCounters {
     /// Returns the number of responses in each status class, such as `2xx`.
     pub fn classes(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        CLASSES.into_iter().zip(self.classes.iter().map(|count| count.load(Ordering::Relaxed)))
+        CLASSES.into_iter().zip(
+            self.classes
+                .iter()
+                .map(|count| count.load(Ordering::Relaxed)),
+        )
     }
 }
 

@@ -5,8 +5,8 @@ use super::auth::selective_sync::SelectiveSyncCache;
 use larder_api_common::Api;
 use larder_core::{AccountCheck, Error, ErrorKind, Name, ProjectNumber, Result, Role, existing};
 use larder_dav::{
-    DavService, HistoryTarget, ProjectView, RequestScope, RequestedProjects, User, node_from_file_id,
-    other_normalizations,
+    DavService, HistoryTarget, ProjectView, RequestScope, RequestedProjects, User,
+    node_from_file_id, other_normalizations,
 };
 use larder_drive::Drive;
 use larder_services::{Caller, HOME, ProjectAction, ProjectHandle, Scopes, Services};
@@ -38,7 +38,12 @@ pub(crate) struct DavHandler {
 
 impl DavProjects {
     /// Serves the projects that `api` opens. `home_service` is the service for the server's first project.
-    pub fn new(services: Arc<Services>, api: Api, home_service: DavService, fingerprint: String) -> Self {
+    pub fn new(
+        services: Arc<Services>,
+        api: Api,
+        home_service: DavService,
+        fingerprint: String,
+    ) -> Self {
         let no_project_service = home_service.with_projects(Vec::new());
         Self {
             services,
@@ -61,11 +66,15 @@ impl DavProjects {
         request: &'a http::Request<B>,
         prefix: &str,
     ) -> RequestedProjects<'a> {
-        self.for_nextcloud(&self.home_service, prefix).requested_projects(request)
+        self.for_nextcloud(&self.home_service, prefix)
+            .requested_projects(request)
     }
 
     /// Returns the projects that `request` names.
-    pub(crate) fn requested_projects<'a, B>(&self, request: &'a http::Request<B>) -> RequestedProjects<'a> {
+    pub(crate) fn requested_projects<'a, B>(
+        &self,
+        request: &'a http::Request<B>,
+    ) -> RequestedProjects<'a> {
         self.home_service.requested_projects(request)
     }
 
@@ -78,7 +87,12 @@ impl DavProjects {
         caller: Caller,
         requested_projects: RequestedProjects<'_>,
     ) -> Result<DavHandler> {
-        let RequestedProjects { scope, target: destination, is_change, changes_source } = requested_projects;
+        let RequestedProjects {
+            scope,
+            target: destination,
+            is_change,
+            changes_source,
+        } = requested_projects;
         let name = match scope {
             RequestScope::Project(name) => name,
             RequestScope::List => return self.list_handler(caller).await,
@@ -93,13 +107,18 @@ impl DavProjects {
             None => None,
         };
         let drive = self.visible_drive(&caller, &source)?;
-        let is_unfiltered_home = source.number == ProjectNumber::HOME && Arc::ptr_eq(&drive, &source.drive);
+        let is_unfiltered_home =
+            source.number == ProjectNumber::HOME && Arc::ptr_eq(&drive, &source.drive);
         // The past counts as another project, so that files can be copied from it to the present.
         let is_cross_project = destination.as_ref().is_some_and(|(_, destination)| {
-            destination.number != source.number || destination.drive.past_time() != source.drive.past_time()
+            destination.number != source.number
+                || destination.drive.past_time() != source.drive.past_time()
         });
         // A copy to another project only reads its source.
-        let source_action = action(source.role, changes_source || (is_change && !is_cross_project));
+        let source_action = action(
+            source.role,
+            changes_source || (is_change && !is_cross_project),
+        );
         let source_number = source.number;
         let mut target_action = None;
         let mut user = dav_user(&caller, source.role);
@@ -109,7 +128,11 @@ impl DavProjects {
             // Let the per-project roles determine access.
             user.role = Role::Owner;
             let name = Name::new(&*name)?;
-            let ProjectHandle { role, usage_audience, .. } = source;
+            let ProjectHandle {
+                role,
+                usage_audience,
+                ..
+            } = source;
             let mut views = vec![ProjectView {
                 name,
                 drive,
@@ -125,18 +148,35 @@ impl DavProjects {
                 };
                 target_action = Some((destination.number, action(destination.role, is_change)));
                 let id_offset = id_offset(&destination);
-                let ProjectHandle { role, usage_audience, .. } = destination;
-                views.push(ProjectView { name, drive, role, id_offset, audience: usage_audience });
+                let ProjectHandle {
+                    role,
+                    usage_audience,
+                    ..
+                } = destination;
+                views.push(ProjectView {
+                    name,
+                    drive,
+                    role,
+                    id_offset,
+                    audience: usage_audience,
+                });
             }
             self.home_service.with_projects(views)
         };
         let services = self.services.clone();
         let account_check = AccountCheck::new(move || {
-            services.access().still_permits(&caller, source_number, source_action)
-                && target_action
-                    .is_none_or(|(number, action)| services.access().still_permits(&caller, number, action))
+            services
+                .access()
+                .still_permits(&caller, source_number, source_action)
+                && target_action.is_none_or(|(number, action)| {
+                    services.access().still_permits(&caller, number, action)
+                })
         });
-        Ok(DavHandler { service, user, account_check })
+        Ok(DavHandler {
+            service,
+            user,
+            account_check,
+        })
     }
 
     /// Returns the service that handles `caller`'s request for deleted files or earlier versions.
@@ -153,7 +193,10 @@ impl DavProjects {
         let select_projects = move |services: &Services, caller: &Caller| {
             if let Some(id) = target.file_id() {
                 let index = projects.iter().position(|project| {
-                    project.drive.node(node_from_file_id(id, id_offset(project))).is_ok()
+                    project
+                        .drive
+                        .node(node_from_file_id(id, id_offset(project)))
+                        .is_ok()
                 });
                 let index = index.ok_or_else(|| Error::not_found("there is no such file"))?;
                 projects = vec![projects.swap_remove(index)];
@@ -161,7 +204,10 @@ impl DavProjects {
             for project in &mut projects {
                 // Owners may delete permanently, but not every token allows that.
                 if project.role == Role::Owner
-                    && services.access().check(caller, &project.id, ProjectAction::Manage).is_err()
+                    && services
+                        .access()
+                        .check(caller, &project.id, ProjectAction::Manage)
+                        .is_err()
                 {
                     project.role = Role::Editor;
                 }
@@ -169,25 +215,36 @@ impl DavProjects {
             Ok(projects)
         };
         let projects = self.api.run(&caller, select_projects).await?;
-        let actions: Vec<(ProjectNumber, ProjectAction)> =
-            projects.iter().map(|project| (project.number, action(project.role, is_change))).collect();
-        let views =
-            projects.into_iter().map(|handle| self.project_view(&caller, handle)).collect::<Result<_>>()?;
+        let actions: Vec<(ProjectNumber, ProjectAction)> = projects
+            .iter()
+            .map(|project| (project.number, action(project.role, is_change)))
+            .collect();
+        let views = projects
+            .into_iter()
+            .map(|handle| self.project_view(&caller, handle))
+            .collect::<Result<_>>()?;
         let service = self.home_service.with_projects(views).for_history(target);
         let user = dav_user(&caller, Role::Owner);
         let services = self.services.clone();
         let account_check = AccountCheck::new(move || {
-            let is_permitted = |(number, action)| services.access().still_permits(&caller, number, action);
+            let is_permitted =
+                |(number, action)| services.access().still_permits(&caller, number, action);
             services.callers().is_still_valid(&caller) && actions.iter().copied().all(is_permitted)
         });
-        Ok(DavHandler { service, user, account_check })
+        Ok(DavHandler {
+            service,
+            user,
+            account_check,
+        })
     }
 
     /// Returns a service that lists the caller's projects.
     async fn list_handler(&self, caller: Caller) -> Result<DavHandler> {
         let projects = self.api.enter_all(&caller).await?;
-        let views =
-            projects.into_iter().map(|handle| self.project_view(&caller, handle)).collect::<Result<_>>()?;
+        let views = projects
+            .into_iter()
+            .map(|handle| self.project_view(&caller, handle))
+            .collect::<Result<_>>()?;
         let service = self.home_service.with_projects(views);
         Ok(self.handler_without_project(caller, service))
     }
@@ -196,8 +253,19 @@ impl DavProjects {
     fn project_view(&self, caller: &Caller, handle: ProjectHandle) -> Result<ProjectView> {
         let id_offset = id_offset(&handle);
         let drive = self.visible_drive(caller, &handle)?;
-        let ProjectHandle { name, role, usage_audience, .. } = handle;
-        Ok(ProjectView { name, drive, role, id_offset, audience: usage_audience })
+        let ProjectHandle {
+            name,
+            role,
+            usage_audience,
+            ..
+        } = handle;
+        Ok(ProjectView {
+            name,
+            drive,
+            role,
+            id_offset,
+            audience: usage_audience,
+        })
     }
 
     fn handler_without_project(&self, caller: Caller, service: DavService) -> DavHandler {
@@ -212,7 +280,11 @@ impl DavProjects {
 
     /// Opens the destination project of a COPY or MOVE. Returns `None` if the caller cannot see a project
     /// with this name, in which case the service responds as if the destination were on another server.
-    async fn open_destination(&self, caller: &Caller, name: String) -> Result<Option<(Name, ProjectHandle)>> {
+    async fn open_destination(
+        &self,
+        caller: &Caller,
+        name: String,
+    ) -> Result<Option<(Name, ProjectHandle)>> {
         match self.open_project(caller, &name).await {
             Ok(handle) => Ok(Some((Name::new(name)?, handle))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -226,9 +298,16 @@ impl DavProjects {
             Err(error) if error.kind() == ErrorKind::NotFound && !name.is_ascii() => error,
             handle => return handle,
         };
-        let others: Vec<Name> = Name::new(name).iter().flat_map(other_normalizations).collect();
+        let others: Vec<Name> = Name::new(name)
+            .iter()
+            .flat_map(other_normalizations)
+            .collect();
         for other in others {
-            match self.api.enter(caller, &other.to_string_lossy(), ProjectAction::Read).await {
+            match self
+                .api
+                .enter(caller, &other.to_string_lossy(), ProjectAction::Read)
+                .await
+            {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 handle => return handle,
             }
@@ -237,13 +316,20 @@ impl DavProjects {
     }
 
     /// Returns the name of the caller's private project, unless the caller has a project called `name`.
-    pub(crate) async fn fallback_project(&self, caller: &Caller, name: &str) -> Result<Option<String>> {
+    pub(crate) async fn fallback_project(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Option<String>> {
         if existing(self.open_project(caller, name).await)?.is_some() {
             return Ok(None);
         }
-        let private =
-            self.api.run(caller, |services, caller| services.projects().private_project(&caller.user));
-        Ok(private.await?.map(|project| project.name.to_string_lossy().into_owned()))
+        let private = self.api.run(caller, |services, caller| {
+            services.projects().private_project(&caller.user)
+        });
+        Ok(private
+            .await?
+            .map(|project| project.name.to_string_lossy().into_owned()))
     }
 
     /// Returns the drive of a project. If the caller is a device with selective sync rules, the drive shows
@@ -257,7 +343,12 @@ impl DavProjects {
 }
 
 fn dav_user(caller: &Caller, role: Role) -> User {
-    User { name: caller.user.clone(), role, may_star: caller.scopes > Scopes::Read, device: caller.device() }
+    User {
+        name: caller.user.clone(),
+        role,
+        may_star: caller.scopes > Scopes::Read,
+        device: caller.device(),
+    }
 }
 
 /// Returns the offset that is added to a project's node IDs to make them unique on this server. It is a hash,
@@ -269,5 +360,9 @@ pub(crate) fn id_offset(project: &ProjectHandle) -> u64 {
 /// Returns the action that a request performs on a project. Writes by viewers are rejected by the service
 /// itself.
 fn action(role: Role, is_write: bool) -> ProjectAction {
-    if is_write && role != Role::Viewer { ProjectAction::Write } else { ProjectAction::Read }
+    if is_write && role != Role::Viewer {
+        ProjectAction::Write
+    } else {
+        ProjectAction::Read
+    }
 }

@@ -53,13 +53,19 @@ impl Framing {
         while at < bytes.len() {
             match self.state {
                 MessagePart::Head => {
-                    at += self.feed_head_line(&bytes[at..]).map_err(|accepted| at + accepted)?
+                    at += self
+                        .feed_head_line(&bytes[at..])
+                        .map_err(|accepted| at + accepted)?
                 }
                 MessagePart::Body(remaining) => {
-                    at += skip(remaining, bytes.len() - at, |remaining| self.state = body_state(remaining))
+                    at += skip(remaining, bytes.len() - at, |remaining| {
+                        self.state = body_state(remaining)
+                    })
                 }
                 MessagePart::Chunk(remaining) => {
-                    at += skip(remaining, bytes.len() - at, |remaining| self.state = chunk_state(remaining))
+                    at += skip(remaining, bytes.len() - at, |remaining| {
+                        self.state = chunk_state(remaining)
+                    })
                 }
                 _ => {
                     self.state = self.step(bytes[at]).ok_or(at)?;
@@ -75,14 +81,19 @@ impl Framing {
         match (self.state, byte) {
             (MessagePart::ChunkSize(0, true), b'\n') => Some(MessagePart::Trailer(false)),
             // The chunk size does not include the two bytes of the CRLF that ends the chunk.
-            (MessagePart::ChunkSize(size, true), b'\n') => Some(MessagePart::Chunk(size.checked_add(2)?)),
+            (MessagePart::ChunkSize(size, true), b'\n') => {
+                Some(MessagePart::Chunk(size.checked_add(2)?))
+            }
             (MessagePart::ChunkSize(size, true), _) => Some(MessagePart::ChunkSize(size, true)),
             (MessagePart::ChunkSize(size, false), b'\r' | b';' | b' ' | b'\t') => {
                 Some(MessagePart::ChunkSize(size, true))
             }
             (MessagePart::ChunkSize(size, false), digit) => {
                 let digit = char::from(digit).to_digit(16)?;
-                Some(MessagePart::ChunkSize(size.checked_mul(16)?.checked_add(u64::from(digit))?, false))
+                Some(MessagePart::ChunkSize(
+                    size.checked_mul(16)?.checked_add(u64::from(digit))?,
+                    false,
+                ))
             }
             (MessagePart::Trailer(false), b'\n') => Some(MessagePart::Head),
             (MessagePart::Trailer(_), b'\n') => Some(MessagePart::Trailer(false)),
@@ -124,11 +135,19 @@ fn skip(remaining: u64, available: usize, mut set_remaining: impl FnMut(u64)) ->
 }
 
 fn body_state(remaining: u64) -> MessagePart {
-    if remaining == 0 { MessagePart::Head } else { MessagePart::Body(remaining) }
+    if remaining == 0 {
+        MessagePart::Head
+    } else {
+        MessagePart::Body(remaining)
+    }
 }
 
 fn chunk_state(remaining: u64) -> MessagePart {
-    if remaining == 0 { MessagePart::ChunkSize(0, false) } else { MessagePart::Chunk(remaining) }
+    if remaining == 0 {
+        MessagePart::ChunkSize(0, false)
+    } else {
+        MessagePart::Chunk(remaining)
+    }
 }
 
 /// Returns the lines of a head, each without its `\n`.
@@ -154,7 +173,9 @@ fn value(head: &[u8]) -> Option<MessagePart> {
     let mut codings = Vec::new();
     let mut hosts = 0;
     for line in lines {
-        let Some(colon) = memchr(b':', line) else { continue };
+        let Some(colon) = memchr(b':', line) else {
+            continue;
+        };
         let name = line[..colon].trim_ascii();
         let value = line[colon + 1..].trim_ascii();
         if name.eq_ignore_ascii_case(b"content-length") {
@@ -175,7 +196,9 @@ fn value(head: &[u8]) -> Option<MessagePart> {
         ([value], []) if !value.is_empty() && value.iter().all(u8::is_ascii_digit) => {
             Some(body_state(std::str::from_utf8(value).ok()?.parse().ok()?))
         }
-        ([], [coding]) if coding.eq_ignore_ascii_case(b"chunked") => Some(MessagePart::ChunkSize(0, false)),
+        ([], [coding]) if coding.eq_ignore_ascii_case(b"chunked") => {
+            Some(MessagePart::ChunkSize(0, false))
+        }
         _ => None,
     }
 }
@@ -187,7 +210,9 @@ mod tests {
 
     fn feed_all(text: &str) -> Result<bool, usize> {
         let mut framing = Framing::default();
-        framing.feed(text.as_bytes()).map(|()| framing.is_inside_body())
+        framing
+            .feed(text.as_bytes())
+            .map(|()| framing.is_inside_body())
     }
 
     #[test]
@@ -201,9 +226,14 @@ mod tests {
             framing.feed(&[*byte]).expect("the message is accepted");
         }
         assert!(!framing.is_inside_body());
-        assert_eq!(feed_all("PUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhell"), Ok(true));
         assert_eq!(
-            feed_all("PUT /a HTTP/1.1\r\nHost: h\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n"),
+            feed_all("PUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhell"),
+            Ok(true)
+        );
+        assert_eq!(
+            feed_all(
+                "PUT /a HTTP/1.1\r\nHost: h\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n"
+            ),
             Ok(true)
         );
     }
@@ -217,7 +247,9 @@ mod tests {
         let mut framing = Framing::default();
         let long = head(2 * MAX_HEAD_BYTES);
         let (fits, rest) = long.split_at(MAX_HEAD_BYTES - 3);
-        framing.feed(fits.as_bytes()).expect("the message is accepted so far");
+        framing
+            .feed(fits.as_bytes())
+            .expect("the message is accepted so far");
         assert_eq!(framing.feed(rest.as_bytes()), Err(3));
     }
 
@@ -246,7 +278,10 @@ mod tests {
     #[test]
     fn a_fragment_in_the_target_is_rejected() {
         assert!(feed_all("DELETE /d/#x HTTP/1.1\r\nHost: h\r\n\r\n").is_err());
-        assert_eq!(feed_all("DELETE /d/%23x HTTP/1.1\r\nHost: h\r\nReferer: /d#x\r\n\r\n"), Ok(false));
+        assert_eq!(
+            feed_all("DELETE /d/%23x HTTP/1.1\r\nHost: h\r\nReferer: /d#x\r\n\r\n"),
+            Ok(false)
+        );
     }
 
     #[test]
@@ -259,7 +294,9 @@ mod tests {
     #[test]
     fn bad_chunk_sizes_are_rejected() {
         for size in ["-1", "g", "11111111111111111"] {
-            let text = format!("PUT /a HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n{size}\r\n");
+            let text = format!(
+                "PUT /a HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n{size}\r\n"
+            );
             assert!(feed_all(&text).is_err(), "{size}");
         }
     }
@@ -280,7 +317,8 @@ mod tests {
             let mut unsplit = Framing::default();
             let mut split = Framing::default();
             let mut slices = bytes.chunks(3).enumerate();
-            let rejected_at = slices.find_map(|(index, slice)| Some(3 * index + split.feed(slice).err()?));
+            let rejected_at =
+                slices.find_map(|(index, slice)| Some(3 * index + split.feed(slice).err()?));
             assert_eq!(unsplit.feed(bytes).err(), rejected_at);
             assert!(rejected_at.is_some() || unsplit.state == split.state);
         });

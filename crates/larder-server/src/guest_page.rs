@@ -27,9 +27,17 @@ pub(crate) enum GuestPage {
 impl GuestPage {
     /// Returns `App` if a browser is navigating to the page, unless the query starts with `plain`.
     pub(crate) fn requested_by<B>(request: &Request<B>) -> Self {
-        let wants_plain = request.uri().query().is_some_and(|query| query.starts_with("plain"));
-        if request.method().is_safe() && names_html(request.headers(), header::ACCEPT) && !wants_plain {
-            Self::App { base_path: BasePath::from_request(request.extensions()).to_owned() }
+        let wants_plain = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.starts_with("plain"));
+        if request.method().is_safe()
+            && names_html(request.headers(), header::ACCEPT)
+            && !wants_plain
+        {
+            Self::App {
+                base_path: BasePath::from_request(request.extensions()).to_owned(),
+            }
         } else if accepts(request.headers(), PROBLEM_JSON) {
             Self::Content
         } else {
@@ -43,7 +51,9 @@ impl GuestPage {
             return error_as_problem(response);
         }
         let headers = response.headers();
-        if !names_html(headers, header::CONTENT_TYPE) || headers.contains_key(header::CONTENT_DISPOSITION) {
+        if !names_html(headers, header::CONTENT_TYPE)
+            || headers.contains_key(header::CONTENT_DISPOSITION)
+        {
             return response;
         }
         if let Self::App { base_path } = self {
@@ -53,11 +63,16 @@ impl GuestPage {
             }
             response = (response.status(), PageKind::App.headers(), page).into_response();
         }
-        response.headers_mut().append(header::VARY, HeaderValue::from_static("accept"));
+        response
+            .headers_mut()
+            .append(header::VARY, HeaderValue::from_static("accept"));
         response
     }
 }
 
 fn names_html(headers: &HeaderMap, name: HeaderName) -> bool {
-    headers.get(name).and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains("text/html"))
+    headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|value| value.contains("text/html"))
 }

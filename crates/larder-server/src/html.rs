@@ -13,7 +13,12 @@ const MAX_FORM_BYTES: usize = 8 << 10;
 /// Returns a page. Untrusted text in `content` must be escaped with [`larder_http::pages::escape_html`].
 pub(crate) fn page(status: StatusCode, content: &str) -> Response {
     let start = page_start("Larder", "narrow");
-    (status, PageKind::Form.headers(), format!("{start}{content}</main></body></html>\n")).into_response()
+    (
+        status,
+        PageKind::Form.headers(),
+        format!("{start}{content}</main></body></html>\n"),
+    )
+        .into_response()
 }
 
 /// A submitted form. See WHATWG URL § 5, application/x-www-form-urlencoded.
@@ -34,7 +39,9 @@ impl SubmittedForm {
 
 /// Returns the value of a field in a form, or in the query of a URL, which has the same encoding.
 pub(crate) fn field(form: &str, name: &str) -> Option<String> {
-    let value = form.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+    let value = form
+        .split('&')
+        .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
     String::from_utf8(unescape_bytes(&value.replace('+', " ")).ok()?).ok()
 }
 
@@ -45,7 +52,8 @@ mod tests {
 
     #[test]
     fn form_fields_are_decoded() {
-        let form = SubmittedForm("names=x&name=J%C3%B6rg+B&password=a%26b%3Dc%2B&code=%FF".to_owned());
+        let form =
+            SubmittedForm("names=x&name=J%C3%B6rg+B&password=a%26b%3Dc%2B&code=%FF".to_owned());
         assert_eq!(form.field("name").as_deref(), Some("Jörg B"));
         assert_eq!(form.field("password").as_deref(), Some("a&b=c+"));
         assert_eq!((form.field("user"), form.field("code")), (None, None));
@@ -53,8 +61,11 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_or_expands_a_field() {
-        fuzz_text(&["names=x&name=J%C3%B6rg+B&password=a%26b%3Dc%2B"], |form| {
-            assert!(field(form, "name").is_none_or(|value| value.len() < form.len()));
-        });
+        fuzz_text(
+            &["names=x&name=J%C3%B6rg+B&password=a%26b%3Dc%2B"],
+            |form| {
+                assert!(field(form, "name").is_none_or(|value| value.len() < form.len()));
+            },
+        );
     }
 }

@@ -41,7 +41,9 @@ pub struct InvitePages {
 
 /// Returns the route of the pages.
 pub fn router(pages: InvitePages) -> Router {
-    Router::new().route("/invite/{token}", get(show).post(accept)).with_state(pages)
+    Router::new()
+        .route("/invite/{token}", get(show).post(accept))
+        .with_state(pages)
 }
 
 async fn show(State(pages): State<InvitePages>, request: Request<Body>) -> Response {
@@ -62,7 +64,9 @@ async fn accept(
     if invitation.status != StatusCode::OK {
         return render(&invitation, None);
     }
-    let Some(form) = SubmittedForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
+    let Some(form) = SubmittedForm::read(body).await else {
+        return StatusCode::BAD_REQUEST.into_response();
+    };
     let client_info = describe_client(client.address, &parts.headers);
     let log_in = |login| pages.auth.log_in(login, &parts.headers, client.address);
     let mut new_account_json = String::new();
@@ -74,34 +78,61 @@ async fn accept(
             json!({ "name": name, "display_name": display_name, "password": password }).to_string();
     } else {
         match log_in(form::parse_login(&form)).await {
-            Ok(caller) => auth_result = Ok(Caller { client: Some(client_info.clone()), ..caller }),
+            Ok(caller) => {
+                auth_result = Ok(Caller {
+                    client: Some(client_info.clone()),
+                    ..caller
+                })
+            }
             Err(rejection) => {
                 let show_again =
                     |problem| render(&invitation, Some((&ApiResponse::rejected(problem), &form)));
-                return form::problem(&rejection).map_or_else(|| rejection_response(&rejection), show_again);
+                return form::problem(&rejection)
+                    .map_or_else(|| rejection_response(&rejection), show_again);
             }
         }
     }
     let call = Request::post(api_path(&parts.uri, "/accept"));
     let accepted = pages
-        .call_api(call.extension(UnauthenticatedClient(client_info)), new_account_json, auth_result.clone())
+        .call_api(
+            call.extension(UnauthenticatedClient(client_info)),
+            new_account_json,
+            auth_result.clone(),
+        )
         .await;
     if accepted.status != StatusCode::CREATED {
         return render(&invitation, Some((&accepted, &form)));
     }
     if let Some(user) = name {
-        auth_result =
-            log_in(Login { user, ..form::parse_login(&form) }).await.map_err(|_| AuthError::Unknown);
+        auth_result = log_in(Login {
+            user,
+            ..form::parse_login(&form)
+        })
+        .await
+        .map_err(|_| AuthError::Unknown);
     }
-    let login_response = pages.call_api(Request::post("/api/auth/login"), "{}".to_owned(), auth_result).await;
+    let login_response = pages
+        .call_api(
+            Request::post("/api/auth/login"),
+            "{}".to_owned(),
+            auth_result,
+        )
+        .await;
     let is_secure = pages.guard.is_secure(client, &parts.headers);
     let project = accepted.body["name"].as_str().unwrap_or_default();
-    let mut response =
-        (StatusCode::SEE_OTHER, [(header::LOCATION, format!("../p/{}?welcome", encoded(project)))])
-            .into_response();
+    let mut response = (
+        StatusCode::SEE_OTHER,
+        [(
+            header::LOCATION,
+            format!("../p/{}?welcome", encoded(project)),
+        )],
+    )
+        .into_response();
     // If no session could be started, the web app will ask for the password.
     if let Some(session) = login_response.session_secret {
-        response.headers_mut().insert(header::SET_COOKIE, cookie::set(Some(&session), is_secure));
+        response
+            .headers_mut()
+            .insert(header::SET_COOKIE, cookie::set(Some(&session), is_secure));
     }
     response
 }
@@ -109,18 +140,45 @@ async fn accept(
 impl InvitePages {
     /// Requests the description of the invitation.
     async fn invitation(&self, page: &Uri) -> ApiResponse {
-        self.call_api(Request::get(api_path(page, "")), String::new(), Err(AuthError::Unknown)).await
+        self.call_api(
+            Request::get(api_path(page, "")),
+            String::new(),
+            Err(AuthError::Unknown),
+        )
+        .await
     }
 
     /// Calls the REST API.
-    async fn call_api(&self, call: Builder, body: String, caller: Result<Caller, AuthError>) -> ApiResponse {
-        let call = call.header(header::CONTENT_TYPE, "application/json").body(Body::from(body));
+    async fn call_api(
+        &self,
+        call: Builder,
+        body: String,
+        caller: Result<Caller, AuthError>,
+    ) -> ApiResponse {
+        let call = call
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(Body::from(body));
         let call = call.expect("the path is built from a valid path");
-        let response = self.rest.handle(call.map(larder_api_common::incoming), caller).await;
+        let response = self
+            .rest
+            .handle(call.map(larder_api_common::incoming), caller)
+            .await;
         let status = response.status();
-        let session_secret = response.extensions().get::<SessionCookie>().and_then(|cookie| cookie.0.clone());
-        let text = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        ApiResponse { status, body: serde_json::from_slice(&text).unwrap_or_default(), session_secret }
+        let session_secret = response
+            .extensions()
+            .get::<SessionCookie>()
+            .and_then(|cookie| cookie.0.clone());
+        let text = response
+            .into_body()
+            .collect()
+            .await
+            .map(|body| body.to_bytes())
+            .unwrap_or_default();
+        ApiResponse {
+            status,
+            body: serde_json::from_slice(&text).unwrap_or_default(),
+            session_secret,
+        }
     }
 }
 
@@ -136,7 +194,11 @@ impl ApiResponse {
     /// Returns the response for wrong credentials. It uses 403, because a 401 would make the browser show its
     /// own password prompt.
     fn rejected(message: &str) -> Self {
-        Self { status: StatusCode::FORBIDDEN, body: json!({ "detail": message }), session_secret: None }
+        Self {
+            status: StatusCode::FORBIDDEN,
+            body: json!({ "detail": message }),
+            session_secret: None,
+        }
     }
 
     /// Returns a field, escaped for a page.
@@ -158,20 +220,32 @@ impl ApiResponse {
 fn render(invitation: &ApiResponse, attempt: Option<(&ApiResponse, &SubmittedForm)>) -> Response {
     let (rejection, form) = attempt.unzip();
     let entered = |field| escape_html(&form.and_then(|form| form.field(field)).unwrap_or_default());
-    let problem =
-        |response: &ApiResponse| format!("<p role=\"alert\">Error: {}</p>\n", response.text("detail"));
+    let problem = |response: &ApiResponse| {
+        format!("<p role=\"alert\">Error: {}</p>\n", response.text("detail"))
+    };
     if invitation.status != StatusCode::OK {
-        let already_joined_hint = "<p>If you have already joined, <a href=\"../\">open the files</a>.</p>\n";
+        let already_joined_hint =
+            "<p>If you have already joined, <a href=\"../\">open the files</a>.</p>\n";
         return page(
             invitation.status,
-            &format!("<h1>Invitation</h1>\n{}{already_joined_hint}", problem(invitation)),
+            &format!(
+                "<h1>Invitation</h1>\n{}{already_joined_hint}",
+                problem(invitation)
+            ),
         );
     }
-    let [project, inviter, expires] = ["project", "by", "expires"].map(|field| invitation.text(field));
-    let greeting =
-        if inviter == OPERATOR { "You are invited".to_owned() } else { format!("{inviter} invites you") };
-    let sign_up =
-        format!(include_str!("invite.html"), display_name = entered("display_name"), name = entered("name"));
+    let [project, inviter, expires] =
+        ["project", "by", "expires"].map(|field| invitation.text(field));
+    let greeting = if inviter == OPERATOR {
+        "You are invited".to_owned()
+    } else {
+        format!("{inviter} invites you")
+    };
+    let sign_up = format!(
+        include_str!("invite.html"),
+        display_name = entered("display_name"),
+        name = entered("name")
+    );
     let day = expires.split('T').next().unwrap_or_default();
     let permissions = invitation.permissions();
     let content = format!(
@@ -180,7 +254,10 @@ fn render(invitation: &ApiResponse, attempt: Option<(&ApiResponse, &SubmittedFor
         rejection.map(problem).unwrap_or_default(),
         form::html("Log in and join"),
     );
-    page(rejection.map_or(StatusCode::OK, |rejection| rejection.status), &content)
+    page(
+        rejection.map_or(StatusCode::OK, |rejection| rejection.status),
+        &content,
+    )
 }
 
 /// Returns the API path for `action` on the invitation in the page's URL.
@@ -197,21 +274,36 @@ mod tests {
     /// Returns the text of a page.
     fn text(response: Response) -> String {
         let body = to_bytes(response.into_body(), usize::MAX);
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("the runtime starts");
         let page = runtime.block_on(body).expect("the whole body arrives");
         String::from_utf8_lossy(&page).into_owned()
     }
 
     #[test]
     fn names_are_html_escaped() {
-        let body = json!({ "project": "<script>", "by": "\"eve\"", "expires": "2026-12-20T18:00:00Z" });
-        let invitation = ApiResponse { status: StatusCode::OK, body, session_secret: None };
-        let rejection = ApiResponse { status: StatusCode::CONFLICT, ..ApiResponse::rejected("<b>") };
+        let body =
+            json!({ "project": "<script>", "by": "\"eve\"", "expires": "2026-12-20T18:00:00Z" });
+        let invitation = ApiResponse {
+            status: StatusCode::OK,
+            body,
+            session_secret: None,
+        };
+        let rejection = ApiResponse {
+            status: StatusCode::CONFLICT,
+            ..ApiResponse::rejected("<b>")
+        };
         let form = SubmittedForm("display_name=Oma+%22Erna%22".to_owned());
         let response = render(&invitation, Some((&rejection, &form)));
         assert_eq!(response.status(), StatusCode::CONFLICT);
         let page = text(response);
-        for expected in ["&lt;script&gt;", "&quot;eve&quot;", "&lt;b&gt;", "Oma &quot;Erna&quot;"] {
+        for expected in [
+            "&lt;script&gt;",
+            "&quot;eve&quot;",
+            "&lt;b&gt;",
+            "Oma &quot;Erna&quot;",
+        ] {
             assert!(page.contains(expected), "{expected}: {page}");
         }
         assert!(!page.contains("<script") && !page.contains("<b>"), "{page}");

@@ -57,7 +57,11 @@ pub struct LeaseGate {
 impl LeaseGate {
     /// Creates the gate for `lease`.
     pub fn new(lease: Arc<dyn Lease>) -> Self {
-        Self { lease, waits_started: AtomicU64::new(0), last_successful_wait: Arc::default() }
+        Self {
+            lease,
+            waits_started: AtomicU64::new(0),
+            last_successful_wait: Arc::default(),
+        }
     }
 
     /// Runs `pending` to produce a response while the lease is valid, and releases the response once it
@@ -73,7 +77,11 @@ impl LeaseGate {
             () = self.lease_expired() => return no_lease_response(is_api),
             response = pending => response,
         };
-        if self.wait_for_release().await { response } else { no_lease_response(is_api) }
+        if self.wait_for_release().await {
+            response
+        } else {
+            no_lease_response(is_api)
+        }
     }
 
     /// Waits until everything produced before this call may be sent to clients. Returns false if it must not
@@ -99,8 +107,9 @@ impl LeaseGate {
         }
         let number = self.waits_started.fetch_add(1, Ordering::SeqCst) + 1;
         let lease = self.lease.clone();
-        let waited =
-            tokio::task::spawn_blocking(move || lease.wait_stored().map(|()| *last_successful_wait = number));
+        let waited = tokio::task::spawn_blocking(move || {
+            lease.wait_stored().map(|()| *last_successful_wait = number)
+        });
         matches!(waited.await, Ok(Ok(())))
     }
 
@@ -120,9 +129,13 @@ fn no_lease_response(is_api: bool) -> Response {
     } else {
         (status, format!("{NO_LEASE}\n")).into_response()
     };
-    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
+    response
+        .headers_mut()
+        .insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
     // A new connection may reach the primary.
-    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
+        .headers_mut()
+        .insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
@@ -135,7 +148,10 @@ pub(crate) struct ConnectionGate {
 
 impl ConnectionGate {
     pub(crate) fn new(gate: &Arc<LeaseGate>) -> Arc<Self> {
-        Arc::new(Self { gate: gate.clone(), is_live: AtomicBool::new(false) })
+        Arc::new(Self {
+            gate: gate.clone(),
+            is_live: AtomicBool::new(false),
+        })
     }
 
     /// Records whether the response that will be sent next is live. Only a successful response clears the
@@ -183,7 +199,15 @@ impl<S: Unpin> GatedSocket<S> {
             Self::Watched(watched, _) => {
                 let mut watched = watched.lock();
                 watched.waker.clone_from(context.waker());
-                call(Pin::new(watched.socket.as_mut().ok_or_else(|| io::Error::other(NO_LEASE))?), context)
+                call(
+                    Pin::new(
+                        watched
+                            .socket
+                            .as_mut()
+                            .ok_or_else(|| io::Error::other(NO_LEASE))?,
+                    ),
+                    context,
+                )
             }
         }
     }
@@ -230,7 +254,10 @@ impl<S: AsyncWrite + Send + 'static> GatedStream<S> {
         let socket_state = match gate.clone() {
             None => GatedSocket::Plain(socket),
             Some(connection_gate) => {
-                let watched = WatchedSocket { socket: Some(socket), waker: Waker::noop().clone() };
+                let watched = WatchedSocket {
+                    socket: Some(socket),
+                    waker: Waker::noop().clone(),
+                };
                 let watched = Arc::new(Mutex::new(watched));
                 GatedSocket::Watched(
                     watched.clone(),
@@ -238,7 +265,13 @@ impl<S: AsyncWrite + Send + 'static> GatedStream<S> {
                 )
             }
         };
-        Self { socket_state, gate, is_vectored, released_bytes: 0, pending_write: None }
+        Self {
+            socket_state,
+            gate,
+            is_vectored,
+            released_bytes: 0,
+            pending_write: None,
+        }
     }
 }
 
@@ -251,7 +284,11 @@ impl<S> GatedStream<S> {
     }
 
     /// Returns how many of the `offered` bytes may be written.
-    fn poll_released(&mut self, context: &mut Context<'_>, offered: usize) -> Poll<io::Result<usize>> {
+    fn poll_released(
+        &mut self,
+        context: &mut Context<'_>,
+        offered: usize,
+    ) -> Poll<io::Result<usize>> {
         let Some(gate) = self.live_gate() else {
             self.pending_write = None;
             return Poll::Ready(Ok(offered));
@@ -286,16 +323,23 @@ impl<S: AsyncRead + Unpin> AsyncRead for GatedStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().socket_state.poll(context, |socket, context| socket.poll_read(context, buffer))
+        self.get_mut()
+            .socket_state
+            .poll(context, |socket, context| socket.poll_read(context, buffer))
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let released = ready!(this.poll_released(context, bytes.len()))?;
-        let polled =
-            this.socket_state.poll(context, |socket, context| socket.poll_write(context, &bytes[..released]));
+        let polled = this.socket_state.poll(context, |socket, context| {
+            socket.poll_write(context, &bytes[..released])
+        });
         this.record_written(polled)
     }
 
@@ -308,7 +352,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
         let total = parts.iter().map(|part| part.len()).sum();
         let released = ready!(this.poll_released(context, total))?;
         let polled = this.socket_state.poll(context, |socket, context| {
-            match parts.iter().find(|part| released < total && !part.is_empty()) {
+            match parts
+                .iter()
+                .find(|part| released < total && !part.is_empty())
+            {
                 Some(first) => socket.poll_write(context, &first[..released.min(first.len())]),
                 None => socket.poll_write_vectored(context, parts),
             }
@@ -353,13 +400,19 @@ mod tests {
         }
 
         fn wait_stored(&self) -> Result<()> {
-            self.stores.lock().recv().map_err(|_| larder_core::Error::unavailable("fenced"))
+            self.stores
+                .lock()
+                .recv()
+                .map_err(|_| larder_core::Error::unavailable("fenced"))
         }
     }
 
     fn busy_drive() -> (Arc<BusyDrive>, Arc<LeaseGate>, mpsc::Sender<()>) {
         let (store, stores) = mpsc::channel();
-        let drive = Arc::new(BusyDrive { has_lease: true.into(), stores: Mutex::new(stores) });
+        let drive = Arc::new(BusyDrive {
+            has_lease: true.into(),
+            stores: Mutex::new(stores),
+        });
         (drive.clone(), Arc::new(LeaseGate::new(drive)), store)
     }
 
@@ -367,7 +420,10 @@ mod tests {
     async fn response_needs_the_lease_and_a_wait_that_started_later() {
         let (drive, gate, store) = busy_drive();
         let [mut first, mut second, mut third] = [0; 3].map(|_| Box::pin(gate.wait_for_release()));
-        assert_eq!([&mut first, &mut second, &mut third].map(FutureExt::now_or_never), [None; 3]);
+        assert_eq!(
+            [&mut first, &mut second, &mut third].map(FutureExt::now_or_never),
+            [None; 3]
+        );
         store.send(()).expect("the drive waits");
         assert!(first.await && (&mut second).now_or_never().is_none());
         store.send(()).expect("the drive waits");
@@ -389,10 +445,15 @@ mod tests {
         connection_gate.record_response(&StatusCode::SWITCHING_PROTOCOLS.into_response());
         assert!(stream.write(b"early").now_or_never().is_none());
         store.send(()).expect("the drive waits");
-        assert_eq!(stream.write(b"early, late").await.expect("it is written"), "early".len());
+        assert_eq!(
+            stream.write(b"early, late").await.expect("it is written"),
+            "early".len()
+        );
         drive.has_lease.store(false, Ordering::SeqCst);
         let mut received = String::new();
-        far.read_to_string(&mut received).await.expect("the socket is closed even though nobody polls it");
+        far.read_to_string(&mut received)
+            .await
+            .expect("the socket is closed even though nobody polls it");
         assert_eq!(received, "a fileearly");
         assert!(stream.read(&mut [0]).await.is_err() && stream.write(b", late").await.is_err());
     }

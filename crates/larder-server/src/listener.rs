@@ -62,7 +62,14 @@ impl HttpListener {
     }
 
     async fn run(self, mut stop: watch::Receiver<bool>) {
-        let Self { listener, tls, http_service, client_timeout, accounts, counters } = self;
+        let Self {
+            listener,
+            tls,
+            http_service,
+            client_timeout,
+            accounts,
+            counters,
+        } = self;
         let http_service = Arc::new(http_service);
         let [max_connections, max_websockets] = connection_limits();
         let pool = ConnectionPool::new(max_connections, max_websockets);
@@ -72,7 +79,9 @@ impl HttpListener {
         let mut serve = |socket, peer: SocketAddr| {
             while connections.try_join_next().is_some() {}
             let Some(slot) = pool.admit(http_service.guard.counted_address(peer.ip())) else {
-                counters.rejected_connections.fetch_add(1, Ordering::Relaxed);
+                counters
+                    .rejected_connections
+                    .fetch_add(1, Ordering::Relaxed);
                 return;
             };
             let slot = Arc::new(slot);
@@ -99,14 +108,21 @@ impl HttpListener {
         // connections would never finish draining.
         api.streams().shut_down();
         let backlog: Vec<std::net::TcpStream> = accept::close(listener);
-        for socket in backlog.into_iter().filter_map(|socket| TcpStream::from_std(socket).ok()) {
+        for socket in backlog
+            .into_iter()
+            .filter_map(|socket| TcpStream::from_std(socket).ok())
+        {
             // A client that has already disconnected has no address.
             if let Ok(peer) = socket.peer_addr() {
                 serve(socket, peer);
             }
         }
         let drained = async { while connections.join_next().await.is_some() {} };
-        let drain_timeout = if http_service.gate.is_some() { FAILOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
+        let drain_timeout = if http_service.gate.is_some() {
+            FAILOVER_DRAIN_TIMEOUT
+        } else {
+            DRAIN_TIMEOUT
+        };
         if tokio::time::timeout(drain_timeout, drained).await.is_err() {
             tracing::warn!("requests aborted at shutdown");
         }
@@ -119,5 +135,8 @@ fn connection_limits() -> [usize; 2] {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let available = usize::try_from(files.saturating_sub(RESERVED_FILES)).unwrap_or(usize::MAX);
     let max_connections = MAX_CONNECTIONS.min(available.max(MIN_CONNECTIONS));
-    [max_connections, MAX_WEBSOCKETS.min(available.saturating_sub(max_connections))]
+    [
+        max_connections,
+        MAX_WEBSOCKETS.min(available.saturating_sub(max_connections)),
+    ]
 }

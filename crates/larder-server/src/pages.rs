@@ -45,7 +45,11 @@ pub struct PagesState {
 impl PagesState {
     /// Creates the state for the server that `auth` belongs to.
     pub fn new(auth: Arc<Auth>, render_metrics: MetricsRenderer) -> Self {
-        Self { auth, render_metrics, last_probe: Arc::default() }
+        Self {
+            auth,
+            render_metrics,
+            last_probe: Arc::default(),
+        }
     }
 
     /// Queries the first project's drive. Returns `None` on an error or a timeout, for example if the disk
@@ -53,7 +57,11 @@ impl PagesState {
     async fn query_drive<T: Send + 'static>(&self, query: fn(&Drive) -> Result<T>) -> Option<T> {
         let drive = self.auth.services().home().clone();
         let task = tokio::task::spawn_blocking(move || query(&drive));
-        tokio::time::timeout(PROBE_TIMEOUT, task).await.ok()?.ok()?.ok()
+        tokio::time::timeout(PROBE_TIMEOUT, task)
+            .await
+            .ok()?
+            .ok()?
+            .ok()
     }
 
     /// Returns true if the store responds. Concurrent calls share one check.
@@ -64,7 +72,10 @@ impl PagesState {
         {
             return is_alive;
         }
-        let is_alive = self.query_drive(|drive| drive.quota().probe()).await.is_some();
+        let is_alive = self
+            .query_drive(|drive| drive.quota().probe())
+            .await
+            .is_some();
         *last_probe = Some((Instant::now(), is_alive));
         is_alive
     }
@@ -77,7 +88,9 @@ impl PagesState {
         let caller = sender::caller(&self.auth, headers, client.address).await;
         match caller.map(|caller| caller.is_admin()) {
             Ok(true) => Ok(()),
-            Ok(false) => Err((StatusCode::FORBIDDEN, "only admins can see this page\n").into_response()),
+            Ok(false) => {
+                Err((StatusCode::FORBIDDEN, "only admins can see this page\n").into_response())
+            }
             Err(rejection) => Err(rejection_response(&rejection)),
         }
     }
@@ -103,7 +116,11 @@ pub fn router(state: PagesState) -> Router {
 
 /// Returns the web app's HTML page. The app does its own routing based on the URL.
 async fn app(request: Request) -> Response {
-    (PageKind::App.headers(), web_app::page(BasePath::from_request(request.extensions()))).into_response()
+    (
+        PageKind::App.headers(),
+        web_app::page(BasePath::from_request(request.extensions())),
+    )
+        .into_response()
 }
 
 /// Returns a file of the web app.
@@ -112,7 +129,11 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
     let Some(asset) = web_app::asset(path) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let cache_control = if asset.is_immutable { "public, max-age=31536000, immutable" } else { "no-cache" };
+    let cache_control = if asset.is_immutable {
+        "public, max-age=31536000, immutable"
+    } else {
+        "no-cache"
+    };
     let asset_headers = [
         (header::CONTENT_TYPE, asset.media_type),
         (header::CACHE_CONTROL, cache_control),
@@ -123,14 +144,24 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
     let offers = offers.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let without_zstd = offers.filter(|offer| !offer.trim_ascii().starts_with(b"zstd"));
     if Coding::negotiate(without_zstd) == Some(Coding::Gzip) {
-        (asset_headers, policy, [(header::CONTENT_ENCODING, Coding::Gzip.name())], asset.gzip).into_response()
+        (
+            asset_headers,
+            policy,
+            [(header::CONTENT_ENCODING, Coding::Gzip.name())],
+            asset.gzip,
+        )
+            .into_response()
     } else {
         (asset_headers, policy, asset.decompress()).into_response()
     }
 }
 
 async fn options() -> Response {
-    let headers = [("dav", DAV_COMPLIANCE_CLASSES), ("ms-author-via", "DAV"), ("allow", ALLOWED_METHODS)];
+    let headers = [
+        ("dav", DAV_COMPLIANCE_CLASSES),
+        ("ms-author-via", "DAV"),
+        ("allow", ALLOWED_METHODS),
+    ];
     (StatusCode::OK, headers).into_response()
 }
 
@@ -139,7 +170,10 @@ async fn fallback(request: Request) -> Response {
     let method = request.method();
     let path = request.uri().path();
     let message = "Larder serves files under /dav/\n";
-    let is_page = path.split('/').nth(1).is_some_and(|first| web_app::PAGES.contains(&first));
+    let is_page = path
+        .split('/')
+        .nth(1)
+        .is_some_and(|first| web_app::PAGES.contains(&first));
     if is_page && matches!(*method, Method::GET | Method::HEAD) {
         app(request).await
     } else if method == Method::OPTIONS && path == "*" {
@@ -148,7 +182,12 @@ async fn fallback(request: Request) -> Response {
     } else if method.is_safe() {
         (StatusCode::NOT_FOUND, message).into_response()
     } else {
-        (StatusCode::METHOD_NOT_ALLOWED, [("allow", ALLOWED_METHODS)], message).into_response()
+        (
+            StatusCode::METHOD_NOT_ALLOWED,
+            [("allow", ALLOWED_METHODS)],
+            message,
+        )
+            .into_response()
     }
 }
 
@@ -156,7 +195,11 @@ async fn health(State(state): State<PagesState>) -> Response {
     if state.is_alive().await {
         "ok\n".into_response()
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "the store is not responding\n").into_response()
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the store is not responding\n",
+        )
+            .into_response()
     }
 }
 
@@ -174,5 +217,9 @@ async fn metrics(
     let Ok(text) = tokio::task::spawn_blocking(move || text(usage)).await else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
-    ([(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE))], text).into_response()
+    (
+        [(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE))],
+        text,
+    )
+        .into_response()
 }

@@ -79,7 +79,9 @@ pub(crate) fn wrap(
 
 /// Returns true if the client waits for 100 Continue before it sends the body. Source: RFC 9110 § 10.1.1.
 fn expects_continue(headers: &HeaderMap) -> bool {
-    headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+    headers
+        .get(header::EXPECT)
+        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }
 
 impl UnreadBody {
@@ -93,7 +95,10 @@ impl Remainder {
     /// Drains the remainder. Returns false if the connection must be closed after the response, because the
     /// remainder is too long, too slow, or will never be sent.
     pub(crate) async fn drain(self) -> bool {
-        let Self { mut body, is_client_sending } = self;
+        let Self {
+            mut body,
+            is_client_sending,
+        } = self;
         if !is_client_sending || body.size_hint().lower() > MAX_DRAIN_BYTES {
             return false;
         }
@@ -105,7 +110,9 @@ impl Remainder {
             }
             Some(())
         };
-        tokio::time::timeout(DRAIN_TIMEOUT, read).await.is_ok_and(|read| read.is_some())
+        tokio::time::timeout(DRAIN_TIMEOUT, read)
+            .await
+            .is_ok_and(|read| read.is_some())
     }
 }
 
@@ -115,12 +122,19 @@ impl RequestBody {
         if let BodyWait::NotYet = self.wait {
             self.wait = match self.account.begin_anonymous_wait() {
                 None => BodyWait::Authenticated,
-                Some(true) => BodyWait::Anonymous(Box::pin(tokio::time::sleep(ANONYMOUS_BODY_TIMEOUT))),
+                Some(true) => {
+                    BodyWait::Anonymous(Box::pin(tokio::time::sleep(ANONYMOUS_BODY_TIMEOUT)))
+                }
                 Some(false) => return Poll::Ready("too many requests from this address".into()),
             };
         }
-        let BodyWait::Anonymous(deadline) = &mut self.wait else { return Poll::Pending };
-        deadline.as_mut().poll(context).map(|()| "the request took too long".into())
+        let BodyWait::Anonymous(deadline) = &mut self.wait else {
+            return Poll::Pending;
+        };
+        deadline
+            .as_mut()
+            .poll(context)
+            .map(|()| "the request took too long".into())
     }
 }
 
@@ -133,7 +147,9 @@ impl Body for RequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.is_client_sending = true;
-        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let Some(body) = &mut self.body else {
+            return Poll::Ready(None);
+        };
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context) else {
             return self.poll_wait(context).map(|error| Some(Err(error)));
         };
@@ -151,7 +167,9 @@ impl Body for RequestBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or(SizeHint::with_exact(0), Body::size_hint)
+        self.body
+            .as_ref()
+            .map_or(SizeHint::with_exact(0), Body::size_hint)
     }
 }
 
@@ -160,7 +178,10 @@ impl Drop for RequestBody {
         if let (Some(body), Some(unread)) = (self.body.take(), &self.unread)
             && !body.is_end_stream()
         {
-            *unread.0.lock() = Some(Remainder { body, is_client_sending: self.is_client_sending });
+            *unread.0.lock() = Some(Remainder {
+                body,
+                is_client_sending: self.is_client_sending,
+            });
         }
     }
 }

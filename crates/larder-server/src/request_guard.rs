@@ -18,7 +18,9 @@ use std::net::{IpAddr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The read-only methods.
-const READ_ONLY_METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "PROPFIND", "REPORT", "SEARCH", "TRACE"];
+const READ_ONLY_METHODS: [&str; 7] = [
+    "GET", "HEAD", "OPTIONS", "PROPFIND", "REPORT", "SEARCH", "TRACE",
+];
 /// The header in which a browser reports how the originating site relates to this one. See W3C Fetch Metadata
 /// Request Headers § 2.3.
 const FETCH_SITE: &str = "sec-fetch-site";
@@ -99,15 +101,23 @@ impl RequestGuard {
     /// Warns that forwarding headers are being ignored. This is logged only once, because any client can send
     /// such headers and must not be able to flood the log.
     fn warn_about_untrusted_proxy(&self, peer: IpAddr) {
-        if !self.has_warned.load(Ordering::Relaxed) && !self.has_warned.swap(true, Ordering::Relaxed) {
+        if !self.has_warned.load(Ordering::Relaxed)
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
             tracing::warn!(%peer, "ignoring headers from an untrusted proxy: add the proxy with --trusted-proxy");
         }
     }
 
     /// Returns true if the client used HTTPS, either to this server or to a trusted proxy.
     pub(crate) fn is_secure(&self, client: Client, headers: &HeaderMap) -> bool {
-        let is_public = || self.hosts.public_url.as_ref().is_some_and(PublicUrl::is_https);
-        let is_https = || forwarded::is_https(headers, client.proxy_count).unwrap_or_else(is_public);
+        let is_public = || {
+            self.hosts
+                .public_url
+                .as_ref()
+                .is_some_and(PublicUrl::is_https)
+        };
+        let is_https =
+            || forwarded::is_https(headers, client.proxy_count).unwrap_or_else(is_public);
         self.has_tls || (client.is_proxied() && is_https())
     }
 
@@ -117,12 +127,22 @@ impl RequestGuard {
         if let Some(server_url) = &self.hosts.public_url {
             return server_url.to_string();
         }
-        let Some(host) = host(request, client.proxy_count) else { return String::new() };
+        let Some(host) = host(request, client.proxy_count) else {
+            return String::new();
+        };
         let headers = request.headers();
         // Prefer Origin, which reveals HTTPS even if the proxy does not report it.
-        let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
-        let origin = origin.filter(|origin| origin_matches_host(origin, &host)).map(str::to_owned);
-        let scheme = if self.is_secure(client, headers) { "https" } else { "http" };
+        let origin = headers
+            .get(header::ORIGIN)
+            .and_then(|origin| origin.to_str().ok());
+        let origin = origin
+            .filter(|origin| origin_matches_host(origin, &host))
+            .map(str::to_owned);
+        let scheme = if self.is_secure(client, headers) {
+            "https"
+        } else {
+            "http"
+        };
         let origin = origin.unwrap_or_else(|| format!("{scheme}://{host}"));
         format!("{origin}{}", BasePath::from_request(request.extensions()))
     }
@@ -161,7 +181,10 @@ pub(crate) fn check<B>(
         return Ok(());
     }
     let host = host(request, proxy_count);
-    if hosts.is_local_only && !is_proxied && host.as_ref().is_some_and(|host| !hosts.allows(host.host())) {
+    if hosts.is_local_only
+        && !is_proxied
+        && host.as_ref().is_some_and(|host| !hosts.allows(host.host()))
+    {
         return Err((
             StatusCode::MISDIRECTED_REQUEST,
             "this server only listens on this machine, but the request is for another host; if it runs \
@@ -171,7 +194,10 @@ pub(crate) fn check<B>(
     }
     let public_host = hosts.public_url.as_ref().map(PublicUrl::host);
     if is_mutating && is_cross_site(headers, [host.as_ref(), public_host]) {
-        return Err((StatusCode::FORBIDDEN, "pages on other sites cannot make changes on this server"));
+        return Err((
+            StatusCode::FORBIDDEN,
+            "pages on other sites cannot make changes on this server",
+        ));
     }
     Ok(())
 }
@@ -186,7 +212,11 @@ pub(crate) fn rejection_response(error: GuardError, is_api: bool) -> Response {
     // Report a misdirected request as a transient error, so that a device keeps its changes and retries. The
     // request itself is fine; only its route to the server is wrong.
     let is_misdirected = status == StatusCode::MISDIRECTED_REQUEST;
-    let kind = if is_misdirected { ErrorKind::Unavailable } else { ErrorKind::Denied };
+    let kind = if is_misdirected {
+        ErrorKind::Unavailable
+    } else {
+        ErrorKind::Denied
+    };
     larder_api_common::problem(status, kind, reason).map(Body::new)
 }
 
@@ -215,25 +245,39 @@ impl AllowedHosts {
 
     fn is_public(&self, host: &str) -> bool {
         let name = host.trim_end_matches('.');
-        self.public_url.as_ref().is_some_and(|url| url.host().host().eq_ignore_ascii_case(name))
+        self.public_url
+            .as_ref()
+            .is_some_and(|url| url.host().host().eq_ignore_ascii_case(name))
     }
 }
 
 /// Returns true if the Host header is an IPv4 address and port, as it is for most local applications. This is
 /// cheaper than parsing the host in full.
 fn host_is_ipv4<B>(request: &Request<B>) -> bool {
-    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    request.uri().authority().is_none() && host.is_some_and(|host| host.parse::<SocketAddrV4>().is_ok())
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    request.uri().authority().is_none()
+        && host.is_some_and(|host| host.parse::<SocketAddrV4>().is_ok())
 }
 
 /// Returns the host that the client requested. Trusted proxies may forward it in a header.
 pub(crate) fn host<B>(request: &Request<B>, proxy_count: usize) -> Option<Authority> {
     let headers = request.headers();
-    let forwarded = if proxy_count > 0 { forwarded::host(headers, proxy_count) } else { None };
+    let forwarded = if proxy_count > 0 {
+        forwarded::host(headers, proxy_count)
+    } else {
+        None
+    };
     let forwarded = forwarded.and_then(|host| host.parse().ok());
     forwarded
         .or_else(|| request.uri().authority().cloned())
-        .or_else(|| headers.get(header::HOST).and_then(|host| host.to_str().ok()?.trim().parse().ok()))
+        .or_else(|| {
+            headers
+                .get(header::HOST)
+                .and_then(|host| host.to_str().ok()?.trim().parse().ok())
+        })
 }
 
 /// Returns true if the request was triggered by a page from a site that is not in `hosts`.
@@ -242,9 +286,16 @@ fn is_cross_site(headers: &HeaderMap, hosts: [Option<&Authority>; 2]) -> bool {
     if matches!(site, Some(b"cross-site" | b"same-site")) {
         return true;
     }
-    let is_own = |origin: &str| hosts.into_iter().flatten().any(|host| origin_matches_host(origin, host));
+    let is_own = |origin: &str| {
+        hosts
+            .into_iter()
+            .flatten()
+            .any(|host| origin_matches_host(origin, host))
+    };
     let origins = headers.get_all(header::ORIGIN);
-    origins.into_iter().any(|origin| !origin.to_str().is_ok_and(is_own))
+    origins
+        .into_iter()
+        .any(|origin| !origin.to_str().is_ok_and(is_own))
 }
 
 #[cfg(test)]
@@ -260,7 +311,10 @@ mod tests {
     }
 
     fn status(method: &str, headers: &[(&str, &str)], is_proxied: bool) -> Option<u16> {
-        let hosts = AllowedHosts { own_name: "box".into(), ..AllowedHosts::default() };
+        let hosts = AllowedHosts {
+            own_name: "box".into(),
+            ..AllowedHosts::default()
+        };
         check(&request(method, headers), usize::from(is_proxied), &hosts)
             .err()
             .map(|(status, _)| status.as_u16())
@@ -269,7 +323,16 @@ mod tests {
     #[test]
     fn changes_from_pages_of_other_sites_are_rejected() {
         let host = ("host", "drive.example:8443");
-        for method in ["PUT", "POST", "DELETE", "MOVE", "LOCK", "PROPPATCH", "PATCH", "BREW"] {
+        for method in [
+            "PUT",
+            "POST",
+            "DELETE",
+            "MOVE",
+            "LOCK",
+            "PROPPATCH",
+            "PATCH",
+            "BREW",
+        ] {
             for other in [
                 ("origin", "http://evil.example"),
                 ("origin", "https://drive.example"),
@@ -279,7 +342,11 @@ mod tests {
                 ("sec-fetch-site", "cross-site"),
                 ("sec-fetch-site", "same-site"),
             ] {
-                assert_eq!(status(method, &[host, other], false), Some(403), "{method} {other:?}");
+                assert_eq!(
+                    status(method, &[host, other], false),
+                    Some(403),
+                    "{method} {other:?}"
+                );
             }
             for own in [
                 ("origin", "https://drive.example:8443"),
@@ -288,7 +355,11 @@ mod tests {
                 ("sec-fetch-site", "none"),
                 ("user-agent", "no browser"),
             ] {
-                assert_eq!(status(method, &[host, own], false), None, "{method} {own:?}");
+                assert_eq!(
+                    status(method, &[host, own], false),
+                    None,
+                    "{method} {own:?}"
+                );
             }
         }
         assert_eq!(
@@ -296,7 +367,11 @@ mod tests {
             None,
             "links from other sites work"
         );
-        let socket = [host, ("upgrade", "websocket"), ("origin", "http://evil.example")];
+        let socket = [
+            host,
+            ("upgrade", "websocket"),
+            ("origin", "http://evil.example"),
+        ];
         assert_eq!(status("GET", &socket, false), Some(403));
     }
 
@@ -308,38 +383,72 @@ mod tests {
             ("origin", "https://drive.example"),
         ];
         assert_eq!(status("PUT", &behind, true), None);
-        assert_eq!(status("PUT", &behind, false), Some(403), "any client can send this header");
+        assert_eq!(
+            status("PUT", &behind, false),
+            Some(403),
+            "any client can send this header"
+        );
     }
 
     #[test]
     fn only_clients_behind_the_proxy_see_the_base_path() {
         let received = |public_url: Option<&str>, peer: &str, url: &str, forwarded: [&str; 2]| {
             let public_url = public_url.map(|url| url.parse().expect("the URL is valid"));
-            let hosts = AllowedHosts { public_url, ..AllowedHosts::default() };
-            let proxies = TrustedProxies::new(vec!["10.0.0.1".parse().expect("the address is valid")]);
-            let guard = RequestGuard { proxies, hosts, ..RequestGuard::default() };
+            let hosts = AllowedHosts {
+                public_url,
+                ..AllowedHosts::default()
+            };
+            let proxies =
+                TrustedProxies::new(vec!["10.0.0.1".parse().expect("the address is valid")]);
+            let guard = RequestGuard {
+                proxies,
+                hosts,
+                ..RequestGuard::default()
+            };
             let [name, value] = forwarded;
-            let mut request =
-                Request::builder().uri(url).header(name, value).body(()).expect("the request is valid");
+            let mut request = Request::builder()
+                .uri(url)
+                .header(name, value)
+                .body(())
+                .expect("the request is valid");
             guard.prepare_request(&mut request, peer.parse().expect("the address is valid"));
-            [request.uri().path(), BasePath::from_request(request.extensions())].map(str::to_owned)
+            [
+                request.uri().path(),
+                BasePath::from_request(request.extensions()),
+            ]
+            .map(str::to_owned)
         };
         let public_url = Some("https://drive.example/drive");
         let client = ["x-forwarded-for", "198.51.100.7"];
         for (peer, url, forwarded, base) in [
             ("10.0.0.1", "/drive/dav/", client, "/drive"),
             ("10.0.0.1", "/dav/", client, "/drive"),
-            ("10.0.0.1", "/dav/", ["user-agent", "a program beside the proxy"], ""),
+            (
+                "10.0.0.1",
+                "/dav/",
+                ["user-agent", "a program beside the proxy"],
+                "",
+            ),
             ("10.0.0.9", "/drive/dav/", client, "/drive"),
             ("10.0.0.9", "/dav/", client, ""),
         ] {
-            assert_eq!(received(public_url, peer, url, forwarded), ["/dav/", base], "{peer} {url}");
+            assert_eq!(
+                received(public_url, peer, url, forwarded),
+                ["/dav/", base],
+                "{peer} {url}"
+            );
         }
-        for (peer, prefix, base) in
-            [("10.0.0.1", "/drive", "/drive"), ("10.0.0.1", "//evil.example", ""), ("10.0.0.9", "/drive", "")]
-        {
+        for (peer, prefix, base) in [
+            ("10.0.0.1", "/drive", "/drive"),
+            ("10.0.0.1", "//evil.example", ""),
+            ("10.0.0.9", "/drive", ""),
+        ] {
             let prefix = ["x-forwarded-prefix", prefix];
-            assert_eq!(received(None, peer, "/dav/", prefix), ["/dav/", base], "{peer} {prefix:?}");
+            assert_eq!(
+                received(None, peer, "/dav/", prefix),
+                ["/dav/", base],
+                "{peer} {prefix:?}"
+            );
         }
     }
 
@@ -347,13 +456,28 @@ mod tests {
     fn request_is_local_only_with_a_local_host_name() {
         let is_local = |public_url: Option<&str>, host: &str| {
             let public_url = public_url.map(|url| url.parse().expect("the URL is valid"));
-            let hosts = AllowedHosts { own_name: "Box".into(), public_url, ..AllowedHosts::default() };
-            let guard = RequestGuard { hosts, ..RequestGuard::default() };
+            let hosts = AllowedHosts {
+                own_name: "Box".into(),
+                public_url,
+                ..AllowedHosts::default()
+            };
+            let guard = RequestGuard {
+                hosts,
+                ..RequestGuard::default()
+            };
             let mut request = request("GET", &[("host", host)]);
-            guard.prepare_request(&mut request, "127.0.0.1".parse().expect("the address is valid")).is_local
+            guard
+                .prepare_request(
+                    &mut request,
+                    "127.0.0.1".parse().expect("the address is valid"),
+                )
+                .is_local
         };
         for own in ["127.0.0.1:4918", "[::1]:4918", "localhost:4918", "box"] {
-            assert!(is_local(None, own) && is_local(Some("https://drive.example"), own), "{own}");
+            assert!(
+                is_local(None, own) && is_local(Some("https://drive.example"), own),
+                "{own}"
+            );
         }
         // DNS rebinding, a proxy that adds no headers, and a proxy whose public URL is an IP address.
         assert!(!is_local(None, "rebound.evil.example:4918"));
@@ -364,19 +488,41 @@ mod tests {
     #[test]
     fn a_local_server_accepts_only_its_own_names() {
         let public_url = "https://Drive.example/drive".parse().ok();
-        let hosts = AllowedHosts { is_local_only: true, own_name: "Box".into(), public_url };
-        let status_for = |host: &str, is_proxied| {
-            check(&request("GET", &[("host", host)]), usize::from(is_proxied), &hosts)
-                .err()
-                .map(|(status, _)| status.as_u16())
+        let hosts = AllowedHosts {
+            is_local_only: true,
+            own_name: "Box".into(),
+            public_url,
         };
-        for own in ["127.0.0.1:4918", "[::1]:4918", "localhost:4918", "drive.localhost", "box", "localhost."]
-        {
+        let status_for = |host: &str, is_proxied| {
+            check(
+                &request("GET", &[("host", host)]),
+                usize::from(is_proxied),
+                &hosts,
+            )
+            .err()
+            .map(|(status, _)| status.as_u16())
+        };
+        for own in [
+            "127.0.0.1:4918",
+            "[::1]:4918",
+            "localhost:4918",
+            "drive.localhost",
+            "box",
+            "localhost.",
+        ] {
             assert_eq!(status_for(own, false), None, "{own}");
         }
         assert_eq!(status_for("rebound.evil.example:4918", false), Some(421));
-        assert_eq!(status_for("other.example", true), None, "names from a trusted proxy are accepted");
-        assert_eq!(status_for("drive.example", false), None, "the public name is accepted");
+        assert_eq!(
+            status_for("other.example", true),
+            None,
+            "names from a trusted proxy are accepted"
+        );
+        assert_eq!(
+            status_for("drive.example", false),
+            None,
+            "the public name is accepted"
+        );
         assert_eq!(
             status("GET", &[("host", "drive.example")], false),
             None,

@@ -52,7 +52,10 @@ const LOGIN_PATH: &str = "/api/auth/login";
 /// Returns true if a response carries a file or an archive, and holds at most 3 MiB of memory.
 fn is_pausable_download(response: &Response) -> bool {
     response.headers().contains_key(header::ACCEPT_RANGES)
-        && response.extensions().get::<larder_dav::LargeArchive>().is_none()
+        && response
+            .extensions()
+            .get::<larder_dav::LargeArchive>()
+            .is_none()
 }
 
 /// All services of the HTTP server.
@@ -109,7 +112,8 @@ impl HttpService {
             // The user is recorded after authentication.
             tracing::debug_span!("request", ?id, %method, path = &*path(), user = tracing::field::Empty)
         };
-        let mut handle = match request_guard::check(&request, client.proxy_count, &self.guard.hosts) {
+        let mut handle = match request_guard::check(&request, client.proxy_count, &self.guard.hosts)
+        {
             Ok(()) => {
                 // Pinned in place, because the future is about 3 KB and `instrument` and `await` would each
                 // copy it.
@@ -137,10 +141,13 @@ impl HttpService {
             larder_http::pages::harden(handle.headers_mut());
         }
         if is_from_page && handle.status() == StatusCode::UNAUTHORIZED {
-            handle.headers_mut().insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);
+            handle
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);
         }
         handle.headers_mut().insert(REQUEST_ID, id);
-        self.counters.record_response(method.as_str(), handle.status().as_u16(), started.elapsed());
+        self.counters
+            .record_response(method.as_str(), handle.status().as_u16(), started.elapsed());
         span.in_scope(|| tracing::debug!(status = handle.status().as_u16(), "answered"));
         handle
     }
@@ -153,12 +160,15 @@ impl HttpService {
     ) -> Response {
         connection.access.begin_request(client.address);
         connection.allow_pause(None);
-        if archives::rewrite_request(&mut request, &self.rest) || file_content::rewrite_request(&mut request)
+        if archives::rewrite_request(&mut request, &self.rest)
+            || file_content::rewrite_request(&mut request)
         {
             return file_content::adapt_response(self.dav(request, client, connection, None).await);
         }
         if request.uri().path().starts_with(direct::PREFIX)
-            && !self.direct_urls.rewrite_request(&mut request, self.auth.services())
+            && !self
+                .direct_urls
+                .rewrite_request(&mut request, self.auth.services())
         {
             return match self.rate_limiter.count_anonymous(client) {
                 Ok(()) => StatusCode::NOT_FOUND.into_response(),
@@ -176,7 +186,10 @@ impl HttpService {
             Box::pin(self.room(request, &room, client, connection)).await
         } else if is_under(path, shares::API_PREFIX) {
             let base = BasePath::from_request(request.extensions()).to_owned();
-            tus::with_location_prefix(Box::pin(self.share(request, client, connection)).await, &base)
+            tus::with_location_prefix(
+                Box::pin(self.share(request, client, connection)).await,
+                &base,
+            )
         } else if is_under(path, "/api") {
             let base = BasePath::from_request(request.extensions()).to_owned();
             tus::with_location_prefix(self.api(request, client, connection).await, &base)
@@ -212,22 +225,35 @@ impl HttpService {
                 };
                 let server = self.guard.server_url(&request, client);
                 *request.uri_mut() = creation;
-                return tus::with_location_prefix(self.api(request, client, connection).await, &server);
+                return tus::with_location_prefix(
+                    self.api(request, client, connection).await,
+                    &server,
+                );
             }
         };
         let caller = sender::caller(&self.auth, request.headers(), client.address).await;
-        let caller = match self.admit_to_files(caller, request.headers(), client, connection).await {
-            Ok(caller) => {
-                Caller { client: Some(describe_client(client.address, request.headers())), ..caller }
-            }
+        let caller = match self
+            .admit_to_files(caller, request.headers(), client, connection)
+            .await
+        {
+            Ok(caller) => Caller {
+                client: Some(describe_client(client.address, request.headers())),
+                ..caller
+            },
             Err(rejection) => return self.reject(&rejection, client.address),
         };
         let services = self.auth.services();
         let base = BasePath::from_request(request.extensions()).to_owned();
         let access = &connection.access;
         access.depend_on_caller(&caller);
-        let uploads =
-            ChunkedUploads { api: &self.api, dav: &self.dav, services, caller, access, base_path: &base };
+        let uploads = ChunkedUploads {
+            api: &self.api,
+            dav: &self.dav,
+            services,
+            caller,
+            access,
+            base_path: &base,
+        };
         uploads.response(target, request).await
     }
 
@@ -242,23 +268,38 @@ impl HttpService {
         let address = client.address;
         // Sessions are accepted only for reads. Pages link to files, but make changes through the API.
         let is_read = request_guard::is_read_only(request.method());
-        let session = if is_read { self.session(&request, client) } else { None };
+        let session = if is_read {
+            self.session(&request, client)
+        } else {
+            None
+        };
         let caller = match (request.extensions().get::<DirectCaller>(), session) {
             (Some(DirectCaller(caller)), _) => Ok(caller.clone()),
             (None, Some(caller)) => caller,
             (None, None) => sender::caller(&self.auth, request.headers(), address).await,
         };
-        let caller = match self.admit_to_files(caller, request.headers(), client, connection).await {
+        let caller = match self
+            .admit_to_files(caller, request.headers(), client, connection)
+            .await
+        {
             Ok(caller) => caller,
             Err(rejection) => return self.reject(&rejection, address),
         };
-        if files.as_ref().is_some_and(|files| !files.belongs_to(&caller.user)) {
+        if files
+            .as_ref()
+            .is_some_and(|files| !files.belongs_to(&caller.user))
+        {
             return StatusCode::NOT_FOUND.into_response();
         }
         if let Some(files) = &files
             && auto_upload::is_from_phone(request.headers())
-            && let Err(error) =
-                Box::pin(auto_upload::rewrite_url(&self.dav, &caller, files, &mut request)).await
+            && let Err(error) = Box::pin(auto_upload::rewrite_url(
+                &self.dav,
+                &caller,
+                files,
+                &mut request,
+            ))
+            .await
         {
             return self.project_error_response(&error, address);
         }
@@ -268,11 +309,21 @@ impl HttpService {
         };
         let handler = match files.as_ref().and_then(|files| files.history) {
             // Boxed to keep the future small for requests that never get here.
-            Some(target) => Box::pin(self.dav.history_handler(caller, target, requested.is_change)).await,
+            Some(target) => {
+                Box::pin(
+                    self.dav
+                        .history_handler(caller, target, requested.is_change),
+                )
+                .await
+            }
             None => self.dav.handler(caller, requested).await,
         };
         match handler {
-            Ok(DavHandler { mut service, user, account_check }) => {
+            Ok(DavHandler {
+                mut service,
+                user,
+                account_check,
+            }) => {
                 connection.access.depend_on(account_check.clone());
                 // An upload of unknown length may come from a pipe, which can be silent for a long time.
                 let is_streamed_put = request.method() == Method::PUT
@@ -284,7 +335,10 @@ impl HttpService {
                     service = self.dav.for_nextcloud(&service, &files.prefix);
                 }
                 let service = service.with_base_path(BasePath::from_request(request.extensions()));
-                let response = service.handle_with_check(request, user, account_check).await.map(Body::new);
+                let response = service
+                    .handle_with_check(request, user, account_check)
+                    .await
+                    .map(Body::new);
                 if is_pausable_download(&response) {
                     connection.allow_pause(Some(PauseKind::User));
                 }
@@ -295,7 +349,11 @@ impl HttpService {
     }
 
     /// Authenticates a request that has a session cookie and no other credentials.
-    fn session<B>(&self, request: &Request<B>, client: Client) -> Option<Result<Caller, Rejection>> {
+    fn session<B>(
+        &self,
+        request: &Request<B>,
+        client: Client,
+    ) -> Option<Result<Caller, Rejection>> {
         session::caller(self.auth.services(), &self.guard, request, client)
     }
 
@@ -325,23 +383,30 @@ impl HttpService {
     ) -> Response {
         if room.contains('%') {
             // The ID is used here without decoding, so it must have only one spelling.
-            return Failure::invalid("room_id", "must not be percent-encoded").into_response().map(Body::new);
+            return Failure::invalid("room_id", "must not be percent-encoded")
+                .into_response()
+                .map(Body::new);
         }
         let is_secure = self.guard.is_secure(client, request.headers());
         let token = rooms::token(&request, room, is_secure);
-        let participant =
-            token.as_ref().and_then(|token| self.rest.rooms().find_by_token(room, &token.secret));
+        let participant = token
+            .as_ref()
+            .and_then(|token| self.rest.rooms().find_by_token(room, &token.secret));
         if let Some(token) = token {
             request.extensions_mut().insert(token);
         }
-        let attempt = match rooms::is_join(&request).then(|| self.auth.begin_room_attempt(client.address)) {
-            Some(Err(rejection)) => return self.reject_call(&rejection, client.address),
-            attempt => attempt.and_then(Result::ok),
-        };
+        let attempt =
+            match rooms::is_join(&request).then(|| self.auth.begin_room_attempt(client.address)) {
+                Some(Err(rejection)) => return self.reject_call(&rejection, client.address),
+                attempt => attempt.and_then(Result::ok),
+            };
         let is_logged_in = request.headers().contains_key(header::AUTHORIZATION)
             || matches!(self.session(&request, client), Some(Ok(_)));
         let mut response = match participant.filter(|_| !is_logged_in) {
-            Some(participant) => self.call_in_room(request, &participant, client, connection).await,
+            Some(participant) => {
+                self.call_in_room(request, &participant, client, connection)
+                    .await
+            }
             None => self.api(request, client, connection).await,
         };
         if let Some(attempt) = attempt {
@@ -350,11 +415,18 @@ impl HttpService {
             let is_wrong = response.status() == StatusCode::NOT_FOUND;
             self.auth.finish_attempt::<()>(
                 attempt,
-                &Err(if is_wrong { Rejection::BadCredentials } else { Rejection::Busy }),
+                &Err(if is_wrong {
+                    Rejection::BadCredentials
+                } else {
+                    Rejection::Busy
+                }),
             );
         }
         if let Some(RoomToken { secret, .. }) = response.extensions_mut().remove() {
-            response.headers_mut().append(header::SET_COOKIE, cookie::set_room(room, &secret, is_secure));
+            response.headers_mut().append(
+                header::SET_COOKIE,
+                cookie::set_room(room, &secret, is_secure),
+            );
         }
         response
     }
@@ -382,7 +454,10 @@ impl HttpService {
         let client_info = UnauthenticatedClient(describe_client(client.address, request.headers()));
         request.extensions_mut().insert(client_info);
         self.rest
-            .handle(request.map(larder_api_common::incoming), Err(AuthError::Unknown))
+            .handle(
+                request.map(larder_api_common::incoming),
+                Err(AuthError::Unknown),
+            )
             .await
             .map(Body::new)
     }
@@ -390,8 +465,10 @@ impl HttpService {
     /// Returns the problem document for a call that is rejected before it reaches the API.
     fn reject_call(&self, rejection: &Rejection, address: IpAddr) -> Response {
         self.record_rejection(rejection, address);
-        let failure =
-            Failure::from_auth_error(device_token::rejection(rejection), AcceptedCredentials::Either);
+        let failure = Failure::from_auth_error(
+            device_token::rejection(rejection),
+            AcceptedCredentials::Either,
+        );
         failure.into_response().map(Body::new)
     }
 
@@ -424,7 +501,10 @@ impl HttpService {
         let is_secure = self.guard.is_secure(client, headers);
         let auth_result = match caller {
             Ok(caller) => {
-                let caller = Caller { client: Some(describe_client(client.address, headers)), ..caller };
+                let caller = Caller {
+                    client: Some(describe_client(client.address, headers)),
+                    ..caller
+                };
                 let rate_check = match self.admit(&caller, headers, client.address, connection) {
                     Ok(()) if carries_files(request.uri().path()) => {
                         self.rate_limiter.throttle_user_files(&caller.user).await
@@ -433,7 +513,11 @@ impl HttpService {
                 };
                 rate_check.map(|()| caller)
             }
-            Err(rejection) => Err(self.rate_limiter.count_anonymous(client).err().unwrap_or(rejection)),
+            Err(rejection) => Err(self
+                .rate_limiter
+                .count_anonymous(client)
+                .err()
+                .unwrap_or(rejection)),
         };
         if let Ok(caller) = &auth_result {
             connection.access.depend_on_caller(caller);
@@ -480,8 +564,16 @@ impl HttpService {
         let response = match rate_check {
             Err(rejection) if is_api => self.reject_call(&rejection, client.address),
             Err(rejection) => self.reject(&rejection, client.address),
-            Ok(()) if is_api => self.shares.call_api(&self.rest, request, link, client, connection).await,
-            Ok(()) => self.shares.response(request, link, client, connection).await,
+            Ok(()) if is_api => {
+                self.shares
+                    .call_api(&self.rest, request, link, client, connection)
+                    .await
+            }
+            Ok(()) => {
+                self.shares
+                    .response(request, link, client, connection)
+                    .await
+            }
         };
         if is_pausable_download(&response) {
             connection.allow_pause(Some(PauseKind::Guest));
@@ -501,13 +593,17 @@ impl HttpService {
         let caller = match caller {
             Ok(caller) => caller,
             Err(rejection) => {
-                let delayed =
-                    connection.idle_during(self.rate_limiter.throttle_anonymous_files(client)).await;
+                let delayed = connection
+                    .idle_during(self.rate_limiter.throttle_anonymous_files(client))
+                    .await;
                 return Err(delayed.err().unwrap_or(rejection));
             }
         };
         self.admit(&caller, headers, client.address, connection)?;
-        self.rate_limiter.throttle_user_files(&caller.user).await.map(|()| caller)
+        self.rate_limiter
+            .throttle_user_files(&caller.user)
+            .await
+            .map(|()| caller)
     }
 
     /// Charges the connection's traffic to the caller, and records the use of the caller's credentials.
@@ -526,7 +622,10 @@ impl HttpService {
         // its own event.
         let has_credentials = headers.contains_key(header::AUTHORIZATION);
         // Built lazily, because most requests do not record an event.
-        let with_client = || Caller { client: Some(describe_client(address, headers)), ..caller.clone() };
+        let with_client = || Caller {
+            client: Some(describe_client(address, headers)),
+            ..caller.clone()
+        };
         if has_credentials && connection.is_password_event_due(Some(address)) {
             self.auth.events().record_use(&with_client());
         }
@@ -546,7 +645,12 @@ impl HttpService {
         // The request names a time that cannot be shown, such as `home@1999-01-01`.
         if error.kind() == ErrorKind::Invalid {
             let reason = axum::Extension(larder_dav::Reason(error.message().to_owned()));
-            return (StatusCode::BAD_REQUEST, reason, format!("{}\n", error.message())).into_response();
+            return (
+                StatusCode::BAD_REQUEST,
+                reason,
+                format!("{}\n", error.message()),
+            )
+                .into_response();
         }
         tracing::error!(%address, %error, "permission check failed");
         self.reject(&Rejection::Busy, address)
@@ -557,7 +661,9 @@ impl HttpService {
         if matches!(rejection, Rejection::RateLimited(_)) {
             return;
         }
-        self.counters.unauthorized_requests.fetch_add(1, Ordering::Relaxed);
+        self.counters
+            .unauthorized_requests
+            .fetch_add(1, Ordering::Relaxed);
         if let Rejection::TooManyAttempts(wait_s) = rejection {
             self.auth.events().log_rate_limited(address, *wait_s);
         }

@@ -177,7 +177,12 @@ struct StallTimer {
 
 impl StallTimer {
     fn new(timeout: Duration) -> Self {
-        Self { timer: Box::pin(tokio::time::sleep(timeout)), timeout, running: false, pause: None }
+        Self {
+            timer: Box::pin(tokio::time::sleep(timeout)),
+            timeout,
+            running: false,
+            pause: None,
+        }
     }
 
     /// Stops the timer, because the peer has made progress or is not expected to.
@@ -187,7 +192,11 @@ impl StallTimer {
     }
 
     /// Waits for the peer. Returns an error after the timeout, unless `account` allows a pause.
-    fn poll<T>(&mut self, account: &ConnectionAccount, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+    fn poll<T>(
+        &mut self,
+        account: &ConnectionAccount,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
         if !self.running {
             self.running = true;
             self.timer.as_mut().reset(Instant::now() + self.timeout);
@@ -227,7 +236,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
             this.read_stall.stop();
             return Poll::Pending;
         };
-        let allowed = if inside_body { allowed } else { buffer.remaining() };
+        let allowed = if inside_body {
+            allowed
+        } else {
+            buffer.remaining()
+        };
         let before = buffer.filled().len();
         let polled = if allowed >= buffer.remaining() {
             Pin::new(&mut this.inner).poll_read(context, buffer)
@@ -254,10 +267,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
             this.progress_bytes = 0;
         }
         this.up.record_transferred(read_bytes);
-        this.socket.counters.received_bytes.fetch_add(read_bytes as u64, Ordering::Relaxed);
+        this.socket
+            .counters
+            .received_bytes
+            .fetch_add(read_bytes as u64, Ordering::Relaxed);
         if let Some(framing) = &mut this.framing {
             let fed = framing.feed(&buffer.filled()[before..]);
-            this.socket.receiving.store(framing.is_inside_body(), Ordering::Relaxed);
+            this.socket
+                .receiving
+                .store(framing.is_inside_body(), Ordering::Relaxed);
             if let Err(valid_bytes) = fed {
                 buffer.set_filled(before + valid_bytes);
                 put_poison(this.poison.insert(POISON), buffer);
@@ -280,13 +298,18 @@ impl<S: AsyncWrite + Unpin> LimitedStream<S> {
         polled: Poll<io::Result<usize>>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        self.socket.writing.store(polled.is_pending(), Ordering::Relaxed);
+        self.socket
+            .writing
+            .store(polled.is_pending(), Ordering::Relaxed);
         match polled {
             Poll::Pending => self.write_stall.poll(&self.account, context),
             Poll::Ready(Ok(bytes)) => {
                 self.write_stall.stop();
                 self.down.record_transferred(bytes);
-                self.socket.counters.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+                self.socket
+                    .counters
+                    .sent_bytes
+                    .fetch_add(bytes as u64, Ordering::Relaxed);
                 Poll::Ready(Ok(bytes))
             }
             failed => failed,
@@ -311,8 +334,14 @@ impl<S: AsyncRead + Unpin> LimitedStream<S> {
     /// Returns a scratch buffer, and starts both timers for [`LimitedStream::poll_linger`]. The stall timers
     /// can be reused because nothing else is read or written at this point.
     fn start_linger(&mut self) -> Box<[u8]> {
-        self.read_stall.timer.as_mut().reset(Instant::now() + LINGER_IDLE_TIMEOUT);
-        self.write_stall.timer.as_mut().reset(Instant::now() + LINGER_TIMEOUT);
+        self.read_stall
+            .timer
+            .as_mut()
+            .reset(Instant::now() + LINGER_IDLE_TIMEOUT);
+        self.write_stall
+            .timer
+            .as_mut()
+            .reset(Instant::now() + LINGER_TIMEOUT);
         vec![0; LINGER_BUFFER_BYTES].into()
     }
 
@@ -320,18 +349,28 @@ impl<S: AsyncRead + Unpin> LimitedStream<S> {
     /// [`LINGER_TIMEOUT`] has passed.
     fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while self.write_stall.timer.as_mut().poll(context).is_pending() {
-            let (CloseStep::DrainingBody(scratch) | CloseStep::DrainingRest(scratch)) = &mut self.close_step
+            let (CloseStep::DrainingBody(scratch) | CloseStep::DrainingRest(scratch)) =
+                &mut self.close_step
             else {
                 break;
             };
-            let allowed = ready!(self.up.poll_allowed(context, StreamClass::Bulk, scratch.len()));
+            let allowed = ready!(
+                self.up
+                    .poll_allowed(context, StreamClass::Bulk, scratch.len())
+            );
             let mut buffer = ReadBuf::new(&mut scratch[..allowed.min(LINGER_BUFFER_BYTES)]);
             match Pin::new(&mut self.inner).poll_read(context, &mut buffer) {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                     let read_bytes = buffer.filled().len();
                     self.up.record_transferred(read_bytes);
-                    self.socket.counters.received_bytes.fetch_add(read_bytes as u64, Ordering::Relaxed);
-                    self.read_stall.timer.as_mut().reset(Instant::now() + LINGER_IDLE_TIMEOUT);
+                    self.socket
+                        .counters
+                        .received_bytes
+                        .fetch_add(read_bytes as u64, Ordering::Relaxed);
+                    self.read_stall
+                        .timer
+                        .as_mut()
+                        .reset(Instant::now() + LINGER_IDLE_TIMEOUT);
                 }
                 Poll::Ready(_) => break,
                 Poll::Pending => {
@@ -345,11 +384,19 @@ impl<S: AsyncRead + Unpin> LimitedStream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         this.update_account();
-        let allowed = ready!(this.down.poll_allowed(context, StreamClass::Bulk, bytes.len()));
-        let polled = Pin::new(&mut this.inner).poll_write(context, &bytes[..allowed.min(bytes.len())]);
+        let allowed = ready!(
+            this.down
+                .poll_allowed(context, StreamClass::Bulk, bytes.len())
+        );
+        let polled =
+            Pin::new(&mut this.inner).poll_write(context, &bytes[..allowed.min(bytes.len())]);
         this.finish_write(polled, context)
     }
 
@@ -365,7 +412,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
         let polled = if allowed >= total {
             Pin::new(&mut this.inner).poll_write_vectored(context, parts)
         } else {
-            let first = parts.iter().find(|part| !part.is_empty()).map_or(&[][..], |part| part);
+            let first = parts
+                .iter()
+                .find(|part| !part.is_empty())
+                .map_or(&[][..], |part| part);
             Pin::new(&mut this.inner).poll_write(context, &first[..allowed.min(first.len())])
         };
         this.finish_write(polled, context)
@@ -386,7 +436,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
         loop {
             match this.close_step {
                 CloseStep::Open => {
-                    let is_complete = this.framing.as_ref().is_none_or(Framing::is_between_messages);
+                    let is_complete = this
+                        .framing
+                        .as_ref()
+                        .is_none_or(Framing::is_between_messages);
                     this.close_step = if is_complete || this.poison.is_some() {
                         CloseStep::Closing
                     } else {

@@ -8,8 +8,8 @@ use std::io::Read;
 
 /// The first path segments of the app's routes, which are defined in `web/src/app.tsx`.
 pub(crate) const PAGES: [&str; 13] = [
-    "deleted", "devices", "links", "p", "phone", "photos", "projects", "recent", "rooms", "search", "server",
-    "settings", "starred",
+    "deleted", "devices", "links", "p", "phone", "photos", "projects", "recent", "rooms", "search",
+    "server", "settings", "starred",
 ];
 
 /// The built files by their paths, compressed with gzip.
@@ -47,19 +47,27 @@ pub(crate) fn asset(path: &str) -> Option<Asset> {
         "woff2" => "font/woff2",
         _ => return None,
     };
-    Some(Asset { gzip, media_type, is_immutable: path.starts_with("assets/") })
+    Some(Asset {
+        gzip,
+        media_type,
+        is_immutable: path.starts_with("assets/"),
+    })
 }
 
 /// Returns the app's HTML page. `base` is the server's base path, without a trailing slash.
 pub(crate) fn page(base: &str) -> String {
-    let (_, page) =
-        FILES.iter().find(|(path, _)| *path == "index.html").expect("the build includes index.html");
+    let (_, page) = FILES
+        .iter()
+        .find(|(path, _)| *path == "index.html")
+        .expect("the build includes index.html");
     String::from_utf8_lossy(&decompressed(page)).replace("\"./", &format!("\"{base}/"))
 }
 
 fn decompressed(gzip: &[u8]) -> Vec<u8> {
     let mut plain = Vec::new();
-    GzDecoder::new(gzip).read_to_end(&mut plain).expect("the build produces valid gzip");
+    GzDecoder::new(gzip)
+        .read_to_end(&mut plain)
+        .expect("the build produces valid gzip");
     plain
 }
 
@@ -70,8 +78,11 @@ mod tests {
     #[test]
     fn page_references_only_existing_files() {
         let page = page("/files");
-        let names: Vec<&str> =
-            page.split("\"/files/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+        let names: Vec<&str> = page
+            .split("\"/files/")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next())
+            .collect();
         assert!(names.len() > 2, "{names:?}");
         assert!(names.iter().all(|name| asset(name).is_some()), "{names:?}");
         assert!(!page.contains("\"./") && asset("index.html").is_none());

@@ -36,7 +36,11 @@ pub struct AuditLog {
 
 impl AuditLog {
     pub(crate) fn new(deps: &SharedDeps) -> Arc<Self> {
-        Arc::new(Self { records: deps.records.clone(), home: deps.home.clone(), access: deps.access.clone() })
+        Arc::new(Self {
+            records: deps.records.clone(),
+            home: deps.home.clone(),
+            access: deps.access.clone(),
+        })
     }
 
     /// Returns the operations that write an audit event. The caller adds them to its own commit in `home`.
@@ -52,7 +56,10 @@ impl AuditLog {
     pub fn record_purge(&self, caller: &Caller, project: &ProjectHandle) {
         let mut changes = RecordChanges::default();
         let event = caller.audit_event("history-purged", &project.id);
-        changes.audit(AuditEvent { project: Some(project.number), ..event });
+        changes.audit(AuditEvent {
+            project: Some(project.number),
+            ..event
+        });
         if let Err(error) = self.records.commit(changes) {
             tracing::warn!(%error, "cannot record a purge in the audit log");
         }
@@ -69,30 +76,51 @@ impl AuditLog {
     fn try_record_settings(&self, values: &BTreeMap<&'static str, String>) -> Result<()> {
         let catalog = self.records.catalog();
         let table = RawTable::Settings;
-        let stored = catalog.record(table, settings::STARTUP_SETTINGS)?.unwrap_or_default();
+        let stored = catalog
+            .record(table, settings::STARTUP_SETTINGS)?
+            .unwrap_or_default();
         // The record is empty before the first start.
-        let old_digests: BTreeMap<String, String> = serde_json::from_slice(&stored).unwrap_or_default();
+        let old_digests: BTreeMap<String, String> =
+            serde_json::from_slice(&stored).unwrap_or_default();
         let digest = |value: &String| hex::encode(&blake3::hash(value.as_bytes()).as_bytes()[..8]);
-        let new_digests: BTreeMap<String, String> =
-            values.iter().map(|(name, value)| ((*name).to_owned(), digest(value))).collect();
+        let new_digests: BTreeMap<String, String> = values
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), digest(value)))
+            .collect();
         if new_digests == old_digests {
             return Ok(());
         }
         // A setting that is new in this release does not count as changed.
-        let has_changed =
-            |name: &&str| old_digests.get(*name).is_some_and(|old| new_digests.get(*name) != Some(old));
+        let has_changed = |name: &&str| {
+            old_digests
+                .get(*name)
+                .is_some_and(|old| new_digests.get(*name) != Some(old))
+        };
         let changed: Vec<&'static str> = values.keys().copied().filter(has_changed).collect();
         let mut changes = RecordChanges::default();
         if !changed.is_empty() {
             let event = Caller::operator("").audit_event("settings-changed", SERVER);
-            changes.audit(AuditEvent { settings: changed, ..event });
+            changes.audit(AuditEvent {
+                settings: changed,
+                ..event
+            });
         }
         let (preconditions, mut ops) = self.records.commit_parts(changes);
         let value = Some(json!(new_digests).to_string().into_bytes());
-        ops.push(Op::SetRecord { table, key: settings::STARTUP_SETTINGS.to_vec(), value });
+        ops.push(Op::SetRecord {
+            table,
+            key: settings::STARTUP_SETTINGS.to_vec(),
+            value,
+        });
         let at = self.home.now();
         catalog
-            .commit(Commit { at, op_id: None, preconditions, ops, durability: Durability::Power })
+            .commit(Commit {
+                at,
+                op_id: None,
+                preconditions,
+                ops,
+                durability: Durability::Power,
+            })
             .map(drop)
     }
 
@@ -108,7 +136,11 @@ impl AuditLog {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<AuditEntry>> {
-        let AuditFilter { project, actor, since } = filter;
+        let AuditFilter {
+            project,
+            actor,
+            since,
+        } = filter;
         match *project {
             Some(project) => authorize(
                 caller,
@@ -120,7 +152,10 @@ impl AuditLog {
         }
         let (index, range) = match (actor, *project) {
             (Some(actor), _) => (Some(AuditEntry::BY_ACTOR), AuditEntry::actor_prefix(actor)),
-            (None, Some(project)) => (Some(AuditEntry::BY_PROJECT), AuditEntry::project_prefix(project)),
+            (None, Some(project)) => (
+                Some(AuditEntry::BY_PROJECT),
+                AuditEntry::project_prefix(project),
+            ),
             (None, None) => (None, Vec::new()),
         };
         let range = RecordRange::StartsWith(range);
@@ -131,7 +166,8 @@ impl AuditLog {
             }
             page.items.retain(|entry| entry.at >= *since);
         }
-        page.items.retain(|entry| project.is_none() || entry.project == *project);
+        page.items
+            .retain(|entry| project.is_none() || entry.project == *project);
         // A record that aggregates several events is keyed by the end of the hour that it covers, so sort by
         // the actual time.
         page.items.sort_by_key(|entry| Reverse(entry.at));
@@ -143,9 +179,14 @@ impl AuditLog {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn login_addresses(&self, user: &str) -> Result<Vec<IpAddr>> {
-        let range = RecordRange::StartsWith(AuditEntry::actor_prefix(&self.records.user_name(user)?));
-        let page: RecordPage<AuditEntry> =
-            self.records.list(Some(AuditEntry::BY_ACTOR), range, None, MAX_RECORDS_PER_PAGE)?;
+        let range =
+            RecordRange::StartsWith(AuditEntry::actor_prefix(&self.records.user_name(user)?));
+        let page: RecordPage<AuditEntry> = self.records.list(
+            Some(AuditEntry::BY_ACTOR),
+            range,
+            None,
+            MAX_RECORDS_PER_PAGE,
+        )?;
         Ok(page.items.iter().filter_map(login_address).collect())
     }
 
@@ -155,8 +196,10 @@ impl AuditLog {
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn recent_logins(&self, max_events: usize) -> Result<Vec<(String, IpAddr)>> {
         let mut logins = Vec::new();
-        for entry in
-            self.records.scan::<AuditEntry>(None, RecordRange::All, MAX_RECORDS_PER_PAGE).take(max_events)
+        for entry in self
+            .records
+            .scan::<AuditEntry>(None, RecordRange::All, MAX_RECORDS_PER_PAGE)
+            .take(max_events)
         {
             let entry = entry?.record;
             if let Some(address) = login_address(&entry) {
@@ -172,7 +215,10 @@ impl AuditLog {
     /// `Unavailable` if the work of this thread is canceled; `Corrupt` for a damaged record; catalog errors.
     pub fn event_counts(&self, since: Timestamp) -> Result<BTreeMap<String, u64>> {
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-        for entry in self.records.scan::<AuditEntry>(None, RecordRange::All, MAX_RECORDS_PER_PAGE) {
+        for entry in self
+            .records
+            .scan::<AuditEntry>(None, RecordRange::All, MAX_RECORDS_PER_PAGE)
+        {
             stop::check()?;
             let entry = entry?.record;
             if entry.is_before(since) {
@@ -188,5 +234,7 @@ impl AuditLog {
 
 /// Returns the client's address if the event is a successful login.
 fn login_address(entry: &AuditEntry) -> Option<IpAddr> {
-    entry.address.filter(|_| matches!(entry.event.as_str(), "logged-in" | "password-used"))
+    entry
+        .address
+        .filter(|_| matches!(entry.event.as_str(), "logged-in" | "password-used"))
 }

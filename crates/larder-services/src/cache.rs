@@ -63,20 +63,29 @@ mod tests {
                 reads.set(reads.get() + 1);
                 Ok(Some(reads.get()))
             };
-            cache.get_or_read(&7_u8, version, read).expect("nothing fails")
+            cache
+                .get_or_read(&7_u8, version, read)
+                .expect("nothing fails")
         };
-        assert_eq!([find(0), find(0), find(1), find(1)], [Some(1), Some(1), Some(2), Some(2)]);
+        assert_eq!(
+            [find(0), find(0), find(1), find(1)],
+            [Some(1), Some(1), Some(2), Some(2)]
+        );
     }
 
     #[test]
     fn misses_are_not_cached_and_size_is_bounded() {
         let cache: Cache<u32, u32> = Cache::default();
         for key in 0..2 * MAX_ENTRIES as u32 {
-            cache.get_or_read(&key, 0, |_| Ok(None)).expect("nothing fails");
+            cache
+                .get_or_read(&key, 0, |_| Ok(None))
+                .expect("nothing fails");
         }
         assert!(cache.0.lock().is_empty());
         for key in 0..2 * MAX_ENTRIES as u32 {
-            cache.get_or_read(&key, 0, |key| Ok(Some(*key))).expect("nothing fails");
+            cache
+                .get_or_read(&key, 0, |key| Ok(Some(*key)))
+                .expect("nothing fails");
         }
         assert!(cache.0.lock().len() <= MAX_ENTRIES);
     }

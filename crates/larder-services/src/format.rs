@@ -27,7 +27,8 @@ pub(crate) fn initialize(records: &Records) -> Result<()> {
     // Without this check, the server would find no accounts and create a new admin.
     for table in [RawTable::Users, RawTable::Devices] {
         if !records.catalog().records_page(table, None, 1)?.is_empty() {
-            let message = "this drive stores its users in an old format that is no longer supported";
+            let message =
+                "this drive stores its users in an old format that is no longer supported";
             let hint = "open it with the build that created it, and copy its files to a new drive";
             return Err(Error::unsupported(message).with_hint(hint));
         }

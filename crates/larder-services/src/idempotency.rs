@@ -69,11 +69,17 @@ pub struct StepIds([u8; 16]);
 impl StepIds {
     /// Returns the ID of the commit at the given position in the request.
     pub fn id(self, step: u64) -> OpId {
-        let mut hasher = blake3::Hasher::new_derive_key("larder 2026 commits of repeatable requests");
+        let mut hasher =
+            blake3::Hasher::new_derive_key("larder 2026 commits of repeatable requests");
         hasher.update(&self.0);
         hasher.update(&step.to_le_bytes());
         let hash = hasher.finalize();
-        OpId(u128::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash is longer than an id")))
+        OpId(u128::from_le_bytes(
+            *hash
+                .as_bytes()
+                .first_chunk()
+                .expect("a hash is longer than an id"),
+        ))
     }
 }
 
@@ -112,7 +118,12 @@ impl Stored for StoredResponse {
 impl IdempotentRequest {
     /// Derives the keys for a request with this identity and body.
     pub fn new(identity: RequestIdentity<'_>, body: &[u8]) -> Self {
-        let RequestIdentity { user, method, path, key } = identity;
+        let RequestIdentity {
+            user,
+            method,
+            path,
+            key,
+        } = identity;
         // Each key depends on the full request identity, and no key reveals another.
         let derive = |context: &str| {
             let mut hasher = blake3::Hasher::new_derive_key(context);
@@ -124,8 +135,11 @@ impl IdempotentRequest {
         };
         Self {
             record_key: derive("larder 2026 names of repeatable requests").to_vec(),
-            body_hash: blake3::keyed_hash(&derive("larder 2026 bodies of repeatable requests"), body)
-                .to_string(),
+            body_hash: blake3::keyed_hash(
+                &derive("larder 2026 bodies of repeatable requests"),
+                body,
+            )
+            .to_string(),
             cipher: DeterministicCipher::new(&derive("larder 2026 answers to repeatable requests")),
         }
     }
@@ -157,8 +171,9 @@ impl IdempotencyStore {
     /// `Corrupt` for a damaged record; catalog and disk errors.
     pub fn prior_response(&self, request: &IdempotentRequest) -> Result<PriorResponse> {
         let now = self.home.retention().accepted_now();
-        let Some(Versioned { record, .. }) =
-            self.find_record(request)?.filter(|stored| now < stored.record.expires_at)
+        let Some(Versioned { record, .. }) = self
+            .find_record(request)?
+            .filter(|stored| now < stored.record.expires_at)
         else {
             return Ok(PriorResponse::New);
         };
@@ -187,12 +202,17 @@ impl IdempotencyStore {
         let precondition = match self.find_record(request)? {
             None => Precondition::Absent,
             Some(stored) if self.home.retention().accepted_now() < stored.record.expires_at => {
-                return Err(Error::conflict("a concurrent request with the same key has already completed"));
+                return Err(Error::conflict(
+                    "a concurrent request with the same key has already completed",
+                ));
             }
             // The record has expired but has not been swept yet.
             Some(stored) => Precondition::Version(stored.version),
         };
-        changes.put(&self.new_record(request, request.cipher.encrypt("", response)), precondition);
+        changes.put(
+            &self.new_record(request, request.cipher.encrypt("", response)),
+            precondition,
+        );
         Ok(())
     }
 
@@ -210,21 +230,30 @@ impl IdempotencyStore {
     pub fn begin_steps(&self, request: &IdempotentRequest) -> Result<MultiStepRequest> {
         retry(|| {
             let stored = self.find_record(request)?;
-            let precondition =
-                stored.as_ref().map_or(Precondition::Absent, |stored| Precondition::Version(stored.version));
+            let precondition = stored.as_ref().map_or(Precondition::Absent, |stored| {
+                Precondition::Version(stored.version)
+            });
             let now = self.home.retention().accepted_now();
-            if let Some(Versioned { record, .. }) = stored.filter(|stored| now < stored.record.expires_at) {
+            if let Some(Versioned { record, .. }) =
+                stored.filter(|stored| now < stored.record.expires_at)
+            {
                 let decrypted = request.cipher.decrypt(SEED_CONTEXT, &record.response);
                 let decrypted = decrypted.filter(|_| record.body_hash == request.body_hash);
                 return match decrypted.and_then(|seed| seed.try_into().ok()) {
                     Some(seed) => Ok(MultiStepRequest::InProgress(StepIds(seed))),
-                    None => self.prior_response(request).map(MultiStepRequest::Completed),
+                    None => self
+                        .prior_response(request)
+                        .map(MultiStepRequest::Completed),
                 };
             }
             let mut seed = [0; 16];
             (self.random)(&mut seed);
             // The request's first commit also makes the seed durable.
-            self.store_record(request, request.cipher.encrypt(SEED_CONTEXT, &seed), precondition)?;
+            self.store_record(
+                request,
+                request.cipher.encrypt(SEED_CONTEXT, &seed),
+                precondition,
+            )?;
             Ok(MultiStepRequest::InProgress(StepIds(seed)))
         })
     }
@@ -236,7 +265,11 @@ impl IdempotencyStore {
     /// `NoSpace` for a full disk; catalog errors. A retry then still recognizes the completed commits, but
     /// the response is lost.
     pub fn finish_steps(&self, request: &IdempotentRequest, response: &[u8]) -> Result<()> {
-        self.store_record(request, request.cipher.encrypt("", response), Precondition::Any)
+        self.store_record(
+            request,
+            request.cipher.encrypt("", response),
+            Precondition::Any,
+        )
     }
 
     fn store_record(
@@ -261,7 +294,10 @@ impl IdempotencyStore {
     }
 
     /// Returns the record for a request, even if it has expired.
-    fn find_record(&self, request: &IdempotentRequest) -> Result<Option<Versioned<StoredResponse>>> {
+    fn find_record(
+        &self,
+        request: &IdempotentRequest,
+    ) -> Result<Option<Versioned<StoredResponse>>> {
         self.records.find_in(None, &request.record_key)
     }
 }
@@ -274,7 +310,12 @@ mod tests {
     fn body_hash_depends_on_the_idempotency_key() {
         let request = |key, body: &[u8]| {
             IdempotentRequest::new(
-                RequestIdentity { user: "ann", method: "POST", path: "/api/users", key },
+                RequestIdentity {
+                    user: "ann",
+                    method: "POST",
+                    path: "/api/users",
+                    key,
+                },
                 body,
             )
         };

@@ -63,7 +63,8 @@ pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, aut
 pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD};
 pub use audit::{AuditFilter, AuditLog};
 pub use callers::{
-    ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, OPERATOR, RECENT_LOGIN_WINDOW, SERVER,
+    ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, OPERATOR, RECENT_LOGIN_WINDOW,
+    SERVER,
 };
 pub use drives::{Drives, id_offset};
 pub use hosts::{CacheLink, Caches, HostConnection, HostDevices, HostInfo};
@@ -73,7 +74,8 @@ pub use idempotency::{
 pub use invites::{AcceptedInvite, Invites, SignUp};
 pub use larder_rest_proto::{
     AccountState, NewInvite, NewMember, NewProject, NewShare, NewUser, ProjectChange, ProjectSplit,
-    Resolution, RunOutcome, Scopes, ServerRole, ServerTask, ShareKind, ShareUpdate, TokenKind, UserChange,
+    Resolution, RunOutcome, Scopes, ServerRole, ServerTask, ShareKind, ShareUpdate, TokenKind,
+    UserChange,
 };
 pub use logins::{
     LoginLink, Logins, MAX_PREFERENCES_BYTES, NewPasskey, SessionInfo, TotpSecret, VerifiedIdentity,
@@ -82,11 +84,11 @@ pub use members::{ChangedMember, Members};
 pub use passwords::{MAX_PASSWORD_BYTES, generate_password};
 pub use projects::{ProjectInfo, Projects};
 pub use records::{
-    Account, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerRetention, GuardRecord, InviteRecord,
-    LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, MemberRecord, Passkey, Precondition,
-    Prepared, ProjectRecord, RecordChanges, RecordPage, Records, RequestClient, Schedule, ScheduledRun,
-    ScheduledTask, SecondFactor, ShareLink, Stored, Token, Transfer, UnknownFields, Upload, UploadState,
-    UploadedFile, Versioned, looks_like_token,
+    Account, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerRetention, GuardRecord,
+    InviteRecord, LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, MemberRecord,
+    Passkey, Precondition, Prepared, ProjectRecord, RecordChanges, RecordPage, Records,
+    RequestClient, Schedule, ScheduledRun, ScheduledTask, SecondFactor, ShareLink, Stored, Token,
+    Transfer, UnknownFields, Upload, UploadState, UploadedFile, Versioned, looks_like_token,
 };
 pub use schedules::{ClaimedRun, RunClaim, RunReport, ScheduleSpec, Schedules};
 pub use shares::{ShareLinks, ShareTarget, unknown_link};
@@ -96,8 +98,8 @@ pub use transfers::{
     NewTransfer, TransferFilter, TransferNotification, TransferReport, TransferStatus, Transfers,
 };
 pub use uploads::{
-    NumberedPart, PartLayout, PartWriter, UploadDestination, UploadSettings, UploadSpec, UploadStatus,
-    Uploads,
+    NumberedPart, PartLayout, PartWriter, UploadDestination, UploadSettings, UploadSpec,
+    UploadStatus, Uploads,
 };
 
 use jiff::tz::TimeZone;
@@ -179,8 +181,23 @@ impl SharedDeps {
         drives.track_documents(ProjectNumber::HOME, &deps.home);
         let recent_views = access::RecentViews::new(deps.clock.clone(), settings.time_zone.clone());
         let access = Access::new(&records, &callers, &drives, recent_views);
-        let ServicesDeps { home, clock, random, .. } = deps;
-        Ok(Self { records, home, clock, random, secrets_key, callers, hosts, drives, access })
+        let ServicesDeps {
+            home,
+            clock,
+            random,
+            ..
+        } = deps;
+        Ok(Self {
+            records,
+            home,
+            clock,
+            random,
+            secrets_key,
+            callers,
+            hosts,
+            drives,
+            access,
+        })
     }
 }
 
@@ -236,8 +253,21 @@ impl Services {
         let accounts = Accounts::new(&deps, &tokens, &members, &projects);
         let invites = Invites::new(&deps, &members, &accounts, &projects);
         let logins = Logins::new(&deps, &accounts, &projects);
-        let SharedDeps { records, home, secrets_key, callers, hosts, drives, access, .. } = deps;
-        let ServicesSettings { public_url, oidc_provider_name, .. } = settings;
+        let SharedDeps {
+            records,
+            home,
+            secrets_key,
+            callers,
+            hosts,
+            drives,
+            access,
+            ..
+        } = deps;
+        let ServicesSettings {
+            public_url,
+            oidc_provider_name,
+            ..
+        } = settings;
         let services = Arc::new(Self {
             records,
             store,
@@ -264,7 +294,9 @@ impl Services {
             split_locks: KeyedLocks::default(),
         });
         services.drives.reload_settings(ProjectNumber::HOME)?;
-        services.hosts.attach_drive(ProjectNumber::HOME, &services.home)?;
+        services
+            .hosts
+            .attach_drive(ProjectNumber::HOME, &services.home)?;
         if let Err(error) = services.finish_user_removals() {
             // The next sweep will retry. A damaged project must not prevent the server from starting.
             tracing::warn!(%error, "cannot finish removing a user");

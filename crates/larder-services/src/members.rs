@@ -8,8 +8,8 @@ use crate::access::{Access, ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::drives::Drives;
 use crate::records::{
-    Account, AuditEvent, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges, RecordPage,
-    Records, UnknownFields, Versioned, project_range,
+    Account, AuditEvent, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges,
+    RecordPage, Records, UnknownFields, Versioned, project_range,
 };
 use crate::shares::ShareLinks;
 use crate::tokens::Tokens;
@@ -76,7 +76,8 @@ impl Members {
     ) -> Result<RecordPage<MemberRecord>> {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Describe)?;
-        self.records.list(None, project_range(found.number), after, limit)
+        self.records
+            .list(None, project_range(found.number), after, limit)
     }
 
     /// Prepares a commit that adds a member, or changes the role of an existing member.
@@ -107,12 +108,18 @@ impl Members {
     ) -> Result<MemberRecord> {
         let member = retry(|| {
             let prepared = self.set(caller, project, new_member.clone())?;
-            let existing = self.records.member(prepared.value.project, &prepared.value.user)?;
-            existing.ok_or_else(|| Error::not_found(format!("{} is not a member", new_member.user)))?;
+            let existing = self
+                .records
+                .member(prepared.value.project, &prepared.value.user)?;
+            existing
+                .ok_or_else(|| Error::not_found(format!("{} is not a member", new_member.user)))?;
             prepared.commit()
         })?;
         if member.role == Role::Viewer {
-            self.drives.open(member.project)?.locks().release_all_for_user(&member.user)?;
+            self.drives
+                .open(member.project)?
+                .locks()
+                .release_all_for_user(&member.user)?;
         }
         Ok(member)
     }
@@ -146,19 +153,25 @@ impl Members {
         let account = self.records.user(&user)?;
         let is_member = self.records.member(found.number, &user)?.is_some();
         if precondition == Precondition::Absent && is_member {
-            return Err(
-                Error::exists(format!("{user} is already a member")).with_code(ErrorCode::AlreadyMember)
-            );
+            return Err(Error::exists(format!("{user} is already a member"))
+                .with_code(ErrorCode::AlreadyMember));
         }
         if !is_member {
             self.access.check_can_add_without_invite(caller, &user)?;
         }
-        let Versioned { version, record: mut project } = self.records.project(found.number)?;
+        let Versioned {
+            version,
+            record: mut project,
+        } = self.records.project(found.number)?;
         let mut changes = RecordChanges::default();
         let value = self.upsert(&mut changes, &mut project, &account, role)?;
         changes.put(&project, Precondition::Version(version));
         changes.audit(member_event(&project, caller, "member-set", &user));
-        Ok(Prepared { value, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Removes a member from an active or deleted project, along with their locks, share links, uploads and
@@ -179,7 +192,11 @@ impl Members {
             caller,
             found.number,
             found.role,
-            if is_self { ProjectAction::Describe } else { ProjectAction::Manage },
+            if is_self {
+                ProjectAction::Describe
+            } else {
+                ProjectAction::Manage
+            },
         )?;
         if is_self {
             caller.require_password_login()?;
@@ -192,7 +209,10 @@ impl Members {
                 // The user is being deleted, which also removes this membership.
                 return Ok(());
             }
-            let Versioned { version, record: mut project } = self.records.project(found.number)?;
+            let Versioned {
+                version,
+                record: mut project,
+            } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
             change_role(&mut changes, &mut project, &existing, None)?;
             // Remove the share links before committing the member's removal. In the opposite order, a crash
@@ -220,17 +240,23 @@ impl Members {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         if found.number == ProjectNumber::HOME {
-            return Err(Error::denied("`home` belongs to the server: add an owner instead"));
+            return Err(Error::denied(
+                "`home` belongs to the server: add an owner instead",
+            ));
         }
         let new_owner = self.records.user_name(new_owner)?;
         let new_owner = new_owner.as_str();
         if self.records.member(found.number, new_owner)?.is_none() {
-            self.access.check_can_add_without_invite(caller, new_owner)?;
+            self.access
+                .check_can_add_without_invite(caller, new_owner)?;
         }
         let changes_payer = caller.user == new_owner || caller.is_admin();
         retry(|| {
             let account = self.records.user(new_owner)?;
-            let Versioned { version, record: mut project } = self.records.project(found.number)?;
+            let Versioned {
+                version,
+                record: mut project,
+            } = self.records.project(found.number)?;
             if changes_payer && project.payer.as_deref() != Some(new_owner) {
                 self.check_payer_quota(&account.record, found.number)?;
             }
@@ -240,22 +266,36 @@ impl Members {
                 project.payer = Some(new_owner.to_owned());
                 let caller_member = self.records.member(found.number, &caller.user)?;
                 let caller_member = caller_member.filter(|caller_member| {
-                    caller_member.record.role == Role::Owner && caller_member.record.user != new_owner
+                    caller_member.record.role == Role::Owner
+                        && caller_member.record.user != new_owner
                 });
                 if let Some(caller_member) = caller_member {
-                    change_role(&mut changes, &mut project, &caller_member, Some(Role::Editor))?;
+                    change_role(
+                        &mut changes,
+                        &mut project,
+                        &caller_member,
+                        Some(Role::Editor),
+                    )?;
                 }
             }
             changes.put(&project, Precondition::Version(version));
-            let event = if changes_payer { "project-transferred" } else { "member-set" };
+            let event = if changes_payer {
+                "project-transferred"
+            } else {
+                "member-set"
+            };
             changes.audit(member_event(&project, caller, event, new_owner));
             self.records.commit(changes)
         })
     }
 
     fn check_payer_quota(&self, account: &Account, project: ProjectNumber) -> Result<()> {
-        let Account { name, quota_bytes, .. } = account;
-        if quota_bytes.map_or(Ok(true), |quota_bytes| self.drives.fits_quota(name, quota_bytes, project))? {
+        let Account {
+            name, quota_bytes, ..
+        } = account;
+        if quota_bytes.map_or(Ok(true), |quota_bytes| {
+            self.drives.fits_quota(name, quota_bytes, project)
+        })? {
             return Ok(());
         }
         // Omit the numbers, which would reveal the user's usage in other projects.
@@ -280,7 +320,10 @@ impl Members {
         changes.put(&account.record, Precondition::Version(account.version));
         if let Some(existing) = self.records.member(project.number, user)? {
             change_role(changes, project, &existing, Some(role))?;
-            return Ok(MemberRecord { role, ..existing.record });
+            return Ok(MemberRecord {
+                role,
+                ..existing.record
+            });
         }
         self.join(changes, project, user, role)
     }
@@ -298,10 +341,18 @@ impl Members {
         role: Role,
     ) -> Result<MemberRecord> {
         if project.members >= MAX_MEMBERS {
-            let message = format!("{} has {MAX_MEMBERS} members: remove one first", project.name);
+            let message = format!(
+                "{} has {MAX_MEMBERS} members: remove one first",
+                project.name
+            );
             return Err(Error::denied(message));
         }
-        let member = self.new_member(project, user, role, self.access.label_for_joining(user, project)?);
+        let member = self.new_member(
+            project,
+            user,
+            role,
+            self.access.label_for_joining(user, project)?,
+        );
         add(changes, project, &member);
         Ok(member)
     }
@@ -310,8 +361,16 @@ impl Members {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
-    pub(crate) fn join_home(&self, changes: &mut RecordChanges, user: &str, role: Role) -> Result<()> {
-        let Versioned { version, record: mut home } = self.records.project(ProjectNumber::HOME)?;
+    pub(crate) fn join_home(
+        &self,
+        changes: &mut RecordChanges,
+        user: &str,
+        role: Role,
+    ) -> Result<()> {
+        let Versioned {
+            version,
+            record: mut home,
+        } = self.records.project(ProjectNumber::HOME)?;
         let member = self.new_member(&home, user, role, self.access.available_label(user, &home)?);
         add(changes, &mut home, &member);
         changes.put(&home, Precondition::Version(version));
@@ -344,11 +403,22 @@ impl Members {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn changed_member(&self, change: &CatalogChange) -> Result<Option<ChangedMember>> {
-        let CatalogChange::Record { table: RecordTable::Members, key } = change else { return Ok(None) };
-        let Some((number, user)) = key.split_first_chunk() else { return Ok(None) };
+        let CatalogChange::Record {
+            table: RecordTable::Members,
+            key,
+        } = change
+        else {
+            return Ok(None);
+        };
+        let Some((number, user)) = key.split_first_chunk() else {
+            return Ok(None);
+        };
         let number = ProjectNumber(u32::from_be_bytes(*number));
         let user = String::from_utf8_lossy(user).into_owned();
-        let current = self.records.member(number, &user)?.map(|stored| stored.record);
+        let current = self
+            .records
+            .member(number, &user)?
+            .map(|stored| stored.record);
         Ok(Some(ChangedMember { user, current }))
     }
 
@@ -356,7 +426,11 @@ impl Members {
     ///
     /// # Errors
     /// `NotFound` for an unknown project; store errors.
-    pub(crate) fn release_locks_and_favorites(&self, project: ProjectNumber, user: &str) -> Result<()> {
+    pub(crate) fn release_locks_and_favorites(
+        &self,
+        project: ProjectNumber,
+        user: &str,
+    ) -> Result<()> {
         let drive = self.drives.open(project)?;
         drive.locks().release_all_for_user(user)?;
         drive.favorites().remove_all(user)
@@ -373,7 +447,11 @@ pub(crate) fn change_role(
     existing: &Versioned<MemberRecord>,
     role: Option<Role>,
 ) -> Result<()> {
-    let MemberRecord { user, role: old_role, .. } = &existing.record;
+    let MemberRecord {
+        user,
+        role: old_role,
+        ..
+    } = &existing.record;
     project.update_counts(Some(*old_role), role);
     if *old_role == Role::Owner && role != Some(Role::Owner) {
         // A deleted project may lose its last owner, because an admin who restores it can add a new one.
@@ -381,13 +459,20 @@ pub(crate) fn change_role(
             return Err(last_owner_error(user, &project.name));
         }
         if project.payer.as_ref() == Some(user) {
-            let message = format!("{user} pays for {}: transfer it to another owner first", project.name);
+            let message = format!(
+                "{user} pays for {}: transfer it to another owner first",
+                project.name
+            );
             return Err(Error::denied(message));
         }
     }
     match role {
         Some(role) => {
-            let changed = MemberRecord { role, has_changed_role: true, ..existing.record.clone() };
+            let changed = MemberRecord {
+                role,
+                has_changed_role: true,
+                ..existing.record.clone()
+            };
             changes.put(&changed, Precondition::Version(existing.version));
         }
         None => changes.remove(existing),
@@ -397,13 +482,23 @@ pub(crate) fn change_role(
 
 /// Returns the error for an attempt to remove or demote `user`, who is the last owner of `projects`.
 pub(crate) fn last_owner_error(user: &str, projects: &str) -> Error {
-    Error::denied(format!("{user} is the last owner of {projects}: add another one first"))
-        .with_code(ErrorCode::LastOwner)
+    Error::denied(format!(
+        "{user} is the last owner of {projects}: add another one first"
+    ))
+    .with_code(ErrorCode::LastOwner)
 }
 
 /// Returns an audit event about a member.
-fn member_event(project: &ProjectRecord, caller: &Caller, event: &'static str, user: &str) -> AuditEvent {
-    AuditEvent { project: Some(project.number), ..caller.audit_event(event, user) }
+fn member_event(
+    project: &ProjectRecord,
+    caller: &Caller,
+    event: &'static str,
+    user: &str,
+) -> AuditEvent {
+    AuditEvent {
+        project: Some(project.number),
+        ..caller.audit_event(event, user)
+    }
 }
 
 fn add(changes: &mut RecordChanges, project: &mut ProjectRecord, member: &MemberRecord) {

@@ -28,14 +28,20 @@ pub fn generate_password(random: fn(&mut [u8])) -> String {
 
 /// Returns groups of `group_len` random characters, with dashes between them.
 pub(crate) fn random_groups(random: fn(&mut [u8]), groups: usize, group_len: usize) -> String {
-    (0..groups).map(|_| random_chars(random, group_len)).collect::<Vec<_>>().join("-")
+    (0..groups)
+        .map(|_| random_chars(random, group_len))
+        .collect::<Vec<_>>()
+        .join("-")
 }
 
 /// Returns random letters and digits, of 5 bits each.
 pub(crate) fn random_chars(random: fn(&mut [u8]), count: usize) -> String {
     let mut bytes = vec![0; count];
     random(&mut bytes);
-    bytes.into_iter().map(|byte| char::from(ALPHABET[usize::from(byte & 31)])).collect()
+    bytes
+        .into_iter()
+        .map(|byte| char::from(ALPHABET[usize::from(byte & 31)]))
+        .collect()
 }
 
 /// Returns true if `text` consists of exactly `count` characters from the alphabet that [`random_chars`]
@@ -50,13 +56,16 @@ pub(crate) fn matches_alphabet(text: &str, count: usize) -> bool {
 /// `Invalid` if the password is too short or too long; `Unavailable` if there is too little memory.
 pub(crate) fn hash(password: &str, random: fn(&mut [u8])) -> Result<String> {
     if !(MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
-        let message =
-            format!("invalid password: expected {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes");
+        let message = format!(
+            "invalid password: expected {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes"
+        );
         let limits = ErrorParams {
             min: Some(MIN_PASSWORD_BYTES as u64),
             ..ErrorParams::max(MAX_PASSWORD_BYTES as u64)
         };
-        return Err(Error::invalid(message).with_code(ErrorCode::PasswordLength).with_params(limits));
+        return Err(Error::invalid(message)
+            .with_code(ErrorCode::PasswordLength)
+            .with_params(limits));
     }
     let mut salt = [0; 16];
     random(&mut salt);
@@ -82,7 +91,11 @@ pub(crate) fn unmatchable_hash(random: fn(&mut [u8])) -> String {
 pub(crate) fn verify_password(password: &str, hash: &str) -> Result<bool> {
     let parsed = PasswordHash::new(hash)
         .map_err(|e| Error::corrupt("damaged password hash").with_source(e.to_string()))?;
-    let matches = |text: &str| Argon2::default().verify_password(text.as_bytes(), &parsed).is_ok();
+    let matches = |text: &str| {
+        Argon2::default()
+            .verify_password(text.as_bytes(), &parsed)
+            .is_ok()
+    };
     let composed = normalized(password);
     // Older releases hashed a password as it was typed.
     Ok(matches(&composed) || (composed != password && matches(password)))

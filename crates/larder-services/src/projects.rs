@@ -7,8 +7,8 @@ use crate::drives::Drives;
 use crate::members::Members;
 use crate::passwords::random_chars;
 use crate::records::{
-    Account, AuditEvent, FormerRetention, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges,
-    RecordPage, Records, Versioned, changed_names, unknown_project,
+    Account, AuditEvent, FormerRetention, MemberRecord, Precondition, Prepared, ProjectRecord,
+    RecordChanges, RecordPage, Records, Versioned, changed_names, unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
@@ -82,7 +82,11 @@ impl Projects {
     /// - `Exists` if the user already sees another project under this name.
     /// - `Invalid` for a bad name; `NotFound` if the user does not exist; catalog errors.
     pub fn add(&self, caller: &Caller, new_project: NewProject) -> Result<Prepared<ProjectRecord>> {
-        let NewProject { name, quota: quota_bytes, history_days } = new_project;
+        let NewProject {
+            name,
+            quota: quota_bytes,
+            history_days,
+        } = new_project;
         caller.require_self_management()?;
         if quota_bytes.is_some() {
             caller.require_admin()?;
@@ -94,44 +98,69 @@ impl Projects {
         // Self-registered users have a quota of 0. Do not let them create projects, because folders and
         // attributes also take space and are not counted by any quota.
         if account.record.quota_bytes == Some(0) && !caller.is_admin() {
-            let error =
-                Error::new(ErrorKind::QuotaExceeded, format!("{} has no quota for projects", caller.user));
+            let error = Error::new(
+                ErrorKind::QuotaExceeded,
+                format!("{} has no quota for projects", caller.user),
+            );
             return Err(error.with_hint("ask an admin for a quota"));
         }
         let mut changes = RecordChanges::default();
         let payer = Some(caller.user.clone());
-        let mut project =
-            ProjectRecord { payer, quota_bytes, history_days, ..self.allocate(&mut changes, name)? };
+        let mut project = ProjectRecord {
+            payer,
+            quota_bytes,
+            history_days,
+            ..self.allocate(&mut changes, name)?
+        };
         let number = project.number;
         let label = self.access.require_exact_label(&caller.user, &project)?;
-        let member = self.members.new_member(&project, &caller.user, Role::Owner, label);
+        let member = self
+            .members
+            .new_member(&project, &caller.user, Role::Owner, label);
         project.update_counts(None, Some(member.role));
         changes.put(&account.record, Precondition::Version(account.version));
         changes.put(&project, Precondition::Absent);
         changes.put(&member, Precondition::Absent);
-        changes
-            .audit(AuditEvent { project: Some(number), ..caller.audit_event("project-added", &project.id) });
-        Ok(Prepared { value: project, changes, records: self.records.clone() })
+        changes.audit(AuditEvent {
+            project: Some(number),
+            ..caller.audit_event("project-added", &project.id)
+        });
+        Ok(Prepared {
+            value: project,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Reserves a number and an ID, and returns a project without members, which the caller must store.
     ///
     /// # Errors
     /// `Denied` if the server has too many projects; catalog errors.
-    pub(crate) fn allocate(&self, changes: &mut RecordChanges, name: String) -> Result<ProjectRecord> {
+    pub(crate) fn allocate(
+        &self,
+        changes: &mut RecordChanges,
+        name: String,
+    ) -> Result<ProjectRecord> {
         let count_guard = self.records.guard(PROJECTS_GUARD)?;
         if count_guard.record.count >= MAX_PROJECTS {
-            return Err(Error::denied(format!("this server has {MAX_PROJECTS} projects: remove one first")));
+            return Err(Error::denied(format!(
+                "this server has {MAX_PROJECTS} projects: remove one first"
+            )));
         }
         changes.set_count(&count_guard, count_guard.record.count + 1);
         self.allocate_uncounted(changes, name)
     }
 
     /// Like [`Projects::allocate`], but the project does not count toward [`MAX_PROJECTS`].
-    fn allocate_uncounted(&self, changes: &mut RecordChanges, name: String) -> Result<ProjectRecord> {
+    fn allocate_uncounted(
+        &self,
+        changes: &mut RecordChanges,
+        name: String,
+    ) -> Result<ProjectRecord> {
         let last_number = self.records.guard(LAST_NUMBER_GUARD)?;
         let number = u32::try_from(last_number.record.count + 1).map(ProjectNumber);
-        let number = number.map_err(|_| Error::denied("this server has run out of project numbers"))?;
+        let number =
+            number.map_err(|_| Error::denied("this server has run out of project numbers"))?;
         let id = format!("p{}", random_chars(self.random, PROJECT_ID_CHARS));
         changes.set_count(&last_number, u64::from(number.0));
         Ok(ProjectRecord::new(number, id, name))
@@ -147,7 +176,10 @@ impl Projects {
     /// `NotFound` for an unknown user; `Denied` if the user has too many projects; catalog errors.
     pub fn private_project(&self, user: &str) -> Result<Option<VisibleProject>> {
         let number = retry(|| {
-            let Versioned { version, record: mut account } = self.records.user(user)?;
+            let Versioned {
+                version,
+                record: mut account,
+            } = self.records.user(user)?;
             let mut changes = RecordChanges::default();
             if self.add_private(&mut changes, &mut account)? {
                 changes.put(&account, Precondition::Version(version));
@@ -156,19 +188,31 @@ impl Projects {
             Ok(account.private_project)
         })?;
         let active = self.access.own_projects(user)?.active;
-        let Some(own) = active.iter().find(|own| Some(own.number) == number) else { return Ok(None) };
-        Ok(self.records.project(own.number)?.record.is_private().then(|| own.clone()))
+        let Some(own) = active.iter().find(|own| Some(own.number) == number) else {
+            return Ok(None);
+        };
+        Ok(self
+            .records
+            .project(own.number)?
+            .record
+            .is_private()
+            .then(|| own.clone()))
     }
 
     /// Adds the creation of a private project to `changes`, which must also store `account`. Returns false if
     /// the user has had one before.
-    pub(crate) fn add_private(&self, changes: &mut RecordChanges, account: &mut Account) -> Result<bool> {
+    pub(crate) fn add_private(
+        &self,
+        changes: &mut RecordChanges,
+        account: &mut Account,
+    ) -> Result<bool> {
         if account.private_project.is_some() {
             return Ok(false);
         }
         let user = &account.name;
         let mut project = self.allocate_uncounted(changes, PRIVATE_LABEL.to_owned())?;
-        self.members.join(changes, &mut project, user, Role::Owner)?;
+        self.members
+            .join(changes, &mut project, user, Role::Owner)?;
         // Admins see the private projects of all users, and have to tell them apart.
         project.name = format!("{user} ({PRIVATE_LABEL})");
         project.payer = Some(user.clone());
@@ -191,10 +235,25 @@ impl Projects {
         current: &Versioned<ProjectRecord>,
         change: ProjectChange,
     ) -> Result<Versioned<ProjectRecord>> {
-        let ProjectChange { name, quota: quota_bytes, history_days, member_peers, .. } = change;
+        let ProjectChange {
+            name,
+            quota: quota_bytes,
+            history_days,
+            member_peers,
+            ..
+        } = change;
         let number = current.record.number;
-        let action = if quota_bytes.is_some() { ProjectAction::Administer } else { ProjectAction::Manage };
-        authorize(caller, number, self.access.role_in(number, &caller.user)?, action)?;
+        let action = if quota_bytes.is_some() {
+            ProjectAction::Administer
+        } else {
+            ProjectAction::Manage
+        };
+        authorize(
+            caller,
+            number,
+            self.access.role_in(number, &caller.user)?,
+            action,
+        )?;
         if current.record.purge_at.is_some() {
             return Err(unknown_project());
         }
@@ -221,7 +280,12 @@ impl Projects {
         }
         changes.put(&after, Precondition::Version(current.version));
         let event = caller.audit_event("project-changed", &after.id);
-        changes.audit(AuditEvent { project: Some(number), settings, purge_at, ..event });
+        changes.audit(AuditEvent {
+            project: Some(number),
+            settings,
+            purge_at,
+            ..event
+        });
         self.records.commit(changes)?;
         self.drives.reload_settings(number)?;
         self.records.project(number)
@@ -230,20 +294,36 @@ impl Projects {
     /// Sets the retention of a project's history, in days. A shorter retention applies only after a grace
     /// period, during which the change can be undone. Returns the end of the grace period, or `None` if the
     /// retention was not shortened.
-    fn set_history_retention(&self, project: &mut ProjectRecord, days: Option<u32>) -> Option<Timestamp> {
+    fn set_history_retention(
+        &self,
+        project: &mut ProjectRecord,
+        days: Option<u32>,
+    ) -> Option<Timestamp> {
         let retention_ns = self.drives.effective_history_ns(project);
         project.history_days = days;
         project.former_history = None;
         if self.drives.effective_history_ns(project) < retention_ns {
             let applies_until = self.records.expiry_after(HISTORY_GRACE_NS);
-            project.former_history = Some(FormerRetention { retention_ns, applies_until });
+            project.former_history = Some(FormerRetention {
+                retention_ns,
+                applies_until,
+            });
         }
         project.former_history.map(|former| former.applies_until)
     }
 
     /// Lets `user` see a project under its new name, if the user is a member.
-    fn update_label(&self, changes: &mut RecordChanges, user: &str, project: &ProjectRecord) -> Result<()> {
-        let Some(Versioned { version, record: member }) = self.records.member(project.number, user)? else {
+    fn update_label(
+        &self,
+        changes: &mut RecordChanges,
+        user: &str,
+        project: &ProjectRecord,
+    ) -> Result<()> {
+        let Some(Versioned {
+            version,
+            record: member,
+        }) = self.records.member(project.number, user)?
+        else {
             return Ok(());
         };
         if member.label == project.name {
@@ -252,7 +332,10 @@ impl Projects {
         let account = self.records.user(user)?;
         let label = self.access.require_exact_label(user, project)?;
         changes.put(&account.record, Precondition::Version(account.version));
-        changes.put(&MemberRecord { label, ..member }, Precondition::Version(version));
+        changes.put(
+            &MemberRecord { label, ..member },
+            Precondition::Version(version),
+        );
         Ok(())
     }
 
@@ -263,7 +346,10 @@ impl Projects {
     /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` for `home`; catalog errors.
     pub fn delete(&self, caller: &Caller, project: &str) -> Result<Timestamp> {
         let (number, purge_at) = retry(|| {
-            let Versioned { version, record: before } = self.find_managed(caller, project)?;
+            let Versioned {
+                version,
+                record: before,
+            } = self.find_managed(caller, project)?;
             let number = before.number;
             if let Some(purge_at) = before.purge_at {
                 return self.records.wait_durable().map(|()| (number, purge_at));
@@ -275,9 +361,18 @@ impl Projects {
             let purge_at = self.records.expiry_after(RESTORE_WINDOW_NS);
             let mut changes = RecordChanges::default();
             let event = caller.audit_event("project-deleted", &before.id);
-            changes.audit(AuditEvent { project: Some(before.number), purge_at: Some(purge_at), ..event });
-            changes
-                .put(&ProjectRecord { purge_at: Some(purge_at), ..before }, Precondition::Version(version));
+            changes.audit(AuditEvent {
+                project: Some(before.number),
+                purge_at: Some(purge_at),
+                ..event
+            });
+            changes.put(
+                &ProjectRecord {
+                    purge_at: Some(purge_at),
+                    ..before
+                },
+                Precondition::Version(version),
+            );
             self.records.commit(changes).map(|()| (number, purge_at))
         })?;
         self.drives.release_fetcher(number);
@@ -292,7 +387,10 @@ impl Projects {
     /// catalog errors.
     pub fn restore(&self, caller: &Caller, project: &str) -> Result<()> {
         let number = retry(|| {
-            let Versioned { version, record: before } = self.find_managed(caller, project)?;
+            let Versioned {
+                version,
+                record: before,
+            } = self.find_managed(caller, project)?;
             let number = before.number;
             if before.purge_at.is_none() {
                 return self.records.wait_durable().map(|()| number);
@@ -301,8 +399,17 @@ impl Projects {
             self.drives.check_hosting_limits_on_restore(number)?;
             let mut changes = RecordChanges::default();
             let event = caller.audit_event("project-restored", &before.id);
-            changes.audit(AuditEvent { project: Some(before.number), ..event });
-            changes.put(&ProjectRecord { purge_at: None, ..before }, Precondition::Version(version));
+            changes.audit(AuditEvent {
+                project: Some(before.number),
+                ..event
+            });
+            changes.put(
+                &ProjectRecord {
+                    purge_at: None,
+                    ..before
+                },
+                Precondition::Version(version),
+            );
             self.records.commit(changes).map(|()| number)
         })?;
         self.drives.resume_fetching(number)
@@ -313,7 +420,11 @@ impl Projects {
         let found = self.access.resolve_including_deleted(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         let project = self.records.project(found.number)?;
-        if project.record.is_purged { Err(unknown_project()) } else { Ok(project) }
+        if project.record.is_purged {
+            Err(unknown_project())
+        } else {
+            Ok(project)
+        }
     }
 
     /// Returns a page of the user's projects, or of all projects if the caller is an admin. If `is_deleted`
@@ -329,19 +440,34 @@ impl Projects {
         limit: usize,
     ) -> Result<RecordPage<ProjectInfo>> {
         let (found, next) = if caller.is_admin() {
-            self.records.page::<ProjectRecord>(None, RecordRange::All, after, limit)?
+            self.records
+                .page::<ProjectRecord>(None, RecordRange::All, after, limit)?
         } else {
             let range = RecordRange::Exact(caller.user.clone().into_bytes());
-            let (memberships, next) =
-                self.records.page::<MemberRecord>(Some(MemberRecord::BY_USER), range, after, limit)?;
+            let (memberships, next) = self.records.page::<MemberRecord>(
+                Some(MemberRecord::BY_USER),
+                range,
+                after,
+                limit,
+            )?;
             let project = |member: &Versioned<MemberRecord>| {
-                self.records.find::<ProjectRecord>(&ProjectRecord::key_for(member.record.project)).transpose()
+                self.records
+                    .find::<ProjectRecord>(&ProjectRecord::key_for(member.record.project))
+                    .transpose()
             };
-            (memberships.iter().filter_map(project).collect::<Result<Vec<_>>>()?, next)
+            (
+                memberships
+                    .iter()
+                    .filter_map(project)
+                    .collect::<Result<Vec<_>>>()?,
+                next,
+            )
         };
         let mut items = Vec::new();
         for project in found {
-            let ProjectRecord { number, purge_at, .. } = project.record;
+            let ProjectRecord {
+                number, purge_at, ..
+            } = project.record;
             let role = self.access.role_in(number, &caller.user)?;
             let is_visible = authorize(caller, number, role, ProjectAction::Describe).is_ok();
             if is_visible && !project.record.is_hidden() && purge_at.is_some() == is_deleted {
@@ -361,14 +487,20 @@ impl Projects {
         self.describe(caller, self.records.project(found.number)?)
     }
 
-    fn describe(&self, caller: &Caller, mut project: Versioned<ProjectRecord>) -> Result<ProjectInfo> {
+    fn describe(
+        &self,
+        caller: &Caller,
+        mut project: Versioned<ProjectRecord>,
+    ) -> Result<ProjectInfo> {
         let now = self.home.retention().accepted_now();
         let former = project.record.former_history;
         project.record.former_history = former.filter(|former| now < former.applies_until);
         let number = project.record.number;
         let visible = self.access.own_project(number, &caller.user)?;
-        let name =
-            visible.as_ref().map_or_else(|| project.record.name.clone(), |visible| visible.name.to_string());
+        let name = visible.as_ref().map_or_else(
+            || project.record.name.clone(),
+            |visible| visible.name.to_string(),
+        );
         Ok(ProjectInfo {
             name,
             role: visible.map(|visible| visible.role),
@@ -382,8 +514,12 @@ impl Projects {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn project_id(&self, number: ProjectNumber) -> Result<Option<String>> {
-        let found: Option<Versioned<ProjectRecord>> = self.records.find(&ProjectRecord::key_for(number))?;
-        Ok(found.map(|stored| stored.record).filter(|project| !project.is_purged).map(|project| project.id))
+        let found: Option<Versioned<ProjectRecord>> =
+            self.records.find(&ProjectRecord::key_for(number))?;
+        Ok(found
+            .map(|stored| stored.record)
+            .filter(|project| !project.is_purged)
+            .map(|project| project.id))
     }
 
     /// Returns the used and available space of the caller's user. For a user with a quota, this covers the
@@ -395,8 +531,12 @@ impl Projects {
     pub fn user_space(&self, caller: &Caller) -> Result<QuotaSpace> {
         let mut used_bytes: u64 = 0;
         let mut remaining_bytes: u64 = 0;
-        if let Some(quota_bytes) =
-            self.records.user(&caller.user)?.record.quota_bytes.filter(|bytes| *bytes > 0)
+        if let Some(quota_bytes) = self
+            .records
+            .user(&caller.user)?
+            .record
+            .quota_bytes
+            .filter(|bytes| *bytes > 0)
         {
             used_bytes = self.drives.used_by(&caller.user)?;
             remaining_bytes = quota_bytes.saturating_sub(used_bytes);
@@ -404,7 +544,10 @@ impl Projects {
             let projects = self.access.visible_projects(caller)?;
             for project in projects.iter().filter(|project| !project.is_in_place) {
                 // Skip unreadable projects, so that they do not lock the user out of the others.
-                let usage = self.drives.open(project.number).and_then(|drive| drive.quota().usage());
+                let usage = self
+                    .drives
+                    .open(project.number)
+                    .and_then(|drive| drive.quota().usage());
                 let Ok(usage) = usage else { continue };
                 used_bytes = used_bytes.saturating_add(usage.used_bytes);
                 if self.drives.require_storage(project.number).is_ok() {
@@ -412,7 +555,10 @@ impl Projects {
                 }
             }
         }
-        Ok(QuotaSpace { used_bytes, available_bytes: remaining_bytes.min(self.home.quota().free_bytes()?) })
+        Ok(QuotaSpace {
+            used_bytes,
+            available_bytes: remaining_bytes.min(self.home.quota().free_bytes()?),
+        })
     }
 }
 
@@ -436,7 +582,6 @@ pub(crate) fn validate_name(name: &str) -> Result<String> {
             "name: must not end with @ and a time, which names the past of a project",
         ));
     }
-    let rule =
-        "name: expected at most 100 bytes of text, without control characters or leading or trailing spaces";
+    let rule = "name: expected at most 100 bytes of text, without control characters or leading or trailing spaces";
     text.map(str::to_owned).ok_or_else(|| Error::invalid(rule))
 }

@@ -42,7 +42,9 @@ impl SecretsKey {
         let catalog = self.records.catalog();
         let table = RawTable::Settings;
         if let Some(stored) = catalog.record(table, settings::CURSOR_KEY)? {
-            return stored.try_into().map_err(|_| Error::corrupt("the cursor encryption key is damaged"));
+            return stored
+                .try_into()
+                .map_err(|_| Error::corrupt("the cursor encryption key is damaged"));
         }
         let mut key = [0; KEY_BYTES];
         (self.random)(&mut key);
@@ -51,7 +53,11 @@ impl SecretsKey {
             at: self.clock.now(),
             op_id: None,
             preconditions: vec![Expect::Record(table, name.clone(), None)],
-            ops: vec![Op::SetRecord { table, key: name, value: Some(key.to_vec()) }],
+            ops: vec![Op::SetRecord {
+                table,
+                key: name,
+                value: Some(key.to_vec()),
+            }],
             durability: Durability::Power,
         };
         match catalog.commit(commit) {

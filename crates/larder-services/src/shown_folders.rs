@@ -30,12 +30,24 @@ impl Services {
     pub fn show_folder(&self, dir: &Path) -> Result<ShownProject> {
         let is_for_dir =
             |project: &ProjectRecord| project.shown_folder.as_deref().map(Path::new) == Some(dir);
-        let project = match self.shown_projects()?.into_iter().find(|stored| is_for_dir(&stored.record)) {
+        let project = match self
+            .shown_projects()?
+            .into_iter()
+            .find(|stored| is_for_dir(&stored.record))
+        {
             None => self.add_shown_project(dir)?,
-            Some(Versioned { version, record: mut project }) => {
+            Some(Versioned {
+                version,
+                record: mut project,
+            }) => {
                 if project.purge_at.take().is_some() {
                     let unchanged = Precondition::Version(version);
-                    self.commit_shown(RecordChanges::default(), &project, unchanged, "project-restored")?;
+                    self.commit_shown(
+                        RecordChanges::default(),
+                        &project,
+                        unchanged,
+                        "project-restored",
+                    )?;
                 }
                 project
             }
@@ -43,8 +55,15 @@ impl Services {
         let ProjectRecord { number, name, .. } = project;
         let drive = self.drives.open(number)?;
         self.hosts.enable_hosted_fetching(number, &drive)?;
-        let name = self.access.own_project(number, ADMIN)?.map_or(name, |own| own.name.to_string());
-        Ok(ShownProject { number, name, drive })
+        let name = self
+            .access
+            .own_project(number, ADMIN)?
+            .map_or(name, |own| own.name.to_string());
+        Ok(ShownProject {
+            number,
+            name,
+            drive,
+        })
     }
 
     /// Deletes the projects of all shown folders other than `kept`, and returns the paths of those folders.
@@ -54,12 +73,21 @@ impl Services {
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn hide_other_folders(&self, kept: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let mut hidden = Vec::new();
-        for Versioned { version, record: mut project } in self.shown_projects()? {
+        for Versioned {
+            version,
+            record: mut project,
+        } in self.shown_projects()?
+        {
             let dir = PathBuf::from(project.shown_folder.clone().unwrap_or_default());
             if project.purge_at.is_none() && !kept.contains(&dir) {
                 project.purge_at = Some(self.records.expiry_after(RESTORE_WINDOW_NS));
                 let unchanged = Precondition::Version(version);
-                self.commit_shown(RecordChanges::default(), &project, unchanged, "project-deleted")?;
+                self.commit_shown(
+                    RecordChanges::default(),
+                    &project,
+                    unchanged,
+                    "project-deleted",
+                )?;
                 self.drives.release_fetcher(project.number);
                 hidden.push(dir);
             }
@@ -69,7 +97,8 @@ impl Services {
 
     /// Returns the projects of shown folders, including deleted projects that can still be restored.
     fn shown_projects(&self) -> Result<Vec<Versioned<ProjectRecord>>> {
-        let mut projects: Vec<Versioned<ProjectRecord>> = self.records.all(None, &RecordRange::All)?;
+        let mut projects: Vec<Versioned<ProjectRecord>> =
+            self.records.all(None, &RecordRange::All)?;
         projects.retain(|stored| stored.record.shown_folder.is_some() && !stored.record.is_purged);
         Ok(projects)
     }
@@ -82,7 +111,8 @@ impl Services {
         project.shown_folder = Some(dir.to_string_lossy().into_owned());
         self.records.for_each(|account: Versioned<Account>| {
             if account.record.is_active_admin() {
-                self.members.upsert(&mut changes, &mut project, &account, Role::Owner)?;
+                self.members
+                    .upsert(&mut changes, &mut project, &account, Role::Owner)?;
             }
             Ok(())
         })?;
@@ -100,7 +130,11 @@ impl Services {
     ) -> Result<()> {
         changes.put(project, precondition);
         let event = Caller::operator(SERVER).audit_event(action, &project.id);
-        changes.audit(AuditEvent { project: Some(project.number), purge_at: project.purge_at, ..event });
+        changes.audit(AuditEvent {
+            project: Some(project.number),
+            purge_at: project.purge_at,
+            ..event
+        });
         self.records.commit(changes)
     }
 }

@@ -14,13 +14,14 @@ use crate::access::{ProjectAction, ProjectHandle};
 use crate::callers::{Caller, SERVER};
 use crate::projects::validate_name;
 use crate::records::{
-    AuditEvent, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges, SplitSource, Stored,
-    Versioned, project_range, unknown_project,
+    AuditEvent, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges, SplitSource,
+    Stored, Versioned, project_range, unknown_project,
 };
 use crate::{Services, retry};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
-    DrivePath, Error, ErrorKind, Node, NodeId, ProjectNumber, Result, Role, Stop, Timestamp, existing,
+    DrivePath, Error, ErrorKind, Node, NodeId, ProjectNumber, Result, Role, Stop, Timestamp,
+    existing,
 };
 use larder_drive::{Actor, Drive, Frontend, NodeSnapshot};
 use larder_rest_proto::ProjectSplit;
@@ -38,20 +39,39 @@ impl Services {
     /// - `Conflict` if the folder changes in the meantime; `Locked` if a file in it is locked or being
     ///   written.
     /// - `Invalid` for the root or a bad name; `NotADirectory`; errors from [`Drive::fill_from`].
-    pub fn split_project(&self, caller: &Caller, project: &str, request: &ProjectSplit) -> Result<String> {
+    pub fn split_project(
+        &self,
+        caller: &Caller,
+        project: &str,
+        request: &ProjectSplit,
+    ) -> Result<String> {
         self.access.check(caller, project, ProjectAction::Manage)?;
         caller.require_all_projects()?;
-        let handle = self.access.open_project(caller, project, ProjectAction::Write)?;
+        let handle = self
+            .access
+            .open_project(caller, project, ProjectAction::Write)?;
         let _lock = self.split_locks.lock(&handle.number.to_string())?;
         let path = DrivePath::from_text(&request.path)?;
-        let (_, folder_name) =
-            path.split().ok_or_else(|| Error::invalid("path: this is already a project"))?;
-        let name = validate_name(request.name.as_deref().unwrap_or(folder_name.to_string_lossy().trim()))?;
+        let (_, folder_name) = path
+            .split()
+            .ok_or_else(|| Error::invalid("path: this is already a project"))?;
+        let name = validate_name(
+            request
+                .name
+                .as_deref()
+                .unwrap_or(folder_name.to_string_lossy().trim()),
+        )?;
         let folder = handle.drive.resolve(&path)?;
         if !folder.is_folder() {
-            return Err(Error::new(ErrorKind::NotADirectory, format!("{path} is not a folder")));
+            return Err(Error::new(
+                ErrorKind::NotADirectory,
+                format!("{path} is not a folder"),
+            ));
         }
-        let source = SplitSource { project: handle.number, folder: folder.id };
+        let source = SplitSource {
+            project: handle.number,
+            folder: folder.id,
+        };
         let location = (folder.parent, folder_name.clone());
         // Keep the deleted folder until its links and stars have moved, even in a project without history.
         let _pin = handle.drive.commits().pin_snapshot();
@@ -66,29 +86,51 @@ impl Services {
     /// Completes or rolls back the splits that were interrupted. One failure does not stop the others.
     pub(crate) fn settle_splits(&self) -> Result<()> {
         let mut outcome = Ok(());
-        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-            if let Some(source) = project.split_from
-                && let Some(_lock) = self.split_locks.try_lock(&source.project.to_string())
-                && let Err(error) = self.settle_split(&Caller::operator(""), project.number)
-            {
-                outcome = Err(error);
-            }
-            Ok(())
-        })?;
+        self.records.for_each(
+            |Versioned {
+                 record: project, ..
+             }: Versioned<ProjectRecord>| {
+                if let Some(source) = project.split_from
+                    && let Some(_lock) = self.split_locks.try_lock(&source.project.to_string())
+                    && let Err(error) = self.settle_split(&Caller::operator(""), project.number)
+                {
+                    outcome = Err(error);
+                }
+                Ok(())
+            },
+        )?;
         outcome
     }
 
     /// Creates the hidden project. It has no payer or quota yet, so that the files are not counted twice.
-    fn begin_split(&self, caller: &Caller, source: SplitSource, name: &str) -> Result<ProjectRecord> {
+    fn begin_split(
+        &self,
+        caller: &Caller,
+        source: SplitSource,
+        name: &str,
+    ) -> Result<ProjectRecord> {
         // The new project gets the same quota, which doubles the space that an admin has granted.
-        if self.records.project(source.project)?.record.quota_bytes.is_some() && !caller.is_admin() {
-            return Err(Error::denied("only admins may split a project that has its own quota"));
+        if self
+            .records
+            .project(source.project)?
+            .record
+            .quota_bytes
+            .is_some()
+            && !caller.is_admin()
+        {
+            return Err(Error::denied(
+                "only admins may split a project that has its own quota",
+            ));
         }
         let mut changes = RecordChanges::default();
         let mut project = self.projects.allocate(&mut changes, name.to_owned())?;
         project.split_from = Some(source);
-        for member in self.records.all::<MemberRecord>(None, &project_range(source.project))? {
-            self.access.check_can_add_without_invite(caller, &member.record.user)?;
+        for member in self
+            .records
+            .all::<MemberRecord>(None, &project_range(source.project))?
+        {
+            self.access
+                .check_can_add_without_invite(caller, &member.record.user)?;
             self.access.available_label(&member.record.user, &project)?;
         }
         changes.put(&project, Precondition::Absent);
@@ -120,14 +162,22 @@ impl Services {
             }
         }
         let mut changes = RecordChanges::default();
-        changes.put(&GuardRecord { name: marker_name(to), count: 1 }, Precondition::Any);
+        changes.put(
+            &GuardRecord {
+                name: marker_name(to),
+                count: 1,
+            },
+            Precondition::Any,
+        );
         snapshot.remove_with(&actor, self.records.commit_parts(changes).1)
     }
 
     /// Reveals or purges a hidden project, depending on the marker. The caller must hold the split lock.
     fn settle_split(&self, caller: &Caller, number: ProjectNumber) -> Result<()> {
         let project = self.records.project(number)?;
-        let Some(source) = project.record.split_from else { return Ok(()) };
+        let Some(source) = project.record.split_from else {
+            return Ok(());
+        };
         let from = self.drives.open(source.project)?;
         let source_records = self.records.with_catalog(from.shared_catalog());
         if source_records.guard(&marker_name(number))?.record.count == 0 {
@@ -136,7 +186,10 @@ impl Services {
         let to = self.drives.open(number)?;
         let copy_of = |node: NodeId| find_copy(&from, source.folder, &to, node);
         let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
-        for member in self.records.all::<MemberRecord>(None, &project_range(source.project))? {
+        for member in self
+            .records
+            .all::<MemberRecord>(None, &project_range(source.project))?
+        {
             let MemberRecord { user, role, .. } = &member.record;
             retry(|| self.carry_member(caller, number, user, *role))?;
             let mut ops = Vec::new();
@@ -160,12 +213,23 @@ impl Services {
     }
 
     /// Adds a member to the hidden project, unless that was done before or the user has been removed.
-    fn carry_member(&self, caller: &Caller, number: ProjectNumber, user: &str, role: Role) -> Result<()> {
-        let Some(account) = existing(self.records.user(user))? else { return Ok(()) };
+    fn carry_member(
+        &self,
+        caller: &Caller,
+        number: ProjectNumber,
+        user: &str,
+        role: Role,
+    ) -> Result<()> {
+        let Some(account) = existing(self.records.user(user))? else {
+            return Ok(());
+        };
         if self.records.member(number, user)?.is_some() {
             return Ok(());
         }
-        let Versioned { version, record: mut project } = self.records.project(number)?;
+        let Versioned {
+            version,
+            record: mut project,
+        } = self.records.project(number)?;
         let label = if user == caller.user {
             self.access.label_for_splitting(user, &project)
         } else {
@@ -175,28 +239,62 @@ impl Services {
         let label = label.unwrap_or_else(|_| project.id.clone());
         project.update_counts(None, Some(role));
         let mut changes = RecordChanges::default();
-        changes.put(&self.members.new_member(&project, user, role, label), Precondition::Absent);
+        changes.put(
+            &self.members.new_member(&project, user, role, label),
+            Precondition::Absent,
+        );
         changes.put(&account.record, Precondition::Version(account.version));
         changes.put(&project, Precondition::Version(version));
         self.records.commit_with(changes, Durability::Process)
     }
 
     /// Gives the hidden project the payer and settings of `source`, and makes it visible.
-    fn reveal_split(&self, caller: &Caller, source: ProjectNumber, number: ProjectNumber) -> Result<()> {
+    fn reveal_split(
+        &self,
+        caller: &Caller,
+        source: ProjectNumber,
+        number: ProjectNumber,
+    ) -> Result<()> {
         let source = self.records.project(source)?;
-        let ProjectRecord { payer, quota_bytes, history_days, member_peers, .. } = source.record.clone();
-        let Versioned { version, record: hidden } = self.records.project(number)?;
-        let mut project =
-            ProjectRecord { payer, quota_bytes, history_days, member_peers, split_from: None, ..hidden };
+        let ProjectRecord {
+            payer,
+            quota_bytes,
+            history_days,
+            member_peers,
+            ..
+        } = source.record.clone();
+        let Versioned {
+            version,
+            record: hidden,
+        } = self.records.project(number)?;
+        let mut project = ProjectRecord {
+            payer,
+            quota_bytes,
+            history_days,
+            member_peers,
+            split_from: None,
+            ..hidden
+        };
         let mut changes = RecordChanges::default();
         // The payer must be an owner, but may have changed since the members were carried over.
         if let Some(payer) = &source.record.payer {
-            self.members.upsert(&mut changes, &mut project, &self.records.user(payer)?, Role::Owner)?;
+            self.members.upsert(
+                &mut changes,
+                &mut project,
+                &self.records.user(payer)?,
+                Role::Owner,
+            )?;
         }
         changes.require_unchanged(&source);
         changes.put(&project, Precondition::Version(version));
-        for (event, number) in [("project-split", source.record.number), ("project-added", number)] {
-            changes.audit(AuditEvent { project: Some(number), ..caller.audit_event(event, &project.id) });
+        for (event, number) in [
+            ("project-split", source.record.number),
+            ("project-added", number),
+        ] {
+            changes.audit(AuditEvent {
+                project: Some(number),
+                ..caller.audit_event(event, &project.id)
+            });
         }
         self.records.commit(changes)
     }
@@ -224,7 +322,12 @@ fn find_copy(from: &Drive, folder: NodeId, to: &Drive, mut node: NodeId) -> Resu
     let mut names = Vec::new();
     while node != folder {
         match existing(from.catalog().node(node))? {
-            Some(Node { parent, name: Some(name), nlink: 1.., .. }) if names.len() < MAX_PATH_DEPTH => {
+            Some(Node {
+                parent,
+                name: Some(name),
+                nlink: 1..,
+                ..
+            }) if names.len() < MAX_PATH_DEPTH => {
                 names.push(name);
                 node = parent;
             }

@@ -4,16 +4,19 @@
 use crate::callers::SERVER;
 use crate::projects::PROJECTS_GUARD;
 use crate::records::{
-    AuditEvent, MemberRecord, Precondition, ProjectRecord, REMOVAL_BATCH_SIZE, RecordChanges, Versioned,
-    project_range,
+    AuditEvent, MemberRecord, Precondition, ProjectRecord, REMOVAL_BATCH_SIZE, RecordChanges,
+    Versioned, project_range,
 };
 use crate::{Services, retry};
 use larder_core::{ErrorKind, ProjectNumber, Result};
 use larder_store::catalog::RecordTable;
 
 /// The tables whose records can be removed as soon as they expire.
-const EXPIRING_TABLES: [RecordTable; 3] =
-    [RecordTable::Audit, RecordTable::SavedResponses, RecordTable::Invites];
+const EXPIRING_TABLES: [RecordTable; 3] = [
+    RecordTable::Audit,
+    RecordTable::SavedResponses,
+    RecordTable::Invites,
+];
 /// The maximum number of commits that one call of `remove_expired_records` makes for each of these tables,
 /// which is roughly 100 ms of work.
 const MAX_EXPIRY_STEPS: usize = 100;
@@ -71,15 +74,20 @@ impl Services {
 
     fn purge_projects(&self) -> Result<()> {
         let due_range = self.records.before_now();
-        let (due, _) =
-            self.records.page(Some(ProjectRecord::BY_PURGE), due_range, None, PROJECTS_PER_SWEEP)?;
+        let (due, _) = self.records.page(
+            Some(ProjectRecord::BY_PURGE),
+            due_range,
+            None,
+            PROJECTS_PER_SWEEP,
+        )?;
         if due.is_empty() {
             return Ok(());
         }
         // Do not purge anything if the log has lost records, because a lost record may have restored one of
         // these projects.
         self.store.check_complete()?;
-        let outcomes: Vec<Result<()>> = due.into_iter().map(|project| self.purge(project)).collect();
+        let outcomes: Vec<Result<()>> =
+            due.into_iter().map(|project| self.purge(project)).collect();
         first_error(outcomes)
     }
 
@@ -90,7 +98,10 @@ impl Services {
         if !project.record.is_purged {
             let mut changes = RecordChanges::default();
             changes.put(
-                &ProjectRecord { is_purged: true, ..project.record },
+                &ProjectRecord {
+                    is_purged: true,
+                    ..project.record
+                },
                 Precondition::Version(project.version),
             );
             self.records.commit(changes)?;
@@ -106,20 +117,29 @@ impl Services {
         }
         // A request that started before the purge may still write something, so only remove the record once a
         // sweep finds nothing to delete.
-        if steps == 0 { self.remove_project(number) } else { Ok(()) }
+        if steps == 0 {
+            self.remove_project(number)
+        } else {
+            Ok(())
+        }
     }
 
     /// Removes the members of a purged project, along with the tokens restricted to it.
     fn remove_members(&self, number: ProjectNumber) -> Result<()> {
         loop {
-            let (members, _) =
-                self.records.page::<MemberRecord>(None, project_range(number), None, REMOVAL_BATCH_SIZE)?;
+            let (members, _) = self.records.page::<MemberRecord>(
+                None,
+                project_range(number),
+                None,
+                REMOVAL_BATCH_SIZE,
+            )?;
             if members.is_empty() {
                 return Ok(());
             }
             let mut changes = RecordChanges::default();
             for member in &members {
-                self.tokens.remove_restricted_to(number, &member.record.user)?;
+                self.tokens
+                    .remove_restricted_to(number, &member.record.user)?;
                 changes.remove(member);
             }
             self.records.commit(changes)?;
@@ -148,5 +168,7 @@ impl Services {
 /// Returns the first error other than a conflict. Concurrently changed records are left for the next sweep.
 fn first_error(outcomes: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     let mut errors = outcomes.into_iter().filter_map(Result::err);
-    errors.find(|error| error.kind() != ErrorKind::Conflict).map_or(Ok(()), Err)
+    errors
+        .find(|error| error.kind() != ErrorKind::Conflict)
+        .map_or(Ok(()), Err)
 }

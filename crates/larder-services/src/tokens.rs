@@ -6,8 +6,8 @@
 use crate::access::Access;
 use crate::callers::{Caller, Callers, Credentials};
 use crate::records::{
-    AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Records, Scopes, Stored, Token,
-    TokenKind, UnknownFields, Versioned, unknown_project,
+    AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Records, Scopes,
+    Stored, Token, TokenKind, UnknownFields, Versioned, unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
@@ -100,9 +100,20 @@ impl Tokens {
     /// `Invalid` for a bad name or expiry; `NotFound` for a project that the user is not a member of;
     /// `Denied` if the user has not authenticated recently, the account has changed since `caller` was
     /// authenticated, or the user has 256 tokens; catalog errors.
-    pub fn create(&self, caller: &Caller, new_token: NewToken) -> Result<Prepared<(Token, String)>> {
+    pub fn create(
+        &self,
+        caller: &Caller,
+        new_token: NewToken,
+    ) -> Result<Prepared<(Token, String)>> {
         self.callers.require_recent_login(caller)?;
-        let NewToken { name, kind, scopes, only_project, expires, replaces } = new_token;
+        let NewToken {
+            name,
+            kind,
+            scopes,
+            only_project,
+            expires,
+            replaces,
+        } = new_token;
         check_name(&name)?;
         let created_at = self.clock.now();
         if expires.is_some_and(|expires_at| expires_at <= self.home.retention().accepted_now()) {
@@ -123,13 +134,15 @@ impl Tokens {
         let guard = self.records.guard(&guard_name(user))?;
         let count = guard.record.count + u64::from(replaced.is_none());
         if count > MAX_TOKENS_PER_USER {
-            let message =
-                format!("user {user} has {MAX_TOKENS_PER_USER} devices and app passwords: remove one first");
+            let message = format!(
+                "user {user} has {MAX_TOKENS_PER_USER} devices and app passwords: remove one first"
+            );
             return Err(Error::denied(message));
         }
-        let id = replaced
-            .as_ref()
-            .map_or_else(|| Token::new_id(self.random), |replaced| replaced.record.id.clone());
+        let id = replaced.as_ref().map_or_else(
+            || Token::new_id(self.random),
+            |replaced| replaced.record.id.clone(),
+        );
         let (secret, key) = Token::generate_secret(self.random);
         let user = user.clone();
         let token = Token {
@@ -154,11 +167,22 @@ impl Tokens {
             changes.remove_unchecked(LastUse::TABLE, replaced.record.key.clone());
         }
         changes.put(&token, Precondition::Absent);
-        let event = if replaced.is_some() { "token-renewed" } else { "token-made" };
+        let event = if replaced.is_some() {
+            "token-renewed"
+        } else {
+            "token-made"
+        };
         if is_audited(caller, &token) {
-            changes.audit(AuditEvent { project: only_project, ..caller.audit_event(event, &token.id) });
+            changes.audit(AuditEvent {
+                project: only_project,
+                ..caller.audit_event(event, &token.id)
+            });
         }
-        Ok(Prepared { value: (token, secret), changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: (token, secret),
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Returns the token with this secret if it is of this kind and belongs to `user`.
@@ -168,7 +192,9 @@ impl Tokens {
         kind: TokenKind,
         secret: Option<&str>,
     ) -> Result<Option<Versioned<Token>>> {
-        let Some(key) = secret.and_then(Token::key_for_secret) else { return Ok(None) };
+        let Some(key) = secret.and_then(Token::key_for_secret) else {
+            return Ok(None);
+        };
         let found: Option<Versioned<Token>> = self.records.find(&key)?;
         Ok(found.filter(|stored| stored.record.user == user && stored.record.kind == kind))
     }
@@ -184,7 +210,9 @@ impl Tokens {
         limit: usize,
     ) -> Result<RecordPage<Token>> {
         match user {
-            Some(user) => self.records.list(Some(Token::BY_USER), user_range(user), after, limit),
+            Some(user) => self
+                .records
+                .list(Some(Token::BY_USER), user_range(user), after, limit),
             None => self.records.list(None, RecordRange::All, after, limit),
         }
     }
@@ -210,12 +238,18 @@ impl Tokens {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn devices_named(&self, name: &str) -> Result<Vec<Token>> {
-        let tokens = self.records.scan::<Token>(None, RecordRange::All, MAX_RECORDS_PER_PAGE);
+        let tokens = self
+            .records
+            .scan::<Token>(None, RecordRange::All, MAX_RECORDS_PER_PAGE);
         let tokens = tokens.map(|stored| stored.map(|stored| stored.record));
         let is_named = |token: &Token| {
-            token.kind == TokenKind::Device && token.name == name && !self.records.has_expired(token.expires)
+            token.kind == TokenKind::Device
+                && token.name == name
+                && !self.records.has_expired(token.expires)
         };
-        tokens.filter(|token| token.as_ref().map_or(true, is_named)).collect()
+        tokens
+            .filter(|token| token.as_ref().map_or(true, is_named))
+            .collect()
     }
 
     /// Returns the number of tokens of `user`.
@@ -237,8 +271,10 @@ impl Tokens {
     /// `NotFound` if there is no such token, or it belongs to another user and the caller may not manage
     /// other users' tokens; catalog errors.
     pub fn find(&self, caller: &Caller, id: &str) -> Result<Versioned<Token>> {
-        let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
-        let visible = found.filter(|stored| stored.record.user == caller.user || caller.manages_all_tokens());
+        let found: Option<Versioned<Token>> =
+            self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
+        let visible =
+            found.filter(|stored| stored.record.user == caller.user || caller.manages_all_tokens());
         visible.ok_or_else(|| Error::not_found(format!("there is no device or app password {id}")))
     }
 
@@ -252,7 +288,9 @@ impl Tokens {
         match caller.token() {
             Some(own) if name == CURRENT => return Ok(self.find(caller, &own.id)?.record),
             None if name == CURRENT => {
-                return Err(Error::not_found("this request did not come from a device: specify one by name"));
+                return Err(Error::not_found(
+                    "this request did not come from a device: specify one by name",
+                ));
             }
             _ => {}
         }
@@ -261,13 +299,21 @@ impl Tokens {
             Err(error) if error.kind() == ErrorKind::NotFound && caller.only_project.is_none() => {}
             found => return Ok(found?.record),
         }
-        let tokens: Vec<Versioned<Token>> =
-            self.records.all(Some(Token::BY_USER), &user_range(&caller.user))?;
-        let is_device =
-            |token: &Token| token.kind == TokenKind::Device && !self.records.has_expired(token.expires);
-        let devices = tokens.into_iter().map(|stored| stored.record).filter(is_device);
-        let (mut matching, others): (Vec<Token>, Vec<Token>) = devices.partition(|token| token.name == name);
-        let own = caller.token().and_then(|own| matching.iter().position(|token| token.id == own.id));
+        let tokens: Vec<Versioned<Token>> = self
+            .records
+            .all(Some(Token::BY_USER), &user_range(&caller.user))?;
+        let is_device = |token: &Token| {
+            token.kind == TokenKind::Device && !self.records.has_expired(token.expires)
+        };
+        let devices = tokens
+            .into_iter()
+            .map(|stored| stored.record)
+            .filter(is_device);
+        let (mut matching, others): (Vec<Token>, Vec<Token>) =
+            devices.partition(|token| token.name == name);
+        let own = caller
+            .token()
+            .and_then(|own| matching.iter().position(|token| token.id == own.id));
         match (matching.len(), own) {
             (1, _) => Ok(matching.remove(0)),
             (_, Some(own)) => Ok(matching.remove(own)),
@@ -286,7 +332,9 @@ impl Tokens {
     /// # Errors
     /// Errors from [`Tokens::matching`].
     pub fn resolve_device(&self, caller: &Caller, name: &str) -> Result<Token> {
-        let own = caller.token().filter(|own| own.kind == TokenKind::Device && !Token::is_id(name));
+        let own = caller
+            .token()
+            .filter(|own| own.kind == TokenKind::Device && !Token::is_id(name));
         match (self.matching(caller, name), own) {
             (Err(error), Some(own)) if error.kind() == ErrorKind::NotFound => Ok(own.clone()),
             (found, _) => found,
@@ -301,12 +349,21 @@ impl Tokens {
     pub fn rename(&self, caller: &Caller, id: &str, name: &str) -> Result<()> {
         check_name(name)?;
         retry(|| {
-            let Versioned { version, record: token } = self.find(caller, id)?;
+            let Versioned {
+                version,
+                record: token,
+            } = self.find(caller, id)?;
             if !caller.uses_token(&token) {
                 caller.require_self_management()?;
             }
             let mut changes = RecordChanges::default();
-            changes.put(&Token { name: name.to_owned(), ..token }, Precondition::Version(version));
+            changes.put(
+                &Token {
+                    name: name.to_owned(),
+                    ..token
+                },
+                Precondition::Version(version),
+            );
             changes.audit(caller.audit_event("token-renamed", id));
             self.records.commit(changes)
         })
@@ -349,7 +406,9 @@ impl Tokens {
     /// `Conflict` if one of them, or the number of a user's tokens, changed concurrently; catalog errors.
     pub(crate) fn remove_expired(&self) -> Result<()> {
         let expired = self.records.expired(MAX_RECORDS_PER_PAGE)?;
-        expired.iter().try_for_each(|token| self.commit_removal(RecordChanges::default(), token))
+        expired
+            .iter()
+            .try_for_each(|token| self.commit_removal(RecordChanges::default(), token))
     }
 
     /// Removes the tokens of `user` that are restricted to `project`.
@@ -358,8 +417,11 @@ impl Tokens {
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn remove_restricted_to(&self, project: ProjectNumber, user: &str) -> Result<()> {
         retry(|| {
-            let tokens: Vec<Versioned<Token>> = self.records.all(Some(Token::BY_USER), &user_range(user))?;
-            let mut restricted = tokens.iter().filter(|token| token.record.only_project == Some(project));
+            let tokens: Vec<Versioned<Token>> =
+                self.records.all(Some(Token::BY_USER), &user_range(user))?;
+            let mut restricted = tokens
+                .iter()
+                .filter(|token| token.record.only_project == Some(project));
             restricted.try_for_each(|token| self.commit_removal(RecordChanges::default(), token))
         })
     }
@@ -377,12 +439,16 @@ impl Tokens {
             let guard = self.records.guard(&guard_name(user))?;
             let tokens = self.all(user)?;
             if tokens.len() <= TOKEN_BATCH_SIZE {
-                tokens.iter().for_each(|token| remove_token(changes, &token.record));
+                tokens
+                    .iter()
+                    .for_each(|token| remove_token(changes, &token.record));
                 changes.set_count(&guard, 0);
                 return Ok(());
             }
             let mut batch = RecordChanges::default();
-            tokens[..TOKEN_BATCH_SIZE].iter().for_each(|token| remove_token(&mut batch, &token.record));
+            tokens[..TOKEN_BATCH_SIZE]
+                .iter()
+                .for_each(|token| remove_token(&mut batch, &token.record));
             batch.set_count(&guard, (tokens.len() - TOKEN_BATCH_SIZE) as u64);
             self.records.commit(batch)?;
         }
@@ -426,5 +492,9 @@ fn unknown_device(name: &str, devices: &[Token]) -> Error {
     names.sort_unstable();
     names.dedup();
     names.truncate(MAX_NAMES_IN_ERROR);
-    if names.is_empty() { error } else { error.with_hint(format!("your devices are {}", names.join(", "))) }
+    if names.is_empty() {
+        error
+    } else {
+        error.with_hint(format!("your devices are {}", names.join(", ")))
+    }
 }

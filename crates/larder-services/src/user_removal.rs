@@ -10,8 +10,8 @@ use crate::logins::{last_code_guard, remove_preferences};
 use crate::members::{change_role, last_owner_error};
 use crate::projects::RESTORE_WINDOW_NS;
 use crate::records::{
-    Account, AccountState, GuardRecord, MemberRecord, Precondition, RecordChanges, Stored, Versioned,
-    unknown_user,
+    Account, AccountState, GuardRecord, MemberRecord, Precondition, RecordChanges, Stored,
+    Versioned, unknown_user,
 };
 use crate::{Services, retry};
 use larder_core::{Result, Role};
@@ -35,8 +35,13 @@ impl Services {
         caller.require_admin()?;
         self.callers.require_recent_login(caller)?;
         retry(|| {
-            let Versioned { version, record: account } =
-                self.records.account(name)?.ok_or_else(|| unknown_user(name))?;
+            let Versioned {
+                version,
+                record: account,
+            } = self
+                .records
+                .account(name)?
+                .ok_or_else(|| unknown_user(name))?;
             if account.state == AccountState::BeingRemoved {
                 return Ok(());
             }
@@ -45,7 +50,10 @@ impl Services {
                 self.accounts.decrement_admins(&mut changes, name)?;
             }
             self.revoke_ownerships(&mut changes, &account)?;
-            let being_removed = Account { state: AccountState::BeingRemoved, ..account };
+            let being_removed = Account {
+                state: AccountState::BeingRemoved,
+                ..account
+            };
             changes.put(&being_removed, Precondition::Version(version));
             changes.audit(home_event(caller, "user-removed", name));
             self.records.commit(changes)
@@ -83,13 +91,22 @@ impl Services {
             self.demote(&mut separate_changes, &member)?;
             self.records.commit(separate_changes)?;
         }
-        owned.iter().try_for_each(|member| self.revoke_ownership(changes, member))
+        owned
+            .iter()
+            .try_for_each(|member| self.revoke_ownership(changes, member))
     }
 
     /// Removes a departing user from a project's owner count. The member record keeps its role until the
     /// membership is removed, and only that removal is reported to the other members.
-    fn revoke_ownership(&self, changes: &mut RecordChanges, member: &Versioned<MemberRecord>) -> Result<()> {
-        let Versioned { version, record: mut project } = self.records.project(member.record.project)?;
+    fn revoke_ownership(
+        &self,
+        changes: &mut RecordChanges,
+        member: &Versioned<MemberRecord>,
+    ) -> Result<()> {
+        let Versioned {
+            version,
+            record: mut project,
+        } = self.records.project(member.record.project)?;
         let user = &member.record.user;
         if project.is_private() && project.purge_at.is_none() {
             project.purge_at = Some(self.records.expiry_after(RESTORE_WINDOW_NS));
@@ -105,7 +122,10 @@ impl Services {
     }
 
     fn demote(&self, changes: &mut RecordChanges, member: &Versioned<MemberRecord>) -> Result<()> {
-        let Versioned { version, record: mut project } = self.records.project(member.record.project)?;
+        let Versioned {
+            version,
+            record: mut project,
+        } = self.records.project(member.record.project)?;
         // If the user was the payer, the project's files count against nobody's quota until another owner
         // takes over as payer or an admin appoints one.
         project.payer = project.payer.filter(|payer| *payer != member.record.user);
@@ -118,7 +138,9 @@ impl Services {
     fn purge_account(&self, name: &str) -> Result<()> {
         while self.remove_one_membership(name)? {}
         retry(|| {
-            let Some(account) = self.records.account_being_removed(name)? else { return Ok(()) };
+            let Some(account) = self.records.account_being_removed(name)? else {
+                return Ok(());
+            };
             self.uploads.remove_for_user(name, None)?;
             self.schedules.remove_for_user(name)?;
             self.transfers.remove_for_user(name)?;
@@ -130,7 +152,9 @@ impl Services {
             self.records.commit(changes)
         })?;
         retry(|| {
-            let Some(mut account) = self.records.account_being_removed(name)? else { return Ok(()) };
+            let Some(mut account) = self.records.account_being_removed(name)? else {
+                return Ok(());
+            };
             let mut changes = RecordChanges::default();
             self.tokens.remove_all(&mut changes, name)?;
             account.record.remove_passkeys(&mut changes);
@@ -144,14 +168,22 @@ impl Services {
     /// if there are no memberships left.
     fn remove_one_membership(&self, name: &str) -> Result<bool> {
         retry(|| {
-            let Some(account) = self.records.account_being_removed(name)? else { return Ok(false) };
-            let member: Option<Versioned<MemberRecord>> =
-                self.records.find_in(Some(MemberRecord::BY_USER), name.as_bytes())?;
-            let Some(mut membership) = member else { return Ok(false) };
-            let Versioned { version, record: mut project } =
-                self.records.project(membership.record.project)?;
+            let Some(account) = self.records.account_being_removed(name)? else {
+                return Ok(false);
+            };
+            let member: Option<Versioned<MemberRecord>> = self
+                .records
+                .find_in(Some(MemberRecord::BY_USER), name.as_bytes())?;
+            let Some(mut membership) = member else {
+                return Ok(false);
+            };
+            let Versioned {
+                version,
+                record: mut project,
+            } = self.records.project(membership.record.project)?;
             if !project.is_purged {
-                self.members.release_locks_and_favorites(project.number, name)?;
+                self.members
+                    .release_locks_and_favorites(project.number, name)?;
             }
             // Remove the share links before the membership, because nothing would find them afterwards.
             self.shares.remove_created_by(project.number, name)?;
@@ -174,14 +206,18 @@ impl Services {
     /// others.
     pub(crate) fn finish_user_removals(&self) -> Result<()> {
         let mut outcome = Ok(());
-        self.records.for_each(|Versioned { record: account, .. }: Versioned<Account>| {
-            if account.state == AccountState::BeingRemoved
-                && let Err(error) = self.purge_account(&account.name)
-            {
-                outcome = Err(error);
-            }
-            Ok(())
-        })?;
+        self.records.for_each(
+            |Versioned {
+                 record: account, ..
+             }: Versioned<Account>| {
+                if account.state == AccountState::BeingRemoved
+                    && let Err(error) = self.purge_account(&account.name)
+                {
+                    outcome = Err(error);
+                }
+                Ok(())
+            },
+        )?;
         outcome
     }
 }

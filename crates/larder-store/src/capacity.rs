@@ -76,7 +76,12 @@ impl Capacity {
             is_shut_down: false,
         };
         let state = Mutex::new(state);
-        Self { limit_bytes, lru: LruClock::default(), state, changed: Condvar::new() }
+        Self {
+            limit_bytes,
+            lru: LruClock::default(),
+            state,
+            changed: Condvar::new(),
+        }
     }
 
     /// Returns the limit in bytes.
@@ -92,9 +97,10 @@ impl Capacity {
                 log_bytes: target_bytes.min(log_bytes - log_bytes / EVICTION_DIVISOR),
                 available_bytes: wanted_bytes,
             },
-            EvictionReason::OverLimit | EvictionReason::Idle => {
-                EvictionTarget { log_bytes: target_bytes, available_bytes: 0 }
-            }
+            EvictionReason::OverLimit | EvictionReason::Idle => EvictionTarget {
+                log_bytes: target_bytes,
+                available_bytes: 0,
+            },
         }
     }
 
@@ -130,7 +136,10 @@ impl Capacity {
     /// within its limit.
     pub fn finish_eviction(&self, remaining_bytes: Option<u64>) {
         let mut state = self.state.lock();
-        self.set_thresholds(&mut state, remaining_bytes.unwrap_or(u64::MAX).max(self.limit_bytes));
+        self.set_thresholds(
+            &mut state,
+            remaining_bytes.unwrap_or(u64::MAX).max(self.limit_bytes),
+        );
         state.last_finished_eviction = state.evictions_started;
         self.changed.notify_all();
     }
@@ -141,7 +150,11 @@ impl Capacity {
         let slack = self.limit_bytes / EVICTION_DIVISOR;
         // If eviction cannot bring the log within its limit, leave some slack, so that each new chunk does
         // not trigger another full scan.
-        state.wake_threshold = if floor > self.limit_bytes { floor.saturating_add(slack / 2) } else { floor };
+        state.wake_threshold = if floor > self.limit_bytes {
+            floor.saturating_add(slack / 2)
+        } else {
+            floor
+        };
         state.block_threshold = floor.saturating_add(slack);
     }
 
@@ -172,7 +185,8 @@ impl Capacity {
         let must_wait = |state: &mut CapacityState| {
             !state.is_shut_down && log_bytes().is_ok_and(|bytes| bytes > state.block_threshold)
         };
-        self.changed.wait_while_for(&mut state, must_wait, MAX_FETCH_WAIT);
+        self.changed
+            .wait_while_for(&mut state, must_wait, MAX_FETCH_WAIT);
         Ok(())
     }
 
@@ -184,7 +198,9 @@ impl Capacity {
             Some(EvictionReason::DiskFull { wanted_bytes }) => wanted_bytes,
             _ => 0,
         };
-        state.reason = Some(EvictionReason::DiskFull { wanted_bytes: wanted_bytes.max(already_wanted) });
+        state.reason = Some(EvictionReason::DiskFull {
+            wanted_bytes: wanted_bytes.max(already_wanted),
+        });
         self.changed.notify_all();
         // The caller must wait for the next eviction. An eviction that is already running may miss chunks
         // that were uploaded to the server, and so became evictable, after it started.
@@ -200,10 +216,15 @@ impl Capacity {
     fn wait_for_eviction(&self, number: u64, max_wait: Duration) -> bool {
         let mut state = self.state.lock();
         let may_wait_long = max_wait > MAX_FETCH_WAIT && state.local_waiters < MAX_LOCAL_WAITERS;
-        let wait = if may_wait_long { max_wait } else { max_wait.min(MAX_FETCH_WAIT) };
+        let wait = if may_wait_long {
+            max_wait
+        } else {
+            max_wait.min(MAX_FETCH_WAIT)
+        };
         state.local_waiters += usize::from(may_wait_long);
-        let is_pending =
-            |state: &mut CapacityState| state.last_finished_eviction < number && !state.is_shut_down;
+        let is_pending = |state: &mut CapacityState| {
+            state.last_finished_eviction < number && !state.is_shut_down
+        };
         self.changed.wait_while_for(&mut state, is_pending, wait);
         state.local_waiters -= usize::from(may_wait_long);
         state.last_finished_eviction >= number
@@ -221,12 +242,20 @@ impl CapacityStore {
     /// Returns the store for reads and local writes. Locally written chunks exist nowhere else yet, so they
     /// are not subject to backpressure.
     pub fn for_local_writes(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
-        Self { store, capacity, waits_for_capacity: false }
+        Self {
+            store,
+            capacity,
+            waits_for_capacity: false,
+        }
     }
 
     /// Returns the store for chunks that are fetched from the server.
     pub fn for_fetches(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
-        Self { store, capacity, waits_for_capacity: true }
+        Self {
+            store,
+            capacity,
+            waits_for_capacity: true,
+        }
     }
 
     /// Runs `write`, which needs `len` bytes of space. If the disk is full, triggers an eviction and retries
@@ -237,9 +266,17 @@ impl CapacityStore {
         if !is_full || !self.could_fit(len)? {
             return result;
         }
-        let max_wait = if self.waits_for_capacity { MAX_FETCH_WAIT } else { MAX_LOCAL_WAIT };
+        let max_wait = if self.waits_for_capacity {
+            MAX_FETCH_WAIT
+        } else {
+            MAX_LOCAL_WAIT
+        };
         let eviction = self.capacity.request_space(len);
-        if self.capacity.wait_for_eviction(eviction, max_wait) { write() } else { result }
+        if self.capacity.wait_for_eviction(eviction, max_wait) {
+            write()
+        } else {
+            result
+        }
     }
 
     /// Returns true if `len` bytes would fit on the disk with the whole log evicted.
@@ -273,7 +310,9 @@ impl ChunkStore for CapacityStore {
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
-        chunks.iter().for_each(|(id, _)| self.capacity.lru.touch(id));
+        chunks
+            .iter()
+            .for_each(|(id, _)| self.capacity.lru.touch(id));
         if self.waits_for_capacity {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
@@ -329,11 +368,17 @@ mod tests {
         for remaining_bytes in [None, Some(1600)] {
             let capacity = Capacity::new(800);
             let fetch = |log_bytes| {
-                capacity.wait_for_capacity(|| Ok(log_bytes)).expect("the wait succeeds");
+                capacity
+                    .wait_for_capacity(|| Ok(log_bytes))
+                    .expect("the wait succeeds");
                 capacity.next_request(Duration::ZERO)
             };
             capacity.finish_eviction(remaining_bytes);
-            assert_eq!(fetch(1600), Some(EvictionReason::Idle), "no request while nothing can be evicted");
+            assert_eq!(
+                fetch(1600),
+                Some(EvictionReason::Idle),
+                "no request while nothing can be evicted"
+            );
             assert_eq!(fetch(800), Some(EvictionReason::Idle));
             assert_eq!(fetch(801), Some(EvictionReason::OverLimit));
             assert_eq!(capacity.state.lock().block_threshold, 900);
@@ -343,12 +388,24 @@ mod tests {
     #[test]
     fn writer_waits_for_an_eviction_started_after_its_request() {
         let capacity = Capacity::new(800);
-        capacity.wait_for_capacity(|| Ok(801)).expect("the wait succeeds");
-        assert_eq!(capacity.next_request(Duration::ZERO), Some(EvictionReason::OverLimit));
+        capacity
+            .wait_for_capacity(|| Ok(801))
+            .expect("the wait succeeds");
+        assert_eq!(
+            capacity.next_request(Duration::ZERO),
+            Some(EvictionReason::OverLimit)
+        );
         let eviction = capacity.request_space(10);
-        assert_eq!(capacity.request_space(5), eviction, "writers share an eviction");
+        assert_eq!(
+            capacity.request_space(5),
+            eviction,
+            "writers share an eviction"
+        );
         capacity.finish_eviction(Some(801));
-        assert!(!capacity.wait_for_eviction(eviction, Duration::ZERO), "only the earlier one has finished");
+        assert!(
+            !capacity.wait_for_eviction(eviction, Duration::ZERO),
+            "only the earlier one has finished"
+        );
         assert_eq!(
             capacity.next_request(Duration::ZERO),
             Some(EvictionReason::DiskFull { wanted_bytes: 10 })

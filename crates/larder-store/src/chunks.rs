@@ -114,7 +114,9 @@ pub trait ChunkStore: Send + Sync {
     /// # Errors
     /// Same as [`ChunkStore::put`], except that some chunks may already have been stored.
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
-        chunks.iter().try_for_each(|(id, body)| self.put(lease, id, body).map(drop))
+        chunks
+            .iter()
+            .try_for_each(|(id, body)| self.put(lease, id, body).map(drop))
     }
 
     /// Like [`ChunkStore::put`], but also replaces a damaged copy of the chunk. Use it after a failed read.
@@ -171,7 +173,8 @@ pub trait ChunkStore: Send + Sync {
     /// # Errors
     /// `NoSpace` if they do not fit; any error from statvfs(2).
     fn check_space(&self, len: u64) -> Result<()> {
-        self.available_bytes()?.map_or(Ok(()), |free| check_fits(len, free))
+        self.available_bytes()?
+            .map_or(Ok(()), |free| check_fits(len, free))
     }
 
     /// Records that this project's commits may reference chunks that belong to another project, so that
@@ -217,7 +220,12 @@ impl Leases {
     /// Starts a lease.
     pub fn start(&self) -> Lease {
         let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
-        Lease { number, leases: self.clone(), bytes: AtomicU64::new(0), is_upload_part: false }
+        Lease {
+            number,
+            leases: self.clone(),
+            bytes: AtomicU64::new(0),
+            is_upload_part: false,
+        }
     }
 
     /// Returns the shortage signal, which requests garbage collection when writers run out of space.
@@ -286,7 +294,10 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let had_chunks = self.leases.0.chunks.lock().release(self.number);
         if had_chunks {
-            self.leases.0.shortage.report_lease_released(*self.bytes.get_mut());
+            self.leases
+                .0
+                .shortage
+                .report_lease_released(*self.bytes.get_mut());
         }
     }
 }

@@ -40,7 +40,9 @@ pub fn compress(body: &[u8]) -> Option<Vec<u8>> {
         &body[from..from + SAMPLE_BYTES]
     };
     let pooled = COMPRESSORS.lock().pop();
-    let mut compressor = pooled.map_or_else(|| Compressor::new(ZSTD_LEVEL), Ok).ok()?;
+    let mut compressor = pooled
+        .map_or_else(|| Compressor::new(ZSTD_LEVEL), Ok)
+        .ok()?;
     let compressed = match try_compress(&mut compressor, sample) {
         Some(_) if sample.len() < body.len() => try_compress(&mut compressor, body),
         compressed => compressed,
@@ -63,12 +65,22 @@ pub fn declared_len(compressed: &[u8]) -> Option<usize> {
 /// than `max_bytes`.
 pub fn decompress(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>> {
     let corrupt = || Error::corrupt("invalid compressed data");
-    let len = declared_len(compressed).filter(|len| *len <= max_bytes).ok_or_else(corrupt)?;
+    let len = declared_len(compressed)
+        .filter(|len| *len <= max_bytes)
+        .ok_or_else(corrupt)?;
     let pooled = DECOMPRESSORS.lock().pop();
-    let mut decompressor = pooled.map_or_else(Decompressor::new, Ok).map_err(|e| corrupt().with_source(e))?;
-    let body = decompressor.decompress(compressed, len).map_err(|e| corrupt().with_source(e))?;
+    let mut decompressor = pooled
+        .map_or_else(Decompressor::new, Ok)
+        .map_err(|e| corrupt().with_source(e))?;
+    let body = decompressor
+        .decompress(compressed, len)
+        .map_err(|e| corrupt().with_source(e))?;
     release(&DECOMPRESSORS, decompressor);
-    if body.len() == len { Ok(body) } else { Err(corrupt()) }
+    if body.len() == len {
+        Ok(body)
+    } else {
+        Err(corrupt())
+    }
 }
 
 /// Returns true if the end of `body` looks encrypted or already compressed. For a small body, this is much
@@ -103,11 +115,19 @@ mod tests {
     fn text_is_compressed_and_noise_is_not() {
         let text = b"a line of text, and another one\n".repeat(10_000);
         assert_eq!(compress(&text[..MIN_COMPRESSED_BYTES - 1]), None);
-        for len in [MIN_COMPRESSED_BYTES, MAX_SMALL_BYTES, MAX_UNSAMPLED_BYTES, text.len()] {
+        for len in [
+            MIN_COMPRESSED_BYTES,
+            MAX_SMALL_BYTES,
+            MAX_UNSAMPLED_BYTES,
+            text.len(),
+        ] {
             let compressed = compress(&text[..len]).expect("text shrinks");
             assert!(decompress(&compressed, len).expect("the data is valid") == text[..len]);
             let noise = Random::new(1).bytes(len);
-            assert!(looks_random(&noise) && compress(&noise).is_none(), "{len} bytes");
+            assert!(
+                looks_random(&noise) && compress(&noise).is_none(),
+                "{len} bytes"
+            );
         }
     }
 
@@ -115,9 +135,14 @@ mod tests {
     fn decompression_is_bounded() {
         let compressed = compress(&[0; 1000]).expect("zeros shrink");
         assert!(decompress(&compressed, 999).is_err());
-        assert!(decompress(&compressed.repeat(2), 2000).is_err(), "more than the declared length");
+        assert!(
+            decompress(&compressed.repeat(2), 2000).is_err(),
+            "more than the declared length"
+        );
         let mut compressor = Compressor::new(1).expect("the level is valid");
-        compressor.include_contentsize(false).expect("the size is optional");
+        compressor
+            .include_contentsize(false)
+            .expect("the size is optional");
         let undeclared = compressor.compress(&[0; 1000]).expect("zeros shrink");
         assert!(decompress(&undeclared, 1000).is_err());
         fuzz(&[compressed], |bytes| {

@@ -44,13 +44,22 @@ impl HostedCache {
 
     /// Wraps `chunks` in a store that adds every chunk it stores to this cache.
     pub fn wrap(self: &Arc<Self>, chunks: Arc<dyn ChunkStore>) -> Arc<dyn ChunkStore> {
-        Arc::new(CachedChunks { chunks, cache: self.clone() })
+        Arc::new(CachedChunks {
+            chunks,
+            cache: self.clone(),
+        })
     }
 
     fn protect(&self, chunks: &dyn ChunkStore, id: &ChunkId, bytes: u64) {
         let mut groups = self.0.lock();
-        if groups.back().is_none_or(|group| group.bytes >= LIMIT_BYTES / GROUPS) {
-            groups.push_back(Group { lease: chunks.lease(), bytes: 0 });
+        if groups
+            .back()
+            .is_none_or(|group| group.bytes >= LIMIT_BYTES / GROUPS)
+        {
+            groups.push_back(Group {
+                lease: chunks.lease(),
+                bytes: 0,
+            });
         }
         if let Some(group) = groups.back_mut() {
             group.lease.protect(id);
@@ -140,7 +149,9 @@ mod tests {
         let ids: Vec<ChunkId> = (0..4_u8)
             .map(|number| {
                 let id = ChunkId::from_body(&[number]);
-                fetched.put(&fetched.lease(), &id, &[number]).expect("the chunk is stored");
+                fetched
+                    .put(&fetched.lease(), &id, &[number])
+                    .expect("the chunk is stored");
                 // Mark the group as full, so that each chunk gets a group of its own.
                 if let Some(group) = cache.0.lock().back_mut() {
                     group.bytes = LIMIT_BYTES / GROUPS;
@@ -152,7 +163,10 @@ mod tests {
         assert_eq!(store.missing(&ids).expect("the index is readable"), []);
         cache.evict();
         store.sweep(|_| false);
-        assert_eq!(store.missing(&ids).expect("the index lookup succeeds"), ids[..2]);
+        assert_eq!(
+            store.missing(&ids).expect("the index lookup succeeds"),
+            ids[..2]
+        );
     }
 
     #[test]

@@ -50,7 +50,11 @@ pub trait Kv: Send + Sync {
     /// Like [`Kv::scan`], but returns only the keys. The log backend also returns keys whose values are
     /// damaged.
     fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
-        Ok(self.scan(prefix, after, limit)?.into_iter().map(|(key, _)| key).collect())
+        Ok(self
+            .scan(prefix, after, limit)?
+            .into_iter()
+            .map(|(key, _)| key)
+            .collect())
     }
 
     /// Applies `batch` and returns its position for [`Kv::wait_durable`]. After the call the batch survives a
@@ -239,5 +243,7 @@ fn ensure_home(project: ProjectNumber) -> Result<()> {
     if project == ProjectNumber::HOME {
         return Ok(());
     }
-    Err(Error::unsupported(format!("this index has no change feed for project {project}")))
+    Err(Error::unsupported(format!(
+        "this index has no change feed for project {project}"
+    )))
 }

@@ -45,7 +45,9 @@ impl LeasedChunks {
     /// Returns true if a lease has the chunk, or had it since the sweep began.
     pub(crate) fn contains(&self, chunk: u64) -> bool {
         let (word, bit) = bit_position(chunk);
-        self.bitmap.get(word).is_some_and(|bitmap| bitmap & bit != 0)
+        self.bitmap
+            .get(word)
+            .is_some_and(|bitmap| bitmap & bit != 0)
             || self
                 .released_during_sweep
                 .as_ref()
@@ -105,7 +107,10 @@ impl LeasedChunks {
 /// Returns the word index and bit mask for a chunk. Ids are hashes, so they are evenly distributed.
 fn bit_position(chunk: u64) -> (usize, u64) {
     let number = chunk % BITMAP_BITS;
-    ((number / u64::from(u64::BITS)) as usize, 1 << (number % u64::from(u64::BITS)))
+    (
+        (number / u64::from(u64::BITS)) as usize,
+        1 << (number % u64::from(u64::BITS)),
+    )
 }
 
 #[cfg(test)]
@@ -119,9 +124,15 @@ mod tests {
 
     #[test]
     fn chunks_are_protected_until_their_lease_and_the_sweep_end() {
-        for count in [1, MAX_LISTED_CHUNKS, MAX_LISTED_CHUNKS + 1, 2 * MAX_LISTED_CHUNKS] {
+        for count in [
+            1,
+            MAX_LISTED_CHUNKS,
+            MAX_LISTED_CHUNKS + 1,
+            2 * MAX_LISTED_CHUNKS,
+        ] {
             let mut leased = LeasedChunks::default();
-            let has_all = |leased: &LeasedChunks| (0..count).all(|number| leased.contains(chunk(number)));
+            let has_all =
+                |leased: &LeasedChunks| (0..count).all(|number| leased.contains(chunk(number)));
             (0..count).for_each(|number| leased.add(1, chunk(number)));
             assert!(has_all(&leased));
             assert!(leased.release(1) && !leased.release(2));
@@ -147,7 +158,10 @@ mod tests {
         }
         assert!((0..count).all(|number| leased.contains(chunk(number))));
         assert!(
-            leased.released_during_sweep.as_ref().is_some_and(|retired| retired.len() <= MAX_LISTED_CHUNKS)
+            leased
+                .released_during_sweep
+                .as_ref()
+                .is_some_and(|retired| retired.len() <= MAX_LISTED_CHUNKS)
         );
     }
 }

@@ -36,7 +36,11 @@ impl LruClock {
     pub fn last_use(&self, id: &ChunkId) -> u64 {
         let uses = self.0.lock();
         let prefix = id.prefix();
-        uses.young.get(&prefix).or_else(|| uses.old.get(&prefix)).copied().unwrap_or(0)
+        uses.young
+            .get(&prefix)
+            .or_else(|| uses.old.get(&prefix))
+            .copied()
+            .unwrap_or(0)
     }
 }
 

@@ -36,8 +36,13 @@ pub(crate) fn key_project(key: &[u8]) -> Result<ProjectNumber> {
     if key.first().is_none_or(|kind| kind & PROJECT_BIT == 0) {
         return Ok(ProjectNumber::HOME);
     }
-    let number = key.get(1..SUFFIX_OFFSET).and_then(|number| number.try_into().ok()).map(u32::from_be_bytes);
-    number.map(ProjectNumber).ok_or_else(|| Error::corrupt("project key has no project number"))
+    let number = key
+        .get(1..SUFFIX_OFFSET)
+        .and_then(|number| number.try_into().ok())
+        .map(u32::from_be_bytes);
+    number
+        .map(ProjectNumber)
+        .ok_or_else(|| Error::corrupt("project key has no project number"))
 }
 
 /// Returns the part of `key` that follows the project number. The key must belong to a project other than
@@ -49,7 +54,11 @@ pub(crate) fn key_suffix(key: &[u8]) -> &[u8] {
 /// Returns a key in the index of a server as its project sees it.
 pub(crate) fn key_in_project(key: &[u8]) -> Cow<'_, [u8]> {
     let has_project = key.len() >= SUFFIX_OFFSET && key[0] & PROJECT_BIT != 0;
-    if has_project { Cow::Owned(strip_project(key)) } else { Cow::Borrowed(key) }
+    if has_project {
+        Cow::Owned(strip_project(key))
+    } else {
+        Cow::Borrowed(key)
+    }
 }
 
 /// Removes the project number from the key of a project other than `home`.
@@ -92,7 +101,9 @@ impl<K: Kv> ProjectKv<K> {
     /// Returns up to `limit` pairs of any kind after the key `after`.
     fn scan_all(&self, after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
         let mut found = Vec::new();
-        let first = after.and_then(|after| after.first().copied()).unwrap_or_default();
+        let first = after
+            .and_then(|after| after.first().copied())
+            .unwrap_or_default();
         for kind in first..PROJECT_BIT {
             if found.len() == limit {
                 break;
@@ -106,17 +117,23 @@ impl<K: Kv> ProjectKv<K> {
 
 impl<K: Kv> Kv for ProjectKv<K> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.to_outer_key(key).map_or(Ok(None), |key| self.kv.get(&key))
+        self.to_outer_key(key)
+            .map_or(Ok(None), |key| self.kv.get(&key))
     }
 
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
         if prefix.is_empty() && self.project != ProjectNumber::HOME {
             return self.scan_all(after, limit);
         }
-        let Some(prefix) = self.to_outer_key(prefix) else { return Ok(Vec::new()) };
+        let Some(prefix) = self.to_outer_key(prefix) else {
+            return Ok(Vec::new());
+        };
         let after = after.and_then(|after| self.to_outer_key(after));
         let pairs = self.kv.scan(&prefix, after.as_deref(), limit)?;
-        Ok(pairs.into_iter().map(|(key, value)| (self.to_inner_key(key), value)).collect())
+        Ok(pairs
+            .into_iter()
+            .map(|(key, value)| (self.to_inner_key(key), value))
+            .collect())
     }
 
     fn visit(
@@ -130,11 +147,19 @@ impl<K: Kv> Kv for ProjectKv<K> {
             return self.kv.visit(prefix, after, limit, visitor);
         }
         if prefix.is_empty() {
-            return self.scan_all(after, limit)?.iter().try_for_each(|(key, value)| visitor(key, value));
+            return self
+                .scan_all(after, limit)?
+                .iter()
+                .try_for_each(|(key, value)| visitor(key, value));
         }
-        let Some(prefix) = self.to_outer_key(prefix) else { return Ok(()) };
+        let Some(prefix) = self.to_outer_key(prefix) else {
+            return Ok(());
+        };
         let after = after.and_then(|after| self.to_outer_key(after));
-        self.kv.visit(&prefix, after.as_deref(), limit, &mut |key, value| visitor(&strip_project(key), value))
+        self.kv
+            .visit(&prefix, after.as_deref(), limit, &mut |key, value| {
+                visitor(&strip_project(key), value)
+            })
     }
 
     fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
@@ -142,7 +167,9 @@ impl<K: Kv> Kv for ProjectKv<K> {
             let pairs = self.scan_all(after, limit)?;
             return Ok(pairs.into_iter().map(|(key, _)| key).collect());
         }
-        let Some(prefix) = self.to_outer_key(prefix) else { return Ok(Vec::new()) };
+        let Some(prefix) = self.to_outer_key(prefix) else {
+            return Ok(Vec::new());
+        };
         let after = after.and_then(|after| self.to_outer_key(after));
         let keys = self.kv.keys(&prefix, after.as_deref(), limit)?;
         Ok(keys.into_iter().map(|key| self.to_inner_key(key)).collect())
@@ -158,12 +185,23 @@ impl<K: Kv> Kv for ProjectKv<K> {
 
     fn apply_for(&self, project: ProjectNumber, batch: WriteBatch) -> Result<u64> {
         let to_outer_key = |(key, value): (Vec<u8>, Option<Vec<u8>>)| {
-            let key =
-                self.to_outer_key(&key).ok_or_else(|| Error::invalid("key belongs to another project"))?;
+            let key = self
+                .to_outer_key(&key)
+                .ok_or_else(|| Error::invalid("key belongs to another project"))?;
             Ok((key, value))
         };
-        let edits = batch.edits.into_iter().map(to_outer_key).collect::<Result<_>>()?;
-        self.kv.apply_for(project, WriteBatch { edits, changes: batch.changes })
+        let edits = batch
+            .edits
+            .into_iter()
+            .map(to_outer_key)
+            .collect::<Result<_>>()?;
+        self.kv.apply_for(
+            project,
+            WriteBatch {
+                edits,
+                changes: batch.changes,
+            },
+        )
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
@@ -181,9 +219,15 @@ mod tests {
 
     /// Returns all keys of an index, and checks that `scan`, `keys` and `visit` agree.
     fn keys(kv: &impl Kv) -> Vec<Vec<u8>> {
-        let all = kv.scan(b"", None, usize::MAX).expect("the index lookup succeeds");
+        let all = kv
+            .scan(b"", None, usize::MAX)
+            .expect("the index lookup succeeds");
         let all: Vec<Vec<u8>> = all.into_iter().map(|pair| pair.0).collect();
-        assert_eq!(kv.keys(b"", None, usize::MAX).expect("the index lookup succeeds"), all);
+        assert_eq!(
+            kv.keys(b"", None, usize::MAX)
+                .expect("the index lookup succeeds"),
+            all
+        );
         for prefix in [&b""[..], b"n"] {
             let mut visited = Vec::new();
             let outcome = kv.visit(prefix, None, usize::MAX, &mut |key, value| {
@@ -191,7 +235,11 @@ mod tests {
                 Ok(())
             });
             outcome.expect("the index lookup succeeds");
-            assert_eq!(visited, kv.scan(prefix, None, usize::MAX).expect("the index lookup succeeds"));
+            assert_eq!(
+                visited,
+                kv.scan(prefix, None, usize::MAX)
+                    .expect("the index lookup succeeds")
+            );
         }
         all
     }
@@ -201,9 +249,13 @@ mod tests {
         let all = Arc::new(MemoryKv::default());
         for number in [0, 1, 0x0102_0304] {
             let kv = ProjectKv::new(all.clone(), ProjectNumber(number));
-            let edits = [&b"m"[..], b"nab", b"nac"].map(|key| (key.to_vec(), Some(b"value".to_vec())));
-            kv.apply(WriteBatch { edits: edits.to_vec(), changes: Vec::new() })
-                .expect("the edits are applied");
+            let edits =
+                [&b"m"[..], b"nab", b"nac"].map(|key| (key.to_vec(), Some(b"value".to_vec())));
+            kv.apply(WriteBatch {
+                edits: edits.to_vec(),
+                changes: Vec::new(),
+            })
+            .expect("the edits are applied");
         }
         let expected: [&[u8]; 9] = [
             b"m",
@@ -217,8 +269,13 @@ mod tests {
             b"\xee\x01\x02\x03\x04ac",
         ];
         assert_eq!(keys(&all), expected);
-        let numbers: Vec<u32> = expected.map(|key| key_project(key).expect("the key is valid").0).to_vec();
-        assert_eq!(numbers, [0, 0, 0, 1, 0x0102_0304, 1, 1, 0x0102_0304, 0x0102_0304]);
+        let numbers: Vec<u32> = expected
+            .map(|key| key_project(key).expect("the key is valid").0)
+            .to_vec();
+        assert_eq!(
+            numbers,
+            [0, 0, 0, 1, 0x0102_0304, 1, 1, 0x0102_0304, 0x0102_0304]
+        );
         assert!(key_project(b"\xee\0\0\x01").is_err());
         assert_eq!(projects_prefix(b"n"), b"\xee");
     }
@@ -229,7 +286,10 @@ mod tests {
         let [one, two] = [1, 2].map(|number| ProjectKv::new(all.clone(), ProjectNumber(number)));
         let set = |kv: &ProjectKv<Arc<MemoryKv>>, key: &[u8], value: Option<&[u8]>| {
             let edits = vec![(key.to_vec(), value.map(<[u8]>::to_vec))];
-            kv.apply(WriteBatch { edits, changes: Vec::new() })
+            kv.apply(WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })
         };
         for key in [&b"a"[..], b"na", b"nb", b"z\xff"] {
             set(&one, key, Some(b"1")).expect("the edit is applied");
@@ -238,16 +298,48 @@ mod tests {
         set(&two, b"na", None).expect("the edit is applied");
         assert_eq!(keys(&one), [&b"a"[..], b"na", b"nb", b"z\xff"]);
         assert_eq!(keys(&two), [&b"a"[..], b"nb", b"z\xff"]);
-        assert_eq!(one.get(b"na").expect("the index lookup succeeds").as_deref(), Some(&b"1"[..]));
+        assert_eq!(
+            one.get(b"na")
+                .expect("the index lookup succeeds")
+                .as_deref(),
+            Some(&b"1"[..])
+        );
         assert_eq!(two.get(b"na").expect("the index lookup succeeds"), None);
-        assert_eq!(one.keys(b"n", Some(b"na"), 9).expect("the index lookup succeeds"), [b"nb"]);
-        let after = |key: &[u8]| one.scan(b"", Some(key), 2).expect("the index lookup succeeds");
-        assert_eq!(after(b"a").iter().map(|pair| &pair.0[..]).collect::<Vec<_>>(), [b"na", b"nb"]);
-        assert_eq!(after(b"nb").iter().map(|pair| &pair.0[..]).collect::<Vec<_>>(), [b"z\xff"]);
+        assert_eq!(
+            one.keys(b"n", Some(b"na"), 9)
+                .expect("the index lookup succeeds"),
+            [b"nb"]
+        );
+        let after = |key: &[u8]| {
+            one.scan(b"", Some(key), 2)
+                .expect("the index lookup succeeds")
+        };
+        assert_eq!(
+            after(b"a")
+                .iter()
+                .map(|pair| &pair.0[..])
+                .collect::<Vec<_>>(),
+            [b"na", b"nb"]
+        );
+        assert_eq!(
+            after(b"nb")
+                .iter()
+                .map(|pair| &pair.0[..])
+                .collect::<Vec<_>>(),
+            [b"z\xff"]
+        );
         // Keys of other projects cannot be reached by naming them directly, with the project bit set in the
         // first byte.
-        assert_eq!(one.scan(b"\xee", None, 9).expect("the index lookup succeeds"), []);
-        assert_eq!(one.get(b"\xee\0\0\0\x02nb").expect("the index lookup succeeds"), None);
+        assert_eq!(
+            one.scan(b"\xee", None, 9)
+                .expect("the index lookup succeeds"),
+            []
+        );
+        assert_eq!(
+            one.get(b"\xee\0\0\0\x02nb")
+                .expect("the index lookup succeeds"),
+            None
+        );
         assert!(set(&one, b"\xee\0\0\0\x02nb", None).is_err());
     }
 }

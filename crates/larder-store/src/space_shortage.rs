@@ -98,8 +98,9 @@ impl SpaceShortage {
             return true;
         }
         let may_help = state.is_running || state.released_bytes >= len;
-        let will_run =
-            state.has_collector && !state.is_shut_down && state.timed_out_at != Some(finished_collections);
+        let will_run = state.has_collector
+            && !state.is_shut_down
+            && state.timed_out_at != Some(finished_collections);
         if !may_help || !will_run || state.waiting_writers >= MAX_WAITERS {
             return false;
         }
@@ -109,7 +110,9 @@ impl SpaceShortage {
         let is_pending = |state: &mut ShortageState| {
             state.finished_collections == finished_collections && !state.is_shut_down
         };
-        let wait_result = self.changed.wait_while_for(&mut state, is_pending, MAX_WAIT);
+        let wait_result = self
+            .changed
+            .wait_while_for(&mut state, is_pending, MAX_WAIT);
         state.waiting_writers -= 1;
         if wait_result.timed_out() {
             state.timed_out_at = Some(finished_collections);
@@ -121,7 +124,9 @@ impl SpaceShortage {
     pub fn wait_for_request(&self) -> bool {
         let mut state = self.state.lock();
         state.has_collector = true;
-        self.changed.wait_while(&mut state, |state| !state.is_requested && !state.is_shut_down);
+        self.changed.wait_while(&mut state, |state| {
+            !state.is_requested && !state.is_shut_down
+        });
         state.is_requested = false;
         !state.is_shut_down
     }
@@ -162,20 +167,35 @@ mod tests {
     fn writers_wait_only_for_a_collection_that_may_help() {
         let shortage = SpaceShortage::default();
         shortage.report_lease_released(10);
-        assert!(!shortage.wait_for_collection(5, 0), "no thread runs collections");
+        assert!(
+            !shortage.wait_for_collection(5, 0),
+            "no thread runs collections"
+        );
         shortage.report_full();
         assert!(shortage.wait_for_request());
         drop(shortage.begin_collection());
-        assert!(shortage.wait_for_collection(5, 0), "a collection has finished since the rejection");
-        assert!(!shortage.wait_for_collection(5, 1), "nothing was released since");
+        assert!(
+            shortage.wait_for_collection(5, 0),
+            "a collection has finished since the rejection"
+        );
+        assert!(
+            !shortage.wait_for_collection(5, 1),
+            "nothing was released since"
+        );
         shortage.report_lease_released(10);
-        assert!(!shortage.wait_for_collection(11, 1), "too little was released");
+        assert!(
+            !shortage.wait_for_collection(11, 1),
+            "too little was released"
+        );
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| shortage.wait_for_collection(10, 1));
             while shortage.state.lock().waiting_writers == 0 {
                 std::thread::yield_now();
             }
-            assert!(shortage.wait_for_request(), "the writer requests a collection");
+            assert!(
+                shortage.wait_for_request(),
+                "the writer requests a collection"
+            );
             drop(shortage.begin_collection());
             assert!(writer.join().expect("no panic"));
         });

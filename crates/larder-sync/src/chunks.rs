@@ -9,7 +9,11 @@ use std::collections::HashMap;
 /// # Errors
 /// `Conflict` if the server no longer has one of its pages, `Corrupt` if a page fails verification, or any
 /// error from the server.
-pub(crate) fn fetch_manifest(origin: &dyn Origin, node: NodeId, root: &ManifestRoot) -> Result<LazyManifest> {
+pub(crate) fn fetch_manifest(
+    origin: &dyn Origin,
+    node: NodeId,
+    root: &ManifestRoot,
+) -> Result<LazyManifest> {
     let mut manifest = LazyManifest::new(root)?;
     let whole_file = 0..root.size_bytes;
     loop {
@@ -33,7 +37,8 @@ pub(crate) fn fetch_manifest(origin: &dyn Origin, node: NodeId, root: &ManifestR
 /// Returns the error for a chunk that no longer exists. The server keeps chunks of old versions only until
 /// their history expires.
 pub(crate) fn version_gone_error() -> Error {
-    Error::conflict("the server no longer has this version of the file").with_hint("run the command again")
+    Error::conflict("the server no longer has this version of the file")
+        .with_hint("run the command again")
 }
 
 /// Returns the error for a chunk whose data does not match its id.

@@ -46,10 +46,19 @@ impl CrawlState {
 
 impl NamespaceCrawler {
     /// Starts crawling at the root of `mirror`. `jitter` supplies random numbers for the retry backoff.
-    pub(crate) fn start(mirror: &Arc<Mirror>, jitter: impl Fn() -> u32 + Send + 'static) -> Result<Self> {
-        let state =
-            Mutex::new(CrawlState { folders: VecDeque::from([NodeId::ROOT]), ..CrawlState::default() });
-        let shared = Arc::new(CrawlTask { mirror: mirror.clone(), state, changed: Condvar::new() });
+    pub(crate) fn start(
+        mirror: &Arc<Mirror>,
+        jitter: impl Fn() -> u32 + Send + 'static,
+    ) -> Result<Self> {
+        let state = Mutex::new(CrawlState {
+            folders: VecDeque::from([NodeId::ROOT]),
+            ..CrawlState::default()
+        });
+        let shared = Arc::new(CrawlTask {
+            mirror: mirror.clone(),
+            state,
+            changed: Condvar::new(),
+        });
         // The task owns the mirror, so a strong reference would form a cycle.
         let task = Arc::downgrade(&shared);
         mirror.set_change_listener(Box::new(move |changes| {
@@ -57,7 +66,9 @@ impl NamespaceCrawler {
                 task.add_folders(changes);
             }
         }));
-        let worker = Worker::spawn("larder-walk", &shared, move |shared: &CrawlTask| shared.run(jitter))?;
+        let worker = Worker::spawn("larder-walk", &shared, move |shared: &CrawlTask| {
+            shared.run(jitter)
+        })?;
         Ok(Self { worker })
     }
 
@@ -94,21 +105,28 @@ impl CrawlTask {
             };
             tracing::debug!(%error, "namespace crawl failed");
             let mut state = self.state.lock();
-            self.changed.wait_while_for(&mut state, |state| !state.stopped, retry.next_delay(jitter()));
+            self.changed.wait_while_for(
+                &mut state,
+                |state| !state.stopped,
+                retry.next_delay(jitter()),
+            );
         }
     }
 
     /// Waits until a folder is queued. Returns false once the crawler is stopped.
     fn wait_for_work(&self) -> bool {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| state.is_idle() && !state.stopped);
+        self.changed
+            .wait_while(&mut state, |state| state.is_idle() && !state.stopped);
         !state.stopped
     }
 
     /// Handles the next queued folder, or else the next batch of unlisted folders.
     fn step(&self) -> Result<()> {
         let _span = tracing::debug_span!("crawl").entered();
-        let Some(folder) = self.state.lock().folders.pop_back() else { return self.load_batch() };
+        let Some(folder) = self.state.lock().folders.pop_back() else {
+            return self.load_batch();
+        };
         // If the mirror cannot be read, `visit` fails too, and schedules a retry.
         if self.mirror.is_unlisted(folder).unwrap_or(false) {
             self.state.lock().unlisted.push_back(folder);
@@ -118,7 +136,14 @@ impl CrawlTask {
     }
 
     fn load_batch(&self) -> Result<()> {
-        let batch: Vec<NodeId> = self.state.lock().unlisted.iter().take(MAX_TREE_FOLDERS).copied().collect();
+        let batch: Vec<NodeId> = self
+            .state
+            .lock()
+            .unlisted
+            .iter()
+            .take(MAX_TREE_FOLDERS)
+            .copied()
+            .collect();
         let done = match self.mirror.load_subtrees(&batch) {
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
             // One folder in the response may be the cause, so make progress by listing the first on its own.
@@ -141,7 +166,9 @@ impl CrawlTask {
         if !self.state.lock().seen.insert(folder) {
             return Ok(());
         }
-        let Err(error) = self.list(folder) else { return Ok(()) };
+        let Err(error) = self.list(folder) else {
+            return Ok(());
+        };
         let mut state = self.state.lock();
         state.seen.remove(&folder);
         // Deleted in the meantime, or not a folder.
@@ -176,10 +203,15 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     fn new_task(server: &Arc<Server>) -> CrawlTask {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("catalog opens");
         let mirror = Mirror::open(Arc::new(catalog), server.clone(), || Timestamp(1), 1);
         let mirror = Arc::new(mirror.expect("the mirror opens"));
-        CrawlTask { mirror, state: Mutex::default(), changed: Condvar::new() }
+        CrawlTask {
+            mirror,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        }
     }
 
     fn crawl(task: &CrawlTask, start: &[NodeId]) -> Result<()> {
@@ -208,7 +240,11 @@ mod tests {
             server.tree_page_entries.store(400, Ordering::Relaxed);
             let mut folders = vec![NodeId::ROOT];
             for number in 0..100 {
-                let folder = server.create(folders[number / fan_out], &number.to_string(), NodeKind::Folder);
+                let folder = server.create(
+                    folders[number / fan_out],
+                    &number.to_string(),
+                    NodeKind::Folder,
+                );
                 for file in 0..8 {
                     server.create(folder, &format!("file {file}"), NodeKind::File);
                 }
@@ -220,10 +256,16 @@ mod tests {
             server.is_unreachable.store(false, Ordering::Relaxed);
             let before = server.request_count();
             crawl(&task, &[]).expect("the crawl resumes");
-            let known: usize = folders.iter().map(|id| entries(&*task.mirror, *id).count()).sum();
+            let known: usize = folders
+                .iter()
+                .map(|id| entries(&*task.mirror, *id).count())
+                .sum();
             // Three pages, and the rest of the two folders that they split.
             let requests = server.request_count() - before;
-            assert!(known == 900 && requests <= 5, "{fan_out}: {known} entries, {requests} requests");
+            assert!(
+                known == 900 && requests <= 5,
+                "{fan_out}: {known} entries, {requests} requests"
+            );
         }
     }
 }

@@ -7,7 +7,9 @@ use crate::chunks::{disk_error, fetch_manifest, hash_mismatch_error, version_gon
 use crate::parallel::parallel_for_each;
 use crate::parallel_chunker::KnownChunks;
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ErrorKind, Extent, Manifest, ManifestRoot, NodeId, Result, chunker};
+use larder_core::{
+    ChunkId, Error, ErrorKind, Extent, Manifest, ManifestRoot, NodeId, Result, chunker,
+};
 use larder_device_proto::{Cancel, MAX_CHUNK_BYTES, Origin};
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -21,7 +23,8 @@ use std::sync::{Arc, LazyLock};
 /// Chunks per request, about 8 MiB.
 const CHUNKS_PER_REQUEST: usize = 32;
 /// The chunk that a long run of zeros consists of.
-static ZERO_CHUNK: LazyLock<ChunkId> = LazyLock::new(|| ChunkId::from_body(&vec![0; chunker::MAX_BYTES]));
+static ZERO_CHUNK: LazyLock<ChunkId> =
+    LazyLock::new(|| ChunkId::from_body(&vec![0; chunker::MAX_BYTES]));
 
 /// A download of a file from a server into a local file.
 pub struct Download<'a> {
@@ -48,10 +51,19 @@ impl<'a> Download<'a> {
     /// `Corrupt` if the manifest is invalid, `Unsupported` if the file has more than 8 million chunks, or any
     /// error from the server.
     pub fn new(origin: &'a dyn Origin, node: NodeId, root: &ManifestRoot) -> Result<Self> {
-        let manifest = fetch_manifest(origin, node, root)?.manifest().ok_or_else(invalid_manifest_error)?;
+        let manifest = fetch_manifest(origin, node, root)?
+            .manifest()
+            .ok_or_else(invalid_manifest_error)?;
         let missing = Mutex::default();
         let [done_bytes, received_bytes] = [0, 0].map(AtomicU64::new);
-        Ok(Self { origin, node, manifest, missing, done_bytes, received_bytes })
+        Ok(Self {
+            origin,
+            node,
+            manifest,
+            missing,
+            done_bytes,
+            received_bytes,
+        })
     }
 
     /// Returns the size of the file.
@@ -78,11 +90,17 @@ impl<'a> Download<'a> {
     /// `Corrupt` if a chunk is too long, or any local I/O error.
     pub fn find_missing(&self, file: &File) -> Result<bool> {
         let existing_bytes = file.metadata().map_err(local_file_error)?.len();
-        for located in self.manifest.locate(0).filter(|located| is_zeros(&located.extent)) {
+        for located in self
+            .manifest
+            .locate(0)
+            .filter(|located| is_zeros(&located.extent))
+        {
             let range = located.start..existing_bytes.min(located.start + located.extent.len_bytes);
             let modes = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             // Old data in this range must be zeroed, even on file systems that do not support holes.
-            if !range.is_empty() && fallocate(file, modes, range.start, range.end - range.start).is_err() {
+            if !range.is_empty()
+                && fallocate(file, modes, range.start, range.end - range.start).is_err()
+            {
                 write_zeros(file, range).map_err(local_file_error)?;
             }
         }
@@ -92,14 +110,20 @@ impl<'a> Download<'a> {
         let mut missing_bytes = 0;
         // Allocated lazily, so that an empty file needs no buffer.
         let mut body = Vec::new();
-        for located in self.manifest.locate(0).filter(|located| !is_zeros(&located.extent)) {
+        for located in self
+            .manifest
+            .locate(0)
+            .filter(|located| !is_zeros(&located.extent))
+        {
             let id = located.extent.id;
             let length = usize::try_from(located.extent.len_bytes).ok();
             let length = length.filter(|length| *length <= MAX_CHUNK_BYTES);
-            let length = length.ok_or_else(|| Error::corrupt("the file has a chunk that is too long"))?;
+            let length =
+                length.ok_or_else(|| Error::corrupt("the file has a chunk that is too long"))?;
             if located.start < existing_bytes {
                 body.resize(length, 0);
-                file.read_exact_at(&mut body, located.start).map_err(local_file_error)?;
+                file.read_exact_at(&mut body, located.start)
+                    .map_err(local_file_error)?;
                 if ChunkId::from_body(&body) == id {
                     continue;
                 }
@@ -107,11 +131,16 @@ impl<'a> Download<'a> {
             missing_bytes += located.extent.len_bytes;
             let index = *index_by_id.entry(id).or_insert(missing.len());
             if index == missing.len() {
-                missing.push(MissingChunk { id, length, offsets: Vec::new() });
+                missing.push(MissingChunk {
+                    id,
+                    length,
+                    offsets: Vec::new(),
+                });
             }
             missing[index].offsets.push(located.start);
         }
-        self.done_bytes.store(self.size_bytes() - missing_bytes, Ordering::Relaxed);
+        self.done_bytes
+            .store(self.size_bytes() - missing_bytes, Ordering::Relaxed);
         let is_complete = missing.is_empty();
         *self.missing.lock() = missing.into();
         Ok(is_complete)
@@ -123,11 +152,17 @@ impl<'a> Download<'a> {
         let old_bytes = old.metadata().map_err(local_file_error)?.len();
         let missing = std::mem::take(&mut *self.missing.lock());
         let mut missing: Vec<Option<MissingChunk>> = missing.into_iter().map(Some).collect();
-        let index_by_id: HashMap<ChunkId, usize> =
-            missing.iter().flatten().enumerate().map(|(index, wanted)| (wanted.id, index)).collect();
+        let index_by_id: HashMap<ChunkId, usize> = missing
+            .iter()
+            .flatten()
+            .enumerate()
+            .map(|(index, wanted)| (wanted.id, index))
+            .collect();
         let known_chunks = KnownChunks::new(self.manifest.clone().into());
         let outcome = known_chunks.chunk_file(old, old_bytes, local_file_error, |id, body| {
-            let Some(index) = index_by_id.get(&id) else { return Ok(()) };
+            let Some(index) = index_by_id.get(&id) else {
+                return Ok(());
+            };
             if let Some(wanted) = &missing[*index] {
                 self.write(wanted, body, file)?;
                 missing[*index] = None;
@@ -146,13 +181,15 @@ impl<'a> Download<'a> {
     /// Writes the missing chunks that are among `bodies`, which the caller has verified.
     pub fn write_chunks(&self, bodies: &HashMap<ChunkId, Bytes>, file: &File) -> Result<()> {
         let mut outcome = Ok(());
-        self.missing.lock().retain(|wanted| match bodies.get(&wanted.id) {
-            Some(body) if outcome.is_ok() => {
-                outcome = self.write(wanted, body, file);
-                outcome.is_err()
-            }
-            _ => true,
-        });
+        self.missing
+            .lock()
+            .retain(|wanted| match bodies.get(&wanted.id) {
+                Some(body) if outcome.is_ok() => {
+                    outcome = self.write(wanted, body, file);
+                    outcome.is_err()
+                }
+                _ => true,
+            });
         outcome
     }
 
@@ -162,7 +199,11 @@ impl<'a> Download<'a> {
     /// # Errors
     /// `Corrupt` if a chunk did not match its hash.
     pub(crate) fn check_complete(&self) -> Result<()> {
-        if self.done_bytes() == self.size_bytes() { Ok(()) } else { Err(hash_mismatch_error()) }
+        if self.done_bytes() == self.size_bytes() {
+            Ok(())
+        } else {
+            Err(hash_mismatch_error())
+        }
     }
 
     /// Downloads the missing chunks over up to `connections` connections. After an error, call this again to
@@ -181,19 +222,24 @@ impl<'a> Download<'a> {
         connections: usize,
         admit: &(dyn Fn() -> Result<Cancel> + Sync),
     ) -> Result<()> {
-        parallel_for_each("larder-download", connections, std::iter::from_fn(|| self.next_batch()), |batch| {
-            let (remaining, outcome, is_cancelled) = match admit() {
-                Ok(cancel) => {
-                    let (remaining, outcome) = self.fetch_batch(batch, file, &cancel);
-                    (remaining, outcome, cancel.is_cancelled())
+        parallel_for_each(
+            "larder-download",
+            connections,
+            std::iter::from_fn(|| self.next_batch()),
+            |batch| {
+                let (remaining, outcome, is_cancelled) = match admit() {
+                    Ok(cancel) => {
+                        let (remaining, outcome) = self.fetch_batch(batch, file, &cancel);
+                        (remaining, outcome, cancel.is_cancelled())
+                    }
+                    Err(error) => (batch, Err(error), false),
+                };
+                if outcome.is_err() {
+                    self.missing.lock().extend(remaining);
                 }
-                Err(error) => (batch, Err(error), false),
-            };
-            if outcome.is_err() {
-                self.missing.lock().extend(remaining);
-            }
-            if is_cancelled { Ok(()) } else { outcome }
-        })
+                if is_cancelled { Ok(()) } else { outcome }
+            },
+        )
     }
 
     /// Returns the file and, after [`Download::fetch`] has failed, a request's worth of missing chunks. They
@@ -201,7 +247,10 @@ impl<'a> Download<'a> {
     pub fn interrupted_chunks(&self) -> (NodeId, Vec<ChunkId>) {
         let missing = self.missing.lock();
         let start = missing.len().saturating_sub(CHUNKS_PER_REQUEST);
-        (self.node, missing.range(start..).map(|wanted| wanted.id).collect())
+        (
+            self.node,
+            missing.range(start..).map(|wanted| wanted.id).collect(),
+        )
     }
 
     fn next_batch(&self) -> Option<Vec<MissingChunk>> {
@@ -219,14 +268,19 @@ impl<'a> Download<'a> {
     ) -> (Vec<MissingChunk>, Result<()>) {
         let ids: Vec<ChunkId> = batch.iter().map(|wanted| wanted.id).collect();
         let mut remaining: Vec<Option<MissingChunk>> = batch.into_iter().map(Some).collect();
-        let outcome = self.origin.chunks(self.node, &ids, cancel, &mut |index, body| {
-            let body = body.ok_or_else(version_gone_error)?;
-            self.received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
-            match remaining[index].take() {
-                Some(wanted) if ChunkId::from_body(&body) == wanted.id => self.write(&wanted, &body, file),
-                _ => Ok(()),
-            }
-        });
+        let outcome = self
+            .origin
+            .chunks(self.node, &ids, cancel, &mut |index, body| {
+                let body = body.ok_or_else(version_gone_error)?;
+                self.received_bytes
+                    .fetch_add(body.len() as u64, Ordering::Relaxed);
+                match remaining[index].take() {
+                    Some(wanted) if ChunkId::from_body(&body) == wanted.id => {
+                        self.write(&wanted, &body, file)
+                    }
+                    _ => Ok(()),
+                }
+            });
         (remaining.into_iter().flatten().collect(), outcome)
     }
 
@@ -237,7 +291,8 @@ impl<'a> Download<'a> {
         }
         for offset in &wanted.offsets {
             file.write_all_at(body, *offset).map_err(local_file_error)?;
-            self.done_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
+            self.done_bytes
+                .fetch_add(body.len() as u64, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -245,7 +300,8 @@ impl<'a> Download<'a> {
 
 /// Returns true for a hole, or zeros that can become one. Many programs and servers store holes as zeros.
 fn is_zeros(extent: &Extent) -> bool {
-    extent.id.is_hole() || (extent.len_bytes == chunker::MAX_BYTES as u64 && extent.id == *ZERO_CHUNK)
+    extent.id.is_hole()
+        || (extent.len_bytes == chunker::MAX_BYTES as u64 && extent.id == *ZERO_CHUNK)
 }
 
 /// Zeroes a range of a file. Only blocks with nonzero data are overwritten, so holes are preserved.

@@ -49,8 +49,8 @@ const MAX_TRACKED_CHANGES: usize = 10_000;
 /// Returns the default size limit for a mirror's log in the directory `data`: a tenth of the disk, and at
 /// least 1 GiB.
 pub fn default_limit_bytes(data: &Path) -> Result<u64> {
-    let disk =
-        rustix::fs::statvfs(data).map_err(|e| Error::io(format!("statvfs {}", data.display()), e.into()))?;
+    let disk = rustix::fs::statvfs(data)
+        .map_err(|e| Error::io(format!("statvfs {}", data.display()), e.into()))?;
     Ok((disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_DIVISOR).max(MIN_LIMIT_BYTES))
 }
 
@@ -58,7 +58,9 @@ pub fn default_limit_bytes(data: &Path) -> Result<u64> {
 pub fn log_settings(limit_bytes: u64) -> log::LogSettings {
     let defaults = log::LogSettings::default();
     let proportional_bytes = (limit_bytes / SEGMENT_DIVISOR).max(MIN_SEGMENT_BYTES);
-    let segment_bytes = u32::try_from(proportional_bytes).unwrap_or(u32::MAX).min(defaults.segment_bytes);
+    let segment_bytes = u32::try_from(proportional_bytes)
+        .unwrap_or(u32::MAX)
+        .min(defaults.segment_bytes);
     log::LogSettings {
         segment_bytes,
         memtable_bytes: MEMTABLE_BYTES,
@@ -124,9 +126,23 @@ impl Evictor {
     /// Starts a thread that keeps a mirror within the capacity `capacity`. `jobs` are the mirror's
     /// maintenance jobs. History is retained for `history_ns`, space permitting.
     pub fn start(capacity: Arc<Capacity>, jobs: &Maintenance, history_ns: i64) -> Result<Self> {
-        let Maintenance { drive, store, catalog, lock, .. } = jobs.clone();
+        let Maintenance {
+            drive,
+            store,
+            catalog,
+            lock,
+            ..
+        } = jobs.clone();
         let outbox = MirrorStore::new(catalog.clone());
-        let task = Arc::new(EvictionTask { capacity, store, catalog, outbox, drive, lock, history_ns });
+        let task = Arc::new(EvictionTask {
+            capacity,
+            store,
+            catalog,
+            outbox,
+            drive,
+            lock,
+            history_ns,
+        });
         let worker = Worker::spawn("larder-evict", &task, EvictionTask::run)?;
         Ok(Self { task, worker })
     }
@@ -157,10 +173,16 @@ impl Evictor {
         let mut chunks = HashMap::new();
         let mut freed = FreeReport::default();
         let [open, fetching]: [HashSet<NodeId>; 2] =
-            [drive.files_in_use().writers(), fetcher.unfinished()].map(|files| files.into_iter().collect());
+            [drive.files_in_use().writers(), fetcher.unfinished()]
+                .map(|files| files.into_iter().collect());
         // Walking the server's state is sufficient, because a file that the server has not reported has no
         // fetched chunks.
-        Subtree { catalog: local_catalog, root, path: path.clone() }.for_each_file(
+        Subtree {
+            catalog: local_catalog,
+            root,
+            path: path.clone(),
+        }
+        .for_each_file(
             |_| true,
             |file_path, node| {
                 if !node.is_file() {
@@ -195,7 +217,12 @@ impl Evictor {
         let protected_set = task.protected_set()?;
         let mark = |live: log::MarkFn<'_>| task.mark_protected(&protected_set, live);
         let should_continue = || !task.capacity.is_shut_down();
-        check_readable(task.store.evict_chunks(chunks, task.capacity.lru(), mark, &should_continue)?)?;
+        check_readable(task.store.evict_chunks(
+            chunks,
+            task.capacity.lru(),
+            mark,
+            &should_continue,
+        )?)?;
         task.refetch_pinned(&protected_set)
     }
 
@@ -225,13 +252,18 @@ impl EvictionTask {
                     return Ok(());
                 }
                 let protected_set = self.protected_set()?;
-                let is_unchanged =
-                    last_protected_set.as_ref().is_some_and(|last| protected_set.is_same(last));
+                let is_unchanged = last_protected_set
+                    .as_ref()
+                    .is_some_and(|last| protected_set.is_same(last));
                 // A fetch checks the log's size before it stores its chunks, so the last fetch can exceed the
                 // limit without requesting an eviction.
-                if reason != EvictionReason::Idle || !is_unchanged || self.capacity.needs_eviction(log_bytes)
+                if reason != EvictionReason::Idle
+                    || !is_unchanged
+                    || self.capacity.needs_eviction(log_bytes)
                 {
-                    last_protected_set = self.free_space(reason, &protected_set)?.then_some(protected_set);
+                    last_protected_set = self
+                        .free_space(reason, &protected_set)?
+                        .then_some(protected_set);
                     idle_until = Instant::now() + start.elapsed() * IDLE_FACTOR;
                 }
                 Ok(())
@@ -248,14 +280,23 @@ impl EvictionTask {
     fn protected_set(&self) -> Result<ProtectedSet> {
         // Take the cursor first, so that it covers any changes that the reads below miss.
         let cursor = self.catalog.latest_cursor()?;
-        let fetching = self.drive.fetcher().map(|fetch| fetch.unfinished()).unwrap_or_default();
+        let fetching = self
+            .drive
+            .fetcher()
+            .map(|fetch| fetch.unfinished())
+            .unwrap_or_default();
         let outbox_len = self.outbox.queue_state()?.len;
         let mut in_use = HashSet::from_iter(self.drive.files_in_use().writers());
         in_use.extend(fetching.iter().copied());
         if let Some(placements) = self.drive.placements() {
             in_use.extend(placements.pinned(&*self.catalog)?);
         }
-        Ok(ProtectedSet { outbox_len, fetching_count: fetching.len(), in_use, cursor })
+        Ok(ProtectedSet {
+            outbox_len,
+            fetching_count: fetching.len(),
+            in_use,
+            cursor,
+        })
     }
 
     /// Frees space. Returns false if the eviction has to wait for another maintenance job, or for the recovery
@@ -279,7 +320,11 @@ impl EvictionTask {
         let before = self.store.log_bytes()?;
         let target = self.capacity.target(reason, before);
         let mut evicted = self.evict(reason, target, protected_set)?;
-        let goal_bytes = if is_full { target.log_bytes } else { self.capacity.limit_bytes() };
+        let goal_bytes = if is_full {
+            target.log_bytes
+        } else {
+            self.capacity.limit_bytes()
+        };
         let needs_more_space = || {
             let available_bytes = self.store.available_bytes()?.unwrap_or(u64::MAX);
             Ok::<bool, Error>(
@@ -292,8 +337,18 @@ impl EvictionTask {
         // is purged only if the disk is full.
         let may_purge_history = is_full || protected_set.fetching_count == 0;
         while may_purge_history && age_ns > 0 && needs_more_space()? && self.may_evict(reason) {
-            age_ns = if age_ns > MIN_HISTORY_NS { age_ns / HISTORY_DIVISOR } else { 0 };
-            if self.drive.retention().purge_history_older_than(age_ns)?.count > 0 {
+            age_ns = if age_ns > MIN_HISTORY_NS {
+                age_ns / HISTORY_DIVISOR
+            } else {
+                0
+            };
+            if self
+                .drive
+                .retention()
+                .purge_history_older_than(age_ns)?
+                .count
+                > 0
+            {
                 evicted = self.evict(reason, target, protected_set)?;
             }
         }
@@ -301,15 +356,24 @@ impl EvictionTask {
         tracing::debug!(?evicted, before, log_bytes, "evicted");
         // If nothing could be evicted, all remaining chunks have to stay, regardless of the estimate.
         let is_stuck = evicted.gc.chunks == 0 && evicted.gc.segments == 0;
-        self.capacity.finish_eviction(Some(if is_stuck { log_bytes } else { evicted.remaining_bytes }));
+        self.capacity.finish_eviction(Some(if is_stuck {
+            log_bytes
+        } else {
+            evicted.remaining_bytes
+        }));
         Ok(self.may_evict(reason))
     }
 
     /// Returns false after a shutdown, and while files are being recovered after a restore. A full disk cannot
     /// wait for the recovery, because the recovery needs some space too.
     fn may_evict(&self, reason: EvictionReason) -> bool {
-        let is_recovering = self.drive.catalog().outbox().is_some_and(|outbox| outbox.is_recovering());
-        !self.capacity.is_shut_down() && (!is_recovering || matches!(reason, EvictionReason::DiskFull { .. }))
+        let is_recovering = self
+            .drive
+            .catalog()
+            .outbox()
+            .is_some_and(|outbox| outbox.is_recovering());
+        !self.capacity.is_shut_down()
+            && (!is_recovering || matches!(reason, EvictionReason::DiskFull { .. }))
     }
 
     fn evict(
@@ -335,7 +399,8 @@ impl EvictionTask {
     /// Refetches the pinned files that may have been evicted: files that were not in the protected set, and
     /// files that changed after that set was computed.
     fn refetch_pinned(&self, protected_set: &ProtectedSet) -> Result<()> {
-        let (Some(placements), Some(fetcher)) = (self.drive.placements(), self.drive.fetcher()) else {
+        let (Some(placements), Some(fetcher)) = (self.drive.placements(), self.drive.fetcher())
+        else {
             return Ok(());
         };
         let Some(changed) = self.changed_since(&protected_set.cursor)? else {
@@ -344,7 +409,12 @@ impl EvictionTask {
         };
         for id in placements.pinned(&*self.catalog)? {
             let was_protected = protected_set.in_use.contains(&id) && !changed.contains(&id);
-            if !was_protected && !matches!(fetcher.pin(id), Ok(PinOutcome::Local | PinOutcome::Fetching)) {
+            if !was_protected
+                && !matches!(
+                    fetcher.pin(id),
+                    Ok(PinOutcome::Local | PinOutcome::Fetching)
+                )
+            {
                 // This notification wakes the pinner, which checks all pinned files and fetches their missing
                 // chunks.
                 self.drive.subscribers().notify_records();
@@ -375,21 +445,30 @@ impl EvictionTask {
     }
 
     fn mark_protected(&self, protected_set: &ProtectedSet, live: log::MarkFn<'_>) -> Result<u64> {
-        let mut protected_nodes = self.outbox.dirty_nodes().collect::<Result<HashSet<NodeId>>>()?;
+        let mut protected_nodes = self
+            .outbox
+            .dirty_nodes()
+            .collect::<Result<HashSet<NodeId>>>()?;
         protected_nodes.extend(&protected_set.in_use);
-        self.catalog.mark_mirror(&*self.store, &protected_nodes, |id| live(id))
+        self.catalog
+            .mark_mirror(&*self.store, &protected_nodes, |id| live(id))
     }
 }
 
 /// Returns the error used when the server cannot confirm that it has the files.
 fn unconfirmed_error(error: Error) -> Error {
-    Error::new(error.kind(), "nothing was freed, because the server has not confirmed that it has the files")
-        .with_source(error)
-        .with_hint("try again once this device is in sync with the server")
+    Error::new(
+        error.kind(),
+        "nothing was freed, because the server has not confirmed that it has the files",
+    )
+    .with_source(error)
+    .with_hint("try again once this device is in sync with the server")
 }
 
 fn pinned_error(device_rules: &DeviceRules, path: &DrivePath, decision: Decision) -> Error {
-    let rule = decision.rule.map_or_else(String::new, |rule| device_rules.rules.rules()[rule].to_string());
+    let rule = decision.rule.map_or_else(String::new, |rule| {
+        device_rules.rules.rules()[rule].to_string()
+    });
     Error::denied(format!(
         "{path} is kept on this device by the rule {rule:?}: `larder unpin` removes it, \
          `larder rules` lists all"
@@ -399,8 +478,8 @@ fn pinned_error(device_rules: &DeviceRules, path: &DrivePath, decision: Decision
 fn check_readable(evicted: EvictionStats) -> Result<EvictionStats> {
     match evicted.gc.unreadable_pages {
         0 => Ok(evicted),
-        pages => {
-            Err(Error::corrupt(format!("{pages} manifest pages cannot be read: run `larder admin scrub`")))
-        }
+        pages => Err(Error::corrupt(format!(
+            "{pages} manifest pages cannot be read: run `larder admin scrub`"
+        ))),
     }
 }

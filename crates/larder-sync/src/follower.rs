@@ -63,8 +63,13 @@ impl FeedFollower {
         });
         let worker = Worker::spawn("larder-follow", &shared, FollowTask::run)?;
         let lacks_ids = shared.deps.mirror.lacks_ids();
-        let id_worker = lacks_ids.then(|| Worker::spawn("larder-ids", &shared, FollowTask::request_ids));
-        Ok(Self { shared, worker, id_worker: id_worker.transpose()? })
+        let id_worker =
+            lacks_ids.then(|| Worker::spawn("larder-ids", &shared, FollowTask::request_ids));
+        Ok(Self {
+            shared,
+            worker,
+            id_worker: id_worker.transpose()?,
+        })
     }
 
     /// Clears the last errors and retries immediately, skipping any backoff. Call this when the cause of a
@@ -140,11 +145,13 @@ impl FollowTask {
             }
             // Warn once per disconnect, and once more if the server then rejects this device, which means
             // that it has to log in again.
-            let was_rejected = std::mem::replace(&mut is_rejected, error.kind() == ErrorKind::Denied);
+            let was_rejected =
+                std::mem::replace(&mut is_rejected, error.kind() == ErrorKind::Denied);
             if is_first_failure || (is_rejected && !was_rejected) {
                 tracing::warn!(%error, "connection to the server lost");
             }
-            self.wake.wait_for(&mut stopped, self.retry_delay(&mut retry, Some(&error)));
+            self.wake
+                .wait_for(&mut stopped, self.retry_delay(&mut retry, Some(&error)));
         }
     }
 
@@ -161,10 +168,16 @@ impl FollowTask {
             self.refresh_rules()?;
         }
         *self.last_error.lock() = None;
-        let rules_version =
-            self.deps.drive.placements().map_or(0, |placements| placements.current().record.version);
-        let outcome =
-            self.deps.origin.wait(&self.deps.mirror.cursor()?, rules_version, NOTIFICATION_TIMEOUT)?;
+        let rules_version = self
+            .deps
+            .drive
+            .placements()
+            .map_or(0, |placements| placements.current().record.version);
+        let outcome = self.deps.origin.wait(
+            &self.deps.mirror.cursor()?,
+            rules_version,
+            NOTIFICATION_TIMEOUT,
+        )?;
         if outcome.rules_changed {
             self.refresh_rules()?;
         }
@@ -183,14 +196,23 @@ impl FollowTask {
             if *stopped || !self.deps.mirror.lacks_ids() {
                 return;
             }
-            self.wake.wait_for(&mut stopped, self.retry_delay(&mut retry, rejection.as_ref()));
+            self.wake.wait_for(
+                &mut stopped,
+                self.retry_delay(&mut retry, rejection.as_ref()),
+            );
         }
     }
 
     /// Returns the delay before the next attempt, honoring any `Retry-After` in `error`.
     fn retry_delay(&self, retry: &mut Retry, error: Option<&Error>) -> Duration {
         let now = Tick::default();
-        retry.failed(now, error.and_then(Error::retry_after), self.deps.drive.jitter()).since(now)
+        retry
+            .failed(
+                now,
+                error.and_then(Error::retry_after),
+                self.deps.drive.jitter(),
+            )
+            .since(now)
     }
 
     /// Fetches and applies this device's rules.
@@ -269,8 +291,16 @@ mod tests {
     fn tracking_of_removed_files_is_bounded() {
         let parent = NodeId::ROOT;
         let name = Name::new("file").expect("the name is valid");
-        let unlink = |node| CatalogChange::Unlinked { parent, name: name.clone(), node: NodeId(node) };
-        let moved = CatalogChange::Linked { parent, name: name.clone(), node: NodeId(1) };
+        let unlink = |node| CatalogChange::Unlinked {
+            parent,
+            name: name.clone(),
+            node: NodeId(node),
+        };
+        let moved = CatalogChange::Linked {
+            parent,
+            name: name.clone(),
+            node: NodeId(1),
+        };
         let mut unlinked = HashSet::new();
         track_unlinked(&mut unlinked, &[unlink(1), unlink(2), moved]);
         assert_eq!(unlinked, HashSet::from([NodeId(2)]));

@@ -43,7 +43,9 @@ pub fn parallel_for_each<I>(
     let failure = OnceLock::new();
     let run = || {
         while failure.get().is_none() {
-            let Some(item) = items.lock().next() else { return };
+            let Some(item) = items.lock().next() else {
+                return;
+            };
             if let Err(error) = work(item) {
                 failure.get_or_init(|| error);
             }
@@ -91,7 +93,8 @@ pub(crate) fn walk_levels<F: Send, O: Send>(
     let mut level = roots;
     let mut results = Vec::new();
     while !level.is_empty() {
-        let (subfolders, found): (Vec<Vec<F>>, Vec<O>) = parallel_map(level, &visit)?.into_iter().unzip();
+        let (subfolders, found): (Vec<Vec<F>>, Vec<O>) =
+            parallel_map(level, &visit)?.into_iter().unzip();
         level = subfolders.into_iter().flatten().collect();
         results.extend(found);
     }

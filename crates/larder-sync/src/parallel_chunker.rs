@@ -21,8 +21,11 @@ const PART_BYTES: usize = 4 << 20;
 const LOOKAHEAD_BYTES: usize = 2 * MAX_BYTES;
 
 /// The number of threads per file. Cached, because counting processors reads system files.
-static THREADS_PER_FILE: LazyLock<usize> =
-    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS));
+static THREADS_PER_FILE: LazyLock<usize> = LazyLock::new(|| {
+    std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(MAX_THREADS)
+});
 
 /// The chunks of a file version that probably shares most of its data with a local file. Uses 64 bytes per
 /// chunk.
@@ -36,7 +39,8 @@ pub(crate) struct KnownChunks {
 impl KnownChunks {
     /// Indexes the chunks of a manifest. Chunks on pages that have not been loaded are omitted.
     pub(crate) fn new(manifest: LazyManifest) -> Self {
-        let offset_of = |entry: ManifestEntry| Some((entry.chunk()?.prefix(), entry.located().start));
+        let offset_of =
+            |entry: ManifestEntry| Some((entry.chunk()?.prefix(), entry.located().start));
         let mut offsets: Vec<(u64, u64)> = manifest.locate(0).filter_map(offset_of).collect();
         offsets.sort_unstable();
         Self { manifest, offsets }
@@ -67,8 +71,11 @@ impl KnownChunks {
         map_error: impl Fn(io::Error) -> Error,
         mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>,
     ) -> Result<()> {
-        let size_and_mtime =
-            || file.metadata().map(|found| (found.len(), found.modified().ok())).map_err(&map_error);
+        let size_and_mtime = || {
+            file.metadata()
+                .map(|found| (found.len(), found.modified().ok()))
+                .map_err(&map_error)
+        };
         let before = size_and_mtime()?;
         let mut parallel_chunker = ParallelChunker::new(self, size_bytes, *THREADS_PER_FILE);
         while parallel_chunker.read(file).map_err(&map_error)? {
@@ -84,20 +91,35 @@ impl KnownChunks {
 
     /// Returns the offset of a chunk. If the chunk occurs several times, returns any of its offsets.
     fn offset_of(&self, id: &ChunkId) -> Option<u64> {
-        let from = self.offsets.partition_point(|(prefix, _)| *prefix < id.prefix());
-        let same_prefix = self.offsets[from..].iter().take_while(|(prefix, _)| *prefix == id.prefix());
+        let from = self
+            .offsets
+            .partition_point(|(prefix, _)| *prefix < id.prefix());
+        let same_prefix = self.offsets[from..]
+            .iter()
+            .take_while(|(prefix, _)| *prefix == id.prefix());
         let mut starts = same_prefix.map(|(_, start)| *start);
-        starts.find(|start| self.extent_at(*start).is_some_and(|known| known.extent.id == *id))
+        starts.find(|start| {
+            self.extent_at(*start)
+                .is_some_and(|known| known.extent.id == *id)
+        })
     }
 
     /// Returns the chunk or hole that contains byte `offset`. A hole longer than the maximum chunk size is
     /// split into several holes.
     fn extent_at(&self, offset: u64) -> Option<LocatedExtent> {
-        let Some(ManifestEntry::Extent(known)) = self.manifest.locate(offset).next() else { return None };
+        let Some(ManifestEntry::Extent(known)) = self.manifest.locate(offset).next() else {
+            return None;
+        };
         let longest = MAX_BYTES as u64;
         let skipped = (offset - known.start) / longest * longest;
         let len_bytes = (known.extent.len_bytes - skipped).min(longest);
-        Some(LocatedExtent { start: known.start + skipped, extent: Extent { len_bytes, ..known.extent } })
+        Some(LocatedExtent {
+            start: known.start + skipped,
+            extent: Extent {
+                len_bytes,
+                ..known.extent
+            },
+        })
     }
 }
 
@@ -134,7 +156,13 @@ impl<'a> ParallelChunker<'a> {
     fn new(known: &'a KnownChunks, size_bytes: u64, threads: usize) -> Self {
         let max_bytes = threads * PART_BYTES + LOOKAHEAD_BYTES;
         let bytes = Vec::with_capacity(size_bytes.min(max_bytes as u64) as usize);
-        Self { known, threads, bytes, at_eof: false, shift: 0 }
+        Self {
+            known,
+            threads,
+            bytes,
+            at_eof: false,
+            shift: 0,
+        }
     }
 
     /// Fills the buffer. Returns false if the end of the stream had already been reached.
@@ -150,7 +178,9 @@ impl<'a> ParallelChunker<'a> {
     /// Passes every chunk whose boundaries are final to `keep`, and removes those chunks from the buffer.
     fn cut(&mut self, mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<()> {
         let cuts = self.cuts()?;
-        let Some(last) = cuts.last() else { return Ok(()) };
+        let Some(last) = cuts.last() else {
+            return Ok(());
+        };
         for cut in &cuts {
             keep(cut.id, &self.bytes[cut.offset..cut.end()])?;
         }
@@ -160,10 +190,22 @@ impl<'a> ParallelChunker<'a> {
     }
 
     fn cuts(&self) -> Result<Vec<ChunkCut>> {
-        let limit = if self.at_eof { self.bytes.len() } else { self.bytes.len() - LOOKAHEAD_BYTES };
+        let limit = if self.at_eof {
+            self.bytes.len()
+        } else {
+            self.bytes.len() - LOOKAHEAD_BYTES
+        };
         let parts = (limit / PART_BYTES).clamp(1, self.threads);
-        let start = |part: usize| if part == parts { limit } else { self.start_before(limit / parts * part) };
-        let ranges: Vec<Range<usize>> = (0..parts).map(|part| start(part)..start(part + 1)).collect();
+        let start = |part: usize| {
+            if part == parts {
+                limit
+            } else {
+                self.start_before(limit / parts * part)
+            }
+        };
+        let ranges: Vec<Range<usize>> = (0..parts)
+            .map(|part| start(part)..start(part + 1))
+            .collect();
         let mut found = parallel_map(ranges, |range| Ok(self.search(range)))?;
         found.sort_unstable_by_key(|part| part.first().map(|cut| cut.offset));
         let mut cuts: Vec<ChunkCut> = Vec::new();
@@ -174,7 +216,8 @@ impl<'a> ParallelChunker<'a> {
                 match part.binary_search_by_key(&offset, |cut| cut.offset) {
                     Ok(index) => cuts.extend(&part[index..]),
                     // The part began within a chunk, so its first boundaries are wrong.
-                    Err(_) => cuts.push(self.cut_at(offset, cuts.last().map_or(self.shift, |cut| cut.shift))),
+                    Err(_) => cuts
+                        .push(self.cut_at(offset, cuts.last().map_or(self.shift, |cut| cut.shift))),
                 }
                 offset = cuts.last().map_or(end, ChunkCut::end);
             }
@@ -186,9 +229,9 @@ impl<'a> ParallelChunker<'a> {
     /// is none.
     fn start_before(&self, offset: usize) -> usize {
         let known_offset = self.shift.wrapping_add(offset as u64);
-        self.known
-            .extent_at(known_offset)
-            .map_or(offset, |known| offset.saturating_sub((known_offset - known.start) as usize))
+        self.known.extent_at(known_offset).map_or(offset, |known| {
+            offset.saturating_sub((known_offset - known.start) as usize)
+        })
     }
 
     /// Returns consecutive chunks, starting at the start of `range`. The last chunk ends at or after the end
@@ -219,13 +262,24 @@ impl<'a> ParallelChunker<'a> {
     /// Returns the chunk at `offset` if the buffer has the same bytes there as the known content.
     fn known_at(&self, offset: usize, shift: u64) -> Option<ChunkCut> {
         let known_offset = shift.wrapping_add(offset as u64);
-        let Extent { id, len_bytes } =
-            self.known.extent_at(known_offset).filter(|known| known.start == known_offset)?.extent;
+        let Extent { id, len_bytes } = self
+            .known
+            .extent_at(known_offset)
+            .filter(|known| known.start == known_offset)?
+            .extent;
         let len = len_bytes as usize;
         let body = self.bytes.get(offset..offset + len)?;
-        let is_same =
-            if id.is_hole() { body.iter().all(|byte| *byte == 0) } else { ChunkId::from_body(body) == id };
-        is_same.then_some(ChunkCut { offset, len, id, shift })
+        let is_same = if id.is_hole() {
+            body.iter().all(|byte| *byte == 0)
+        } else {
+            ChunkId::from_body(body) == id
+        };
+        is_same.then_some(ChunkCut {
+            offset,
+            len,
+            id,
+            shift,
+        })
     }
 
     /// Searches for the end of the chunk at `offset`.
@@ -239,7 +293,11 @@ impl<'a> ParallelChunker<'a> {
             .is_some_and(|known| known.start == known_offset && known.extent.id == id);
         // If the chunk is known at another offset, bytes were inserted or removed before it, and everything
         // after it has shifted too.
-        let known_start = if is_at_expected_offset { None } else { self.known.offset_of(&id) };
+        let known_start = if is_at_expected_offset {
+            None
+        } else {
+            self.known.offset_of(&id)
+        };
         ChunkCut {
             offset,
             len,
@@ -272,7 +330,10 @@ mod tests {
     fn cut(known: &KnownChunks, threads: usize, mut content: &[u8]) -> Manifest {
         let mut parallel_chunker = ParallelChunker::new(known, content.len() as u64, threads);
         let mut manifest = Manifest::default();
-        while parallel_chunker.read(&mut content).expect("bytes in memory") {
+        while parallel_chunker
+            .read(&mut content)
+            .expect("bytes in memory")
+        {
             let keep = |id, body: &[u8]| {
                 manifest.push(id, body.len() as u64);
                 Ok(())
@@ -286,10 +347,17 @@ mod tests {
     fn edit(content: &mut Vec<u8>, chunks: &Manifest, random: &mut Random) {
         let mut offset = random.below(content.len() as u64 + 1);
         if random.one_in(2) {
-            offset = chunks.locate(offset).next().map_or(offset, |chunk| chunk.start);
+            offset = chunks
+                .locate(offset)
+                .next()
+                .map_or(offset, |chunk| chunk.start);
         }
         let offset = offset as usize;
-        let length = if random.one_in(2) { 1 } else { random.below(2 * MIB as u64) as usize };
+        let length = if random.one_in(2) {
+            1
+        } else {
+            random.below(2 * MIB as u64) as usize
+        };
         let end = content.len().min(offset + length);
         match random.below(6) {
             0 => drop(content.splice(offset..end, random.bytes(end - offset))),
@@ -304,16 +372,30 @@ mod tests {
     #[test]
     fn edited_file_chunks_the_same_as_a_new_file() {
         let mut random = Random::seeded();
-        let old = [random.bytes(11 * MIB), vec![0; 5 * MIB], random.bytes(9 * MIB)].concat();
+        let old = [
+            random.bytes(11 * MIB),
+            vec![0; 5 * MIB],
+            random.bytes(9 * MIB),
+        ]
+        .concat();
         let chunks = Arc::new(chunk_sequentially(&old));
         let known = KnownChunks::new(chunks.clone().into());
         for round in 0..12 {
             let mut new = old.clone();
             (0..round % 5).for_each(|_| edit(&mut new, &chunks, &mut random));
             let expected = chunk_sequentially(&new);
-            assert!(cut(&known, 1, &new) == expected, "round {round}, on one thread");
-            assert!(cut(&known, 3, &new) == expected, "round {round}, on three threads");
-            assert!(cut(&KnownChunks::default(), 3, &new) == expected, "round {round}, nothing is known");
+            assert!(
+                cut(&known, 1, &new) == expected,
+                "round {round}, on one thread"
+            );
+            assert!(
+                cut(&known, 3, &new) == expected,
+                "round {round}, on three threads"
+            );
+            assert!(
+                cut(&KnownChunks::default(), 3, &new) == expected,
+                "round {round}, nothing is known"
+            );
         }
     }
 
@@ -326,9 +408,15 @@ mod tests {
         let mut kept_bytes = 0;
         let keep = |_: ChunkId, body: &[u8]| {
             kept_bytes += body.len() as u64;
-            file.set_len(size_bytes + kept_bytes).map_err(|e| Error::io("the file", e))
+            file.set_len(size_bytes + kept_bytes)
+                .map_err(|e| Error::io("the file", e))
         };
-        let cut = KnownChunks::default().chunk_file(&file, size_bytes, |e| Error::io("the file", e), keep);
+        let cut = KnownChunks::default().chunk_file(
+            &file,
+            size_bytes,
+            |e| Error::io("the file", e),
+            keep,
+        );
         assert_eq!(cut.expect_err("it has changed").kind(), ErrorKind::Conflict);
         assert!(kept_bytes < size_bytes, "{kept_bytes} bytes");
     }
@@ -337,11 +425,16 @@ mod tests {
     fn keeps_boundaries_from_another_chunker() {
         let data = Random::seeded().bytes(20 * MIB);
         let mut chunks = Manifest::default();
-        data.chunks(300_001).for_each(|body| chunks.push(ChunkId::from_body(body), body.len() as u64));
+        data.chunks(300_001)
+            .for_each(|body| chunks.push(ChunkId::from_body(body), body.len() as u64));
         chunks.push(ChunkId::HOLE, 5 * MIB as u64 + 7);
         let content = [data, vec![0; 5 * MIB + 7]].concat();
         let chunks = Arc::new(chunks);
         let known = KnownChunks::new(chunks.clone().into());
-        assert!([1, 3].iter().all(|threads| cut(&known, *threads, &content) == *chunks));
+        assert!(
+            [1, 3]
+                .iter()
+                .all(|threads| cut(&known, *threads, &content) == *chunks)
+        );
     }
 }

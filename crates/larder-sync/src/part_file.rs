@@ -68,23 +68,39 @@ impl PartFile {
     fn open_for_target(target: &Path, kind: FileType) -> Result<Self> {
         let path = Self::path_for(target);
         let display_path = path.display();
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let parent = fs::open(parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-            .map_err(|e| Error::io(target.display().to_string(), e.into()))?;
-        Self::open_at(parent, path.file_name().unwrap_or_default(), kind).map_err(|errno| match errno {
-            Errno::WOULDBLOCK => Error::conflict(format!("another command is writing {display_path}")),
-            Errno::EXIST => {
-                let description =
-                    format!("{display_path} is a link or a special file, or belongs to another user");
-                Error::denied(description).with_hint("remove it, or choose another folder")
+        let parent = path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        let parent = fs::open(
+            parent,
+            OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )
+        .map_err(|e| Error::io(target.display().to_string(), e.into()))?;
+        Self::open_at(parent, path.file_name().unwrap_or_default(), kind).map_err(|errno| {
+            match errno {
+                Errno::WOULDBLOCK => {
+                    Error::conflict(format!("another command is writing {display_path}"))
+                }
+                Errno::EXIST => {
+                    let description = format!(
+                        "{display_path} is a link or a special file, or belongs to another user"
+                    );
+                    Error::denied(description).with_hint("remove it, or choose another folder")
+                }
+                _ => Error::io(display_path.to_string(), errno.into()),
             }
-            _ => Error::io(display_path.to_string(), errno.into()),
         })
     }
 
     /// Opens or creates the partial file `name` in a folder that is reserved for parts.
     pub(crate) fn open_in(parent: &OwnedFd, name: &[u8]) -> io::Result<Self> {
-        Ok(Self::open_at(parent.try_clone()?, OsStr::from_bytes(name), FileType::RegularFile)?)
+        Ok(Self::open_at(
+            parent.try_clone()?,
+            OsStr::from_bytes(name),
+            FileType::RegularFile,
+        )?)
     }
 
     /// Fails with `WOULDBLOCK` if the part is in use, and with `EXIST` if the existing entry is not safe to
@@ -93,12 +109,21 @@ impl PartFile {
         let is_folder = kind == FileType::Directory;
         // Without `NONBLOCK`, opening a FIFO could hang.
         let mut flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        flags |= if is_folder { OFlags::RDONLY | OFlags::DIRECTORY } else { OFlags::RDWR };
+        flags |= if is_folder {
+            OFlags::RDONLY | OFlags::DIRECTORY
+        } else {
+            OFlags::RDWR
+        };
         let created = if is_folder {
             fs::mkdirat(&parent, name, Mode::RWXU).map(|()| None)
         } else {
-            fs::openat(&parent, name, flags | OFlags::CREATE | OFlags::EXCL, Mode::RUSR | Mode::WUSR)
-                .map(Some)
+            fs::openat(
+                &parent,
+                name,
+                flags | OFlags::CREATE | OFlags::EXCL,
+                Mode::RUSR | Mode::WUSR,
+            )
+            .map(Some)
         };
         let file = match created {
             Ok(Some(file)) => file,
@@ -108,16 +133,30 @@ impl PartFile {
         match fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             // Some file systems have no locks, and NFS has none for folders. Continue without the lock,
             // because callers verify the content anyway.
-            Ok(()) | Err(Errno::NOLCK | Errno::NOTSUP | Errno::NOSYS | Errno::BADF | Errno::ISDIR) => {}
+            Ok(())
+            | Err(Errno::NOLCK | Errno::NOTSUP | Errno::NOSYS | Errno::BADF | Errno::ISDIR) => {}
             Err(errno) => return Err(errno),
         }
-        let part = Self { parent, name: name.to_owned(), file: file.into(), kind, remove_if_empty: true };
+        let part = Self {
+            parent,
+            name: name.to_owned(),
+            file: file.into(),
+            kind,
+            remove_if_empty: true,
+        };
         // The previous holder of the lock may have published the part since it was opened here.
-        if part.is_still_linked() { Ok(part) } else { Err(Errno::WOULDBLOCK) }
+        if part.is_still_linked() {
+            Ok(part)
+        } else {
+            Err(Errno::WOULDBLOCK)
+        }
     }
 
     fn is_still_linked(&self) -> bool {
-        match (fs::fstat(&self.file), fs::statat(&self.parent, &self.name, AtFlags::SYMLINK_NOFOLLOW)) {
+        match (
+            fs::fstat(&self.file),
+            fs::statat(&self.parent, &self.name, AtFlags::SYMLINK_NOFOLLOW),
+        ) {
             (Ok(open), Ok(named)) => open.st_ino == named.st_ino,
             _ => false,
         }
@@ -184,7 +223,11 @@ impl Drop for PartFile {
         // A leftover empty part is harmless, so errors are ignored.
         if self.kind == FileType::Directory {
             let _ = fs::unlinkat(&self.parent, &self.name, AtFlags::REMOVEDIR);
-        } else if self.file.metadata().is_ok_and(|metadata| metadata.len() == 0) {
+        } else if self
+            .file
+            .metadata()
+            .is_ok_and(|metadata| metadata.len() == 0)
+        {
             let _ = fs::unlinkat(&self.parent, &self.name, AtFlags::empty());
         }
     }
@@ -204,22 +247,35 @@ fn open_existing(
     let stat = fs::fstat(&file)?;
     // Also accept the owner of the parent folder, because some file systems, such as FAT, give all files the
     // same owner.
-    let owners = [rustix::process::geteuid().as_raw(), fs::fstat(parent)?.st_uid];
+    let owners = [
+        rustix::process::geteuid().as_raw(),
+        fs::fstat(parent)?.st_uid,
+    ];
     let is_hard_link = kind == FileType::RegularFile && stat.st_nlink > 1;
-    if FileType::from_raw_mode(stat.st_mode) != kind || is_hard_link || !owners.contains(&stat.st_uid) {
+    if FileType::from_raw_mode(stat.st_mode) != kind
+        || is_hard_link
+        || !owners.contains(&stat.st_uid)
+    {
         return Err(Errno::EXIST);
     }
     Ok(file)
 }
 
 /// Renames an entry without replacing anything. Fails with `AlreadyExists` if the new name is taken.
-pub(crate) fn rename_new(from_dir: impl AsFd, from: &OsStr, to_dir: impl AsFd, to: &OsStr) -> io::Result<()> {
+pub(crate) fn rename_new(
+    from_dir: impl AsFd,
+    from: &OsStr,
+    to_dir: impl AsFd,
+    to: &OsStr,
+) -> io::Result<()> {
     match fs::renameat_with(&from_dir, from, &to_dir, to, RenameFlags::NOREPLACE) {
-        Err(errno) if lacks_rename_flags(errno) => match fs::statat(&to_dir, to, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(_) => Err(Errno::EXIST.into()),
-            Err(Errno::NOENT) => Ok(fs::renameat(&from_dir, from, &to_dir, to)?),
-            Err(errno) => Err(errno.into()),
-        },
+        Err(errno) if lacks_rename_flags(errno) => {
+            match fs::statat(&to_dir, to, AtFlags::SYMLINK_NOFOLLOW) {
+                Ok(_) => Err(Errno::EXIST.into()),
+                Err(Errno::NOENT) => Ok(fs::renameat(&from_dir, from, &to_dir, to)?),
+                Err(errno) => Err(errno.into()),
+            }
+        }
         renamed => Ok(renamed?),
     }
 }
@@ -252,7 +308,9 @@ mod tests {
 
     fn open_with(target: &Path, text: &str) -> PartFile {
         let part = PartFile::open(target).expect("the part opens");
-        part.file().write_all(text.as_bytes()).expect("the part is written");
+        part.file()
+            .write_all(text.as_bytes())
+            .expect("the part is written");
         part
     }
 
@@ -261,7 +319,9 @@ mod tests {
     }
 
     fn count(dir: &TempDir) -> usize {
-        std::fs::read_dir(dir.path()).expect("the folder is listed").count()
+        std::fs::read_dir(dir.path())
+            .expect("the folder is listed")
+            .count()
     }
 
     fn rejection(opened: Result<PartFile>) -> ErrorKind {
@@ -273,9 +333,15 @@ mod tests {
         let (dir, target) = setup();
         drop(open_with(&target, "dear"));
         assert!(!target.exists());
-        let hidden = dir.path().join(".letter.larder-part").metadata().expect("the part is kept");
+        let hidden = dir
+            .path()
+            .join(".letter.larder-part")
+            .metadata()
+            .expect("the part is kept");
         assert_eq!(hidden.mode() & 0o077, 0);
-        open_with(&target, "").publish("letter".as_ref()).expect("the name is free");
+        open_with(&target, "")
+            .publish("letter".as_ref())
+            .expect("the name is free");
         assert_eq!((read(&target).as_str(), count(&dir)), ("dear", 1));
     }
 
@@ -334,9 +400,15 @@ mod tests {
         let (_dir, target) = setup();
         std::fs::write(&target, "old").expect("the file is written");
         let part = open_with(&target, "new");
-        let error = part.publish("letter".as_ref()).expect_err("the name is taken");
-        assert_eq!((error.kind(), read(&target).as_str()), (io::ErrorKind::AlreadyExists, "old"));
-        part.publish_replacing("letter".as_ref()).expect("the file is replaced");
+        let error = part
+            .publish("letter".as_ref())
+            .expect_err("the name is taken");
+        assert_eq!(
+            (error.kind(), read(&target).as_str()),
+            (io::ErrorKind::AlreadyExists, "old")
+        );
+        part.publish_replacing("letter".as_ref())
+            .expect("the file is replaced");
         assert_eq!(read(&target), "new");
     }
 
@@ -345,12 +417,19 @@ mod tests {
         let (dir, target) = setup();
         symlink("missing", &target).expect("the link is created");
         let part = PartFile::open_folder(&target).expect("the part opens");
-        std::fs::write(PartFile::path_for(&target).join("entry"), "new").expect("the file is written");
-        let error = part.publish_entry("entry".as_ref(), "letter".as_ref()).expect_err("the name is taken");
+        std::fs::write(PartFile::path_for(&target).join("entry"), "new")
+            .expect("the file is written");
+        let error = part
+            .publish_entry("entry".as_ref(), "letter".as_ref())
+            .expect_err("the name is taken");
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
-        part.publish_entry("entry".as_ref(), "free".as_ref()).expect("the name is free");
+        part.publish_entry("entry".as_ref(), "free".as_ref())
+            .expect("the name is free");
         drop(part);
-        assert_eq!((read(&dir.path().join("free")).as_str(), count(&dir)), ("new", 2));
+        assert_eq!(
+            (read(&dir.path().join("free")).as_str(), count(&dir)),
+            ("new", 2)
+        );
     }
 
     #[test]
@@ -359,7 +438,9 @@ mod tests {
         for length in [242, 243, MAX_NAME_BYTES] {
             let name = "x".repeat(length);
             let target = dir.path().join(&name);
-            open_with(&target, "dear").publish(name.as_ref()).expect("the name is free");
+            open_with(&target, "dear")
+                .publish(name.as_ref())
+                .expect("the name is free");
             assert_eq!(read(&target), "dear");
         }
     }

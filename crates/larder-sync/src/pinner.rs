@@ -4,7 +4,9 @@
 //! examined. A failed task never delays the others.
 
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, existing};
-use larder_drive::{CommitEvent, Drive, NodePath, PinOutcome, Placements, Stoppable, Subscription, Worker};
+use larder_drive::{
+    CommitEvent, Drive, NodePath, PinOutcome, Placements, Stoppable, Subscription, Worker,
+};
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_policy::selective_sync::Placement;
 use larder_store::catalog::PAGE_SIZE;
@@ -88,21 +90,32 @@ impl ScanQueue {
             retry_at: None,
             stopped: false,
         };
-        Self { state: Mutex::new(state), changed: Condvar::new() }
+        Self {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+        }
     }
 
     fn on_event(&self, event: &CommitEvent<'_>, placements: &Placements) {
         let mut state = self.state.lock();
         if event.changes.is_empty() {
             state.needs_full_scan = true;
-        } else if placements.current().rules.may_pin_below(&DrivePath::default()) {
-            state.nodes.extend(event.changes.iter().filter_map(|change| match change {
-                CatalogChange::Linked { node, .. } | CatalogChange::Content(node) => Some(*node),
-                CatalogChange::Unlinked { .. }
-                | CatalogChange::Attrs(_)
-                | CatalogChange::Record { .. }
-                | CatalogChange::Lock(_) => None,
-            }));
+        } else if placements
+            .current()
+            .rules
+            .may_pin_below(&DrivePath::default())
+        {
+            state
+                .nodes
+                .extend(event.changes.iter().filter_map(|change| match change {
+                    CatalogChange::Linked { node, .. } | CatalogChange::Content(node) => {
+                        Some(*node)
+                    }
+                    CatalogChange::Unlinked { .. }
+                    | CatalogChange::Attrs(_)
+                    | CatalogChange::Record { .. }
+                    | CatalogChange::Lock(_) => None,
+                }));
             if state.nodes.len() > MAX_QUEUED_NODES {
                 state.nodes.clear();
                 state.needs_full_scan = true;
@@ -130,12 +143,17 @@ impl ScanQueue {
                 state.failed.clear();
                 state.retry_at = None;
                 state.retry.succeeded();
-                *pending_folders = vec![FolderCursor { folder: NodeId::ROOT, after: None }];
+                *pending_folders = vec![FolderCursor {
+                    folder: NodeId::ROOT,
+                    after: None,
+                }];
                 return Some(ScanTask::FullScan);
             }
             let next = match state.nodes.pop_front() {
                 Some(node) => Some(ScanTask::Node(node)),
-                None if state.failed.len() < MAX_FAILED_TASKS => pending_folders.pop().map(ScanTask::Folder),
+                None if state.failed.len() < MAX_FAILED_TASKS => {
+                    pending_folders.pop().map(ScanTask::Folder)
+                }
                 None => None,
             };
             if next.is_some() {
@@ -174,27 +192,46 @@ impl ScanQueue {
 
     fn pause(&self, pause: Duration) {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, |state| !state.stopped && !state.needs_full_scan, pause);
+        self.changed.wait_while_for(
+            &mut state,
+            |state| !state.stopped && !state.needs_full_scan,
+            pause,
+        );
     }
 
     fn check_interrupted(&self) -> Result<(), ScanAbort> {
         let state = self.state.lock();
-        if state.needs_full_scan || state.stopped { Err(ScanAbort::Restart) } else { Ok(()) }
+        if state.needs_full_scan || state.stopped {
+            Err(ScanAbort::Restart)
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl Pinner {
     /// Starts fetching the files that the rules of `drive` pin. Returns `None` if it has no rules.
     pub fn start(drive: Arc<Drive>) -> Result<Option<Self>> {
-        let Some(placements) = drive.placements().cloned() else { return Ok(None) };
+        let Some(placements) = drive.placements().cloned() else {
+            return Ok(None);
+        };
         let queue = Arc::new(ScanQueue::new());
         let notified = queue.clone();
         let rules = placements.clone();
-        let changes =
-            drive.subscribers().subscribe(Box::new(move |event| notified.on_event(event, &rules)), None);
-        let shared = Arc::new(PinTask { drive, placements, queue });
+        let changes = drive.subscribers().subscribe(
+            Box::new(move |event| notified.on_event(event, &rules)),
+            None,
+        );
+        let shared = Arc::new(PinTask {
+            drive,
+            placements,
+            queue,
+        });
         let worker = Worker::spawn("larder-pin", &shared, PinTask::run)?;
-        Ok(Some(Self { worker, _changes: changes }))
+        Ok(Some(Self {
+            worker,
+            _changes: changes,
+        }))
     }
 
     /// Stops the thread. The caller must abort any server request in progress.
@@ -237,7 +274,9 @@ impl PinTask {
     /// Stops fetching excluded files, even if a user requested them, and files that were being fetched only
     /// for a pin that no longer applies.
     fn cancel_unwanted_fetches(&self) -> Result<(), ScanAbort> {
-        let Some(fetcher) = self.drive.fetcher() else { return Ok(()) };
+        let Some(fetcher) = self.drive.fetcher() else {
+            return Ok(());
+        };
         fetcher.retain(|id, is_pinned| match self.placement(id) {
             Ok(Placement::Excluded) => false,
             Ok(Placement::OnDemand) => !is_pinned,
@@ -248,19 +287,33 @@ impl PinTask {
 
     fn placement(&self, id: NodeId) -> Result<Placement> {
         let node = self.drive.catalog().node(id)?;
-        Ok(self.placements.decide(self.drive.catalog(), &node)?.placement)
+        Ok(self
+            .placements
+            .decide(self.drive.catalog(), &node)?
+            .placement)
     }
 
     /// Handles a new or changed node.
-    fn scan_node(&self, id: NodeId, pending_folders: &mut Vec<FolderCursor>) -> Result<(), ScanAbort> {
+    fn scan_node(
+        &self,
+        id: NodeId,
+        pending_folders: &mut Vec<FolderCursor>,
+    ) -> Result<(), ScanAbort> {
         let node = existing(self.drive.catalog().node(id))?.filter(|node| node.nlink > 0);
         let Some(node) = node else { return Ok(()) };
         if node.is_folder() {
-            pending_folders.push(FolderCursor { folder: id, after: None });
+            pending_folders.push(FolderCursor {
+                folder: id,
+                after: None,
+            });
             return Ok(());
         }
         let is_pinned = node.is_file() && self.placement(id)? == Placement::Pinned;
-        if is_pinned { self.queue_file(id) } else { Ok(()) }
+        if is_pinned {
+            self.queue_file(id)
+        } else {
+            Ok(())
+        }
     }
 
     /// Fetches the pinned files in the next page of a folder, and adds the remainder of the folder and its
@@ -271,12 +324,20 @@ impl PinTask {
         pending_folders: &mut Vec<FolderCursor>,
     ) -> Result<(), ScanAbort> {
         let listed = self.list_with_pins(cursor.folder, cursor.after.as_ref())?;
-        let Some((last, _)) = listed.last() else { return Ok(()) };
-        pending_folders.push(FolderCursor { folder: cursor.folder, after: Some(last.name.clone()) });
+        let Some((last, _)) = listed.last() else {
+            return Ok(());
+        };
+        pending_folders.push(FolderCursor {
+            folder: cursor.folder,
+            after: Some(last.name.clone()),
+        });
         for (entry, is_pinned) in listed {
             let id = entry.node.id;
             if entry.node.is_folder() {
-                pending_folders.push(FolderCursor { folder: id, after: None });
+                pending_folders.push(FolderCursor {
+                    folder: id,
+                    after: None,
+                });
             } else if is_pinned {
                 match self.queue_file(id) {
                     // A file that fails must not stop the others.
@@ -290,7 +351,11 @@ impl PinTask {
 
     /// Returns the next page of a folder, with a flag on each entry that is a pinned file. Empty at the end
     /// of the folder.
-    fn list_with_pins(&self, folder: NodeId, after: Option<&Name>) -> Result<Vec<(DirEntry, bool)>> {
+    fn list_with_pins(
+        &self,
+        folder: NodeId,
+        after: Option<&Name>,
+    ) -> Result<Vec<(DirEntry, bool)>> {
         let device_rules = self.placements.current();
         let listed = NodePath::for_folder(self.drive.catalog(), folder).and_then(|node_path| {
             let path = node_path.into_path();
@@ -301,7 +366,9 @@ impl PinTask {
             }
         });
         let (listed, path) = match listed {
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
                 return Ok(Vec::new());
             }
             listed => listed?,
@@ -316,7 +383,9 @@ impl PinTask {
 
     /// Queues the missing chunks of a file for fetching. Waits while too many files are queued.
     fn queue_file(&self, id: NodeId) -> Result<(), ScanAbort> {
-        let Some(fetcher) = self.drive.fetcher() else { return Ok(()) };
+        let Some(fetcher) = self.drive.fetcher() else {
+            return Ok(());
+        };
         while fetcher.pin(id)? == PinOutcome::QueueFull {
             self.queue.pause(QUEUE_FULL_DELAY);
             self.queue.check_interrupted()?;
@@ -330,7 +399,10 @@ mod tests {
     use super::*;
 
     fn folder(id: u64) -> FolderCursor {
-        FolderCursor { folder: NodeId(id), after: None }
+        FolderCursor {
+            folder: NodeId(id),
+            after: None,
+        }
     }
 
     /// Returns the id of the next task's node or folder, or 0 for a full scan.
@@ -347,7 +419,10 @@ mod tests {
         let queue = ScanQueue::new();
         let mut pending_folders = Vec::new();
         assert_eq!(
-            [next(&queue, &mut pending_folders), next(&queue, &mut pending_folders)],
+            [
+                next(&queue, &mut pending_folders),
+                next(&queue, &mut pending_folders)
+            ],
             [0, NodeId::ROOT.0]
         );
         queue.retry_later(ScanTask::Folder(folder(7)), 0);
@@ -356,12 +431,24 @@ mod tests {
         pending_folders.push(folder(8));
         assert_eq!(next(&queue, &mut pending_folders), 8, "the scan continues");
         queue.state.lock().nodes.push_back(NodeId(9));
-        assert_eq!(next(&queue, &mut pending_folders), 9, "a new file does not wait");
+        assert_eq!(
+            next(&queue, &mut pending_folders),
+            9,
+            "a new file does not wait"
+        );
         queue.state.lock().retry_at = Some(Instant::now());
-        assert_eq!(next(&queue, &mut pending_folders), 7, "it is retried when nothing else is left");
+        assert_eq!(
+            next(&queue, &mut pending_folders),
+            7,
+            "it is retried when nothing else is left"
+        );
         queue.retry_later(ScanTask::Folder(folder(7)), u32::MAX);
         queue.state.lock().needs_full_scan = true;
-        assert_eq!(next(&queue, &mut pending_folders), 0, "new rules do not wait");
+        assert_eq!(
+            next(&queue, &mut pending_folders),
+            0,
+            "new rules do not wait"
+        );
     }
 
     #[test]
@@ -370,8 +457,13 @@ mod tests {
         let mut pending_folders = Vec::new();
         assert_eq!(next(&queue, &mut pending_folders), 0);
         pending_folders = vec![folder(8)];
-        (0..MAX_FAILED_TASKS as u64).for_each(|id| queue.retry_later(ScanTask::Node(NodeId(100 + id)), 0));
+        (0..MAX_FAILED_TASKS as u64)
+            .for_each(|id| queue.retry_later(ScanTask::Node(NodeId(100 + id)), 0));
         assert_eq!(next(&queue, &mut pending_folders), 100);
-        assert_eq!(next(&queue, &mut pending_folders), 8, "the number of failures is below the limit again");
+        assert_eq!(
+            next(&queue, &mut pending_folders),
+            8,
+            "the number of failures is below the limit again"
+        );
     }
 }

@@ -32,8 +32,18 @@ impl PathResidency {
     ) -> Result<Self> {
         let node = existing(drive.resolve(path))?.map_or_else(|| find_hidden(catalog, path), Ok)?;
         let decision = device_rules.decide(path, node.kind);
-        let mut residency = Self { decision, files: 0, total_bytes: 0, local_bytes: 0 };
-        Subtree { catalog, root: node, path: path.clone() }.for_each_file(
+        let mut residency = Self {
+            decision,
+            files: 0,
+            total_bytes: 0,
+            local_bytes: 0,
+        };
+        Subtree {
+            catalog,
+            root: node,
+            path: path.clone(),
+        }
+        .for_each_file(
             |_| true,
             |_, node| {
                 if node.is_file() {
@@ -54,7 +64,9 @@ impl PathResidency {
 fn find_hidden(catalog: &dyn Catalog, path: &DrivePath) -> Result<Node> {
     let mut node = catalog.node(NodeId::ROOT)?;
     for name in path.names() {
-        node = catalog.lookup(node.id, name).map_err(|_| Error::not_found(path.to_string()))?;
+        node = catalog
+            .lookup(node.id, name)
+            .map_err(|_| Error::not_found(path.to_string()))?;
     }
     Ok(node)
 }

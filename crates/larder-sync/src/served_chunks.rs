@@ -63,8 +63,17 @@ struct ChangeToken {
 
 impl ServedChunks {
     /// Serves the chunks of the mirror that `jobs` maintain, and the chunks of its published folder.
-    pub fn new(jobs: &Maintenance, publication: Option<&Publication>, random: fn(&mut [u8])) -> Self {
-        let Maintenance { drive, store, catalog, .. } = jobs.clone();
+    pub fn new(
+        jobs: &Maintenance,
+        publication: Option<&Publication>,
+        random: fn(&mut [u8]),
+    ) -> Self {
+        let Maintenance {
+            drive,
+            store,
+            catalog,
+            ..
+        } = jobs.clone();
         let find_published = publication.map(Publication::finder);
         Self {
             store,
@@ -86,7 +95,11 @@ impl ServedChunks {
     pub fn pause(&self) -> Option<SendingPause> {
         let fetcher = self.drive.fetcher()?;
         let is_online = fetcher.network_mode() == NetworkMode::Online;
-        if is_online { fetcher.sending_pause() } else { Some(SendingPause { until: None }) }
+        if is_online {
+            fetcher.sending_pause()
+        } else {
+            Some(SendingPause { until: None })
+        }
     }
 
     /// Appends a chunk to `buffer`, or nothing if the chunk is not currently served. `file` is only needed
@@ -95,7 +108,12 @@ impl ServedChunks {
         if self.pause().is_some() {
             return;
         }
-        let is_listed = self.list.lock().prefixes.binary_search(&id.prefix()).is_ok();
+        let is_listed = self
+            .list
+            .lock()
+            .prefixes
+            .binary_search(&id.prefix())
+            .is_ok();
         // The chunk may have been evicted or be corrupt. The peer then tries another source.
         match (is_listed.then(|| self.store.get(id)), &self.find_published) {
             (Some(Ok(body)), _) => buffer.extend_from_slice(&body),
@@ -109,7 +127,9 @@ impl ServedChunks {
     pub fn slices(&self, request: &SliceRequest<'_>) -> Option<(SliceCipher, Vec<ChunkId>)> {
         let found = self.drive.fetcher()?.slices_for(request)?;
         // Check this last, because the file may be modified in the meantime.
-        let queued = MirrorStore::new(self.catalog.clone()).pending_step_count(request.node, None).ok()?;
+        let queued = MirrorStore::new(self.catalog.clone())
+            .pending_step_count(request.node, None)
+            .ok()?;
         (queued == 0).then_some(found)
     }
 
@@ -125,20 +145,27 @@ impl ServedChunks {
             last_attempt.change_token != self.change_token()
                 && last_attempt.finished_at.elapsed() >= last_attempt.duration * idle_factor
         };
-        self.last_attempt.try_lock().is_some_and(|last_attempt| last_attempt.is_none_or(is_old))
+        self.last_attempt
+            .try_lock()
+            .is_some_and(|last_attempt| last_attempt.is_none_or(is_old))
     }
 
     /// Rebuilds the list, unless another thread is already doing so. Reads every node in the mirror.
     pub fn refresh(&self) {
-        let Some(mut last_attempt) = self.last_attempt.try_lock() else { return };
+        let Some(mut last_attempt) = self.last_attempt.try_lock() else {
+            return;
+        };
         let start = Instant::now();
         let change_token = self.change_token();
         match self.ids() {
             Ok(ids) => self.replace_list(&ids),
             Err(error) => tracing::debug!(%error, "failed to list chunks"),
         }
-        *last_attempt =
-            Some(ListAttempt { change_token, finished_at: Instant::now(), duration: start.elapsed() });
+        *last_attempt = Some(ListAttempt {
+            change_token,
+            finished_at: Instant::now(),
+            duration: start.elapsed(),
+        });
     }
 
     fn change_token(&self) -> ChangeToken {
@@ -159,7 +186,10 @@ impl ServedChunks {
         let mut salt = [0; 16];
         (self.random)(&mut salt);
         let bloom_filter = Some(BloomFilter::from_ids(ids, salt).to_bytes().into());
-        *self.list.lock() = ChunkList { prefixes, bloom_filter };
+        *self.list.lock() = ChunkList {
+            prefixes,
+            bloom_filter,
+        };
     }
 
     /// Returns the ids of the chunks to serve, plus a marker id for each published file, which tells peers
@@ -168,7 +198,9 @@ impl ServedChunks {
         // List the chunks before looking for unsent ones. A chunk without a lease already belongs to a
         // commit, so the steps below will see that commit, and exclude the chunk if it is unsent.
         let mut ids = self.store.newest_chunks(BloomFilter::MAX_CHUNKS)?;
-        let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.catalog.clone()).dirty_nodes().collect();
+        let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.catalog.clone())
+            .dirty_nodes()
+            .collect();
         let unsent = self.catalog.unsent_chunks(&*self.store, &changed?)?;
         ids.retain(|id| !unsent.contains(&id.prefix()));
         if self.is_publishing() {

@@ -28,7 +28,11 @@ impl SharedIds {
     }
 
     /// Reserves a block of ids. If no block is free, calls `new_range` to request another range.
-    pub(crate) fn reserve(&self, random: u64, new_range: impl FnOnce() -> Result<u32>) -> Result<Range<u64>> {
+    pub(crate) fn reserve(
+        &self,
+        random: u64,
+        new_range: impl FnOnce() -> Result<u32>,
+    ) -> Result<Range<u64>> {
         let _lock = self.lock()?;
         let saved = match std::fs::read(self.0.join(RANGE_FILE)) {
             Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
@@ -39,7 +43,10 @@ impl SharedIds {
         if ids.is_none() {
             ids = used.insert(UsedBlocks::new(new_range()?)).reserve(random);
         }
-        self.disk().replace(RANGE_FILE, &used.map_or_else(Vec::new, |used| used.encode()))?;
+        self.disk().replace(
+            RANGE_FILE,
+            &used.map_or_else(Vec::new, |used| used.encode()),
+        )?;
         ids.ok_or_else(|| Error::corrupt("a new id range has no free block"))
     }
 
@@ -51,7 +58,9 @@ impl SharedIds {
     }
 
     fn lock(&self) -> Result<File> {
-        self.disk().create_root().map_err(|error| error.context(self.0.display()))?;
+        self.disk()
+            .create_root()
+            .map_err(|error| error.context(self.0.display()))?;
         let lock = File::create(self.0.join(LOCK_FILE)).map_err(|e| self.io_error(e))?;
         flock(&lock, FlockOperation::LockExclusive).map_err(|e| self.io_error(e.into()))?;
         Ok(lock)
@@ -81,11 +90,18 @@ mod tests {
                 ranges += 1;
                 Ok(ranges)
             };
-            (ids.reserve(random, new_range).expect("the server grants ids").start, ranges)
+            (
+                ids.reserve(random, new_range)
+                    .expect("the server grants ids")
+                    .start,
+                ranges,
+            )
         };
         let taken: HashSet<(u64, u32)> = (0..100).map(|folder| next(folder / 3)).collect();
         assert!(taken.len() == 100 && taken.iter().all(|(_, ranges)| *ranges == 1));
-        SharedIds::new(dir.path().join("ids")).discard_range().expect("the file is written");
+        SharedIds::new(dir.path().join("ids"))
+            .discard_range()
+            .expect("the file is written");
         assert_eq!(next(0).1, 2);
     }
 }

@@ -24,8 +24,13 @@ pub fn fetch_small_files<'a>(
     let mut wanted = Vec::new();
     for (node, root) in files.filter(|(_, root)| root.depth == 0) {
         for extent in root.extents.iter().filter(|extent| !extent.id.is_hole()) {
-            if !chunks.contains_key(&extent.id) && lengths.insert(extent.id, extent.len_bytes).is_none() {
-                wanted.push(FileChunk { node, id: extent.id });
+            if !chunks.contains_key(&extent.id)
+                && lengths.insert(extent.id, extent.len_bytes).is_none()
+            {
+                wanted.push(FileChunk {
+                    node,
+                    id: extent.id,
+                });
             }
         }
     }

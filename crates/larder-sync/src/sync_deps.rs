@@ -35,6 +35,12 @@ impl SyncDeps {
         recovery_folder: LabelFn,
     ) -> Self {
         mirror.drive.get_or_init(|| Arc::downgrade(&drive));
-        Self { drive, mirror, origin, actor, recovery_folder }
+        Self {
+            drive,
+            mirror,
+            origin,
+            actor,
+            recovery_folder,
+        }
     }
 }

@@ -78,8 +78,11 @@ struct WatchState {
 impl FolderWatcher {
     /// Starts a watcher with no folders.
     pub(crate) fn start(changes: &Arc<FolderChanges>) -> Self {
-        let watcher =
-            Self { watcher: Mutex::default(), is_limited: Mutex::default(), changes: changes.clone() };
+        let watcher = Self {
+            watcher: Mutex::default(),
+            is_limited: Mutex::default(),
+            changes: changes.clone(),
+        };
         watcher.reset();
         watcher
     }
@@ -89,7 +92,9 @@ impl FolderWatcher {
         let sink = self.changes.clone();
         let config = Config::default().with_event_kinds(EVENTS);
         let watcher = RecommendedWatcher::new(move |event| sink.handle_event(event), config);
-        let watcher = watcher.inspect_err(|error| tracing::warn!(%error, "folders cannot be watched")).ok();
+        let watcher = watcher
+            .inspect_err(|error| tracing::warn!(%error, "folders cannot be watched"))
+            .ok();
         *self.is_limited.lock() = watcher.is_none();
         *self.watcher.lock() = watcher;
         self.changes.state.lock().watched.clear();
@@ -98,11 +103,19 @@ impl FolderWatcher {
     /// Starts watching `folder`, but not its subfolders. Returns true if a new watch was added, in which case
     /// earlier changes in and below the folder may have been missed.
     pub(crate) fn watch(&self, folder: &Path) -> bool {
-        if !self.changes.state.lock().watched.insert(folder.to_path_buf()) {
+        if !self
+            .changes
+            .state
+            .lock()
+            .watched
+            .insert(folder.to_path_buf())
+        {
             return false;
         }
         let mut watcher = self.watcher.lock();
-        let watched = watcher.as_mut().map(|watcher| watcher.watch(folder, RecursiveMode::NonRecursive));
+        let watched = watcher
+            .as_mut()
+            .map(|watcher| watcher.watch(folder, RecursiveMode::NonRecursive));
         drop(watcher);
         let error = match watched {
             Some(Ok(())) => return true,
@@ -115,7 +128,10 @@ impl FolderWatcher {
         let is_gone = match &error.kind {
             ErrorKind::PathNotFound => true,
             ErrorKind::Io(e) => {
-                matches!(e.kind(), std::io::ErrorKind::NotADirectory | std::io::ErrorKind::PermissionDenied)
+                matches!(
+                    e.kind(),
+                    std::io::ErrorKind::NotADirectory | std::io::ErrorKind::PermissionDenied
+                )
             }
             _ => false,
         };
@@ -155,7 +171,8 @@ impl FolderChanges {
                 state.folders.extend(folders.map(Path::to_path_buf));
                 let keeps_names = matches!(
                     event.kind,
-                    EventKind::Modify(ModifyKind::Data(_) | ModifyKind::Metadata(_)) | EventKind::Access(_)
+                    EventKind::Modify(ModifyKind::Data(_) | ModifyKind::Metadata(_))
+                        | EventKind::Access(_)
                 );
                 if !keeps_names {
                     event.paths.iter().for_each(|path| state.forget(path));
@@ -173,7 +190,11 @@ impl FolderChanges {
     /// Marks `folder` as changed, so that it is compared again.
     pub fn mark_changed(&self, folder: &Path) {
         let paths = vec![folder.join("changed")];
-        self.handle_event(Ok(Event { kind: EventKind::Any, paths, attrs: Default::default() }));
+        self.handle_event(Ok(Event {
+            kind: EventKind::Any,
+            paths,
+            attrs: Default::default(),
+        }));
     }
 
     /// Waits for folders to change and then go quiet. Returns `None` if nothing changes within `timeout`, or
@@ -183,7 +204,9 @@ impl FolderChanges {
         let mut state = self.state.lock();
         loop {
             let now = Instant::now();
-            let due = state.times.map(|(first, last)| (last + DEBOUNCE).min(first + MAX_DELAY));
+            let due = state
+                .times
+                .map(|(first, last)| (last + DEBOUNCE).min(first + MAX_DELAY));
             if state.is_stopped || (due.is_none() && now >= deadline) {
                 return None;
             }
@@ -191,7 +214,11 @@ impl FolderChanges {
                 state.times = None;
                 let folders = std::mem::take(&mut state.folders);
                 let all_changed = std::mem::take(&mut state.all_changed);
-                return Some(if all_changed { ChangedFolders::All } else { ChangedFolders::Some(folders) });
+                return Some(if all_changed {
+                    ChangedFolders::All
+                } else {
+                    ChangedFolders::Some(folders)
+                });
             }
             self.changed.wait_until(&mut state, due.unwrap_or(deadline));
         }
@@ -200,7 +227,8 @@ impl FolderChanges {
     /// Sleeps for `pause`, waking early if watching stops.
     pub fn pause(&self, pause: Duration) {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, |state| !state.is_stopped, pause);
+        self.changed
+            .wait_while_for(&mut state, |state| !state.is_stopped, pause);
     }
 
     /// Stops watching, so that current and future waits return immediately.
@@ -219,8 +247,13 @@ impl WatchState {
     /// Removes a folder and its descendants from the watched set. After a rename, their changes are no longer
     /// reported.
     fn forget(&mut self, folder: &Path) {
-        let candidates = self.watched.range::<Path, _>((Bound::Included(folder), Bound::Unbounded));
-        let gone: Vec<PathBuf> = candidates.take_while(|path| path.starts_with(folder)).cloned().collect();
+        let candidates = self
+            .watched
+            .range::<Path, _>((Bound::Included(folder), Bound::Unbounded));
+        let gone: Vec<PathBuf> = candidates
+            .take_while(|path| path.starts_with(folder))
+            .cloned()
+            .collect();
         gone.iter().for_each(|path| _ = self.watched.remove(path));
     }
 }
@@ -253,7 +286,9 @@ mod tests {
         std::fs::create_dir(&old).expect("the folder is created");
         let changes = Arc::new(FolderChanges::default());
         let watcher = FolderWatcher::start(&changes);
-        [dir.path(), old.as_path()].into_iter().for_each(|folder| _ = watcher.watch(folder));
+        [dir.path(), old.as_path()]
+            .into_iter()
+            .for_each(|folder| _ = watcher.watch(folder));
         for [from, to] in [[&old, &new], [&new, &old]] {
             std::fs::rename(from, to).expect("the folder is renamed");
             assert!(changes.wait(TIMEOUT).is_some());
@@ -261,7 +296,8 @@ mod tests {
             std::fs::write(to.join("file"), "").expect("the file is written");
             // On a busy machine, the rename may be reported in parts.
             let mut reported = std::iter::from_fn(|| changes.wait(TIMEOUT));
-            let has_file = |changed| matches!(changed, ChangedFolders::Some(folders) if folders.contains(to));
+            let has_file =
+                |changed| matches!(changed, ChangedFolders::Some(folders) if folders.contains(to));
             assert!(reported.any(has_file));
         }
     }
@@ -279,14 +315,19 @@ mod tests {
     fn reading_a_file_is_not_a_change() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         let [read, written] = ["read", "written"].map(|name| dir.path().join(name));
-        [&read, &written].into_iter().for_each(|folder| std::fs::create_dir(folder).expect("it is created"));
+        [&read, &written]
+            .into_iter()
+            .for_each(|folder| std::fs::create_dir(folder).expect("it is created"));
         std::fs::write(read.join("file"), "content").expect("the file is written");
         let changes = Arc::new(FolderChanges::default());
         let watcher = FolderWatcher::start(&changes);
         assert!(watcher.watch(&read) && watcher.watch(&written));
         std::fs::read(read.join("file")).expect("the file is read");
         std::fs::write(written.join("file"), "content").expect("the file is written");
-        assert_eq!(changes.wait(TIMEOUT), Some(ChangedFolders::Some(BTreeSet::from([written]))));
+        assert_eq!(
+            changes.wait(TIMEOUT),
+            Some(ChangedFolders::Some(BTreeSet::from([written])))
+        );
     }
 
     #[test]

@@ -18,10 +18,10 @@ const MAX_REPEATS_LOG2: u64 = 6;
 
 /// Tokens that are significant in various formats, and some multi-byte characters.
 const SYNTAX: &[&str] = &[
-    "\0", "\t", "\n", "\r\n", "\r\n\r\n", " ", "\"", "'", "\\", "\\x", "/", "//", "..", ".", "%", "%00",
-    "%2F", "%ff", "+", "-", "--", ":", "::", ";", ",", "=", "==", "&", "&#0;", "?", "#", "*", "**", "!", "@",
-    "[", "]", "(", ")", "{", "}", "<", "</", ">", "]]>", "null", "1e999", "NaN", "\u{e9}", "e\u{301}",
-    "\u{958}", "\u{2028}",
+    "\0", "\t", "\n", "\r\n", "\r\n\r\n", " ", "\"", "'", "\\", "\\x", "/", "//", "..", ".", "%",
+    "%00", "%2F", "%ff", "+", "-", "--", ":", "::", ";", ",", "=", "==", "&", "&#0;", "?", "#",
+    "*", "**", "!", "@", "[", "]", "(", ")", "{", "}", "<", "</", ">", "]]>", "null", "1e999",
+    "NaN", "\u{e9}", "e\u{301}", "\u{958}", "\u{2028}",
 ];
 /// The powers of two at the limits of integer types.
 const INTEGER_LIMITS_LOG2: &[u32] = &[0, 7, 8, 15, 16, 31, 32, 63, 64];
@@ -74,9 +74,15 @@ pub fn mutate(random: &mut Random, input: &[u8], other: &[u8]) -> Vec<u8> {
 
 fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
     let at = random.below(bytes.len() as u64 + 1) as usize;
-    let end = bytes.len().min(at + random.below(MAX_SLICE_BYTES + 1) as usize);
+    let end = bytes
+        .len()
+        .min(at + random.below(MAX_SLICE_BYTES + 1) as usize);
     match random.below(7) {
-        0 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1_u8 << random.below(8)),
+        0 => bytes
+            .iter_mut()
+            .skip(at)
+            .take(1)
+            .for_each(|byte| *byte ^= 1_u8 << random.below(8)),
         1 => replace(bytes, at..end, &[]),
         2 => {
             let repeated = bytes[at..end].repeat(1_usize << random.below(MAX_REPEATS_LOG2 + 1));
@@ -88,7 +94,8 @@ fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
         5 => {
             let digits = digits_from(bytes, at);
             let sign = *random.choose(&["", "", "-", "+"]);
-            let number = (1_u128 << random.choose(INTEGER_LIMITS_LOG2)) - u128::from(random.below(2));
+            let number =
+                (1_u128 << random.choose(INTEGER_LIMITS_LOG2)) - u128::from(random.below(2));
             replace(bytes, digits, format!("{sign}{number}").as_bytes());
         }
         _ => {
@@ -107,7 +114,11 @@ fn replace(bytes: &mut Vec<u8>, range: Range<usize>, replacement: &[u8]) {
 /// none.
 fn digits_from(bytes: &[u8], at: usize) -> Range<usize> {
     let is_digit = |byte: &&u8| byte.is_ascii_digit();
-    let start = at + bytes[at..].iter().take_while(|byte| !is_digit(byte)).count();
+    let start = at
+        + bytes[at..]
+            .iter()
+            .take_while(|byte| !is_digit(byte))
+            .count();
     start..start + bytes[start..].iter().take_while(is_digit).count()
 }
 

@@ -63,7 +63,11 @@ pub fn slowness() -> f64 {
 /// Like [`assert_within`], but checks the fastest of several attempts, because other processes may briefly
 /// delay any single one. `attempt` returns how long it took.
 #[track_caller]
-pub fn assert_fastest_within(limit: Duration, description: &str, mut attempt: impl FnMut() -> Duration) {
+pub fn assert_fastest_within(
+    limit: Duration,
+    description: &str,
+    mut attempt: impl FnMut() -> Duration,
+) {
     let mut fastest = Duration::MAX;
     for _ in 0..ATTEMPTS {
         fastest = fastest.min(attempt());
@@ -79,7 +83,10 @@ pub fn assert_fastest_within(limit: Duration, description: &str, mut attempt: im
 /// if the attempt finished within that time. If it took longer, the machine was busy or paused, and the
 /// attempt is retried.
 #[track_caller]
-pub fn retry_if_too_slow<T>(allowed: Duration, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+pub fn retry_if_too_slow<T>(
+    allowed: Duration,
+    mut attempt: impl FnMut() -> Result<T, String>,
+) -> T {
     let mut last_error = String::new();
     for _ in 0..MAX_TIMED_ATTEMPTS {
         let started = Instant::now();
@@ -97,15 +104,22 @@ pub fn retry_if_too_slow<T>(allowed: Duration, mut attempt: impl FnMut() -> Resu
 /// Returns true if other work is competing for the CPUs or the disk, or was a moment ago. The recent past
 /// matters because the measured operation has already finished. Always true in CI.
 pub fn is_busy() -> bool {
-    crate::settings::is_ci() || is_cpu_contended() || ["cpu", "io"].into_iter().any(is_under_pressure)
+    crate::settings::is_ci()
+        || is_cpu_contended()
+        || ["cpu", "io"].into_iter().any(is_under_pressure)
 }
 
 /// Spins on one thread per processor, and compares elapsed time with CPU time.
 fn is_cpu_contended() -> bool {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let ratios: Vec<f64> = std::thread::scope(|scope| {
-        let handles: Vec<_> = (0..threads).map(|_| scope.spawn(elapsed_to_cpu_ratio)).collect();
-        handles.into_iter().map(|thread| thread.join().expect("the thread did not panic")).collect()
+        let handles: Vec<_> = (0..threads)
+            .map(|_| scope.spawn(elapsed_to_cpu_ratio))
+            .collect();
+        handles
+            .into_iter()
+            .map(|thread| thread.join().expect("the thread did not panic"))
+            .collect()
     });
     ratios.into_iter().any(|ratio| ratio > CONTENTION_THRESHOLD)
 }
@@ -121,7 +135,10 @@ fn elapsed_to_cpu_ratio() -> f64 {
 
 /// Returns the CPU time of this thread. Source: clock_gettime(2), CLOCK_THREAD_CPUTIME_ID.
 fn thread_cpu_time() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: the call writes to the one timespec that it is given.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
@@ -129,7 +146,11 @@ fn thread_cpu_time() -> Duration {
 
 /// Returns true if tasks have recently been stalled on this resource.
 fn is_under_pressure(resource: &str) -> bool {
-    let pressure = std::fs::read_to_string(format!("/proc/pressure/{resource}")).unwrap_or_default();
-    let percent = pressure.split("avg10=").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
+    let pressure =
+        std::fs::read_to_string(format!("/proc/pressure/{resource}")).unwrap_or_default();
+    let percent = pressure
+        .split("avg10=")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next()?.parse().ok());
     percent.is_some_and(|percent: f64| percent > PRESSURE_THRESHOLD_PERCENT)
 }

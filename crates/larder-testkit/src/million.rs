@@ -35,5 +35,9 @@ pub fn empty_file(catalog: &dyn Catalog, parent: NodeId, name: &str) -> Op {
         mtime: None,
         draft: false,
     });
-    Op::Create { parent, name: Name::new(name).expect("the name is valid"), node }
+    Op::Create {
+        parent,
+        name: Name::new(name).expect("the name is valid"),
+        node,
+    }
 }

@@ -77,13 +77,19 @@ impl MemoryObjects {
 
     /// Returns another client for the same objects, with its own faults, hook and counters.
     pub fn other_client(&self) -> Self {
-        Self { contents: Arc::clone(&self.contents), client: Arc::default() }
+        Self {
+            contents: Arc::clone(&self.contents),
+            client: Arc::default(),
+        }
     }
 
     /// Returns a new store that contains the objects currently in this one. Bodies are shared, so this is
     /// cheap.
     pub fn snapshot(&self) -> Self {
-        Self { contents: Arc::new(Mutex::new(self.contents.lock().clone())), client: Arc::default() }
+        Self {
+            contents: Arc::new(Mutex::new(self.contents.lock().clone())),
+            client: Arc::default(),
+        }
     }
 
     /// Starts injecting faults. Pass `Faults::default()` to stop.
@@ -114,12 +120,21 @@ impl MemoryObjects {
 
     /// Returns the total size of all objects.
     pub fn stored_bytes(&self) -> u64 {
-        self.contents.lock().values().map(|body| body.len() as u64).sum()
+        self.contents
+            .lock()
+            .values()
+            .map(|body| body.len() as u64)
+            .sum()
     }
 
     /// Returns the names that begin with `prefix`, sorted.
     pub fn names(&self, prefix: &str) -> Vec<String> {
-        self.contents.lock().keys().filter(|name| name.starts_with(prefix)).cloned().collect()
+        self.contents
+            .lock()
+            .keys()
+            .filter(|name| name.starts_with(prefix))
+            .cloned()
+            .collect()
     }
 
     /// Returns an object directly, bypassing faults and counters.
@@ -142,7 +157,10 @@ impl MemoryObjects {
     /// # Panics
     /// If the object does not exist.
     pub fn flip_bit_in(&self, name: &str, position: u64) {
-        self.insert(name, flip_bit(&self.body(name).expect("the object exists"), position));
+        self.insert(
+            name,
+            flip_bit(&self.body(name).expect("the object exists"), position),
+        );
     }
 
     /// Counts a request, and decides whether it is carried out.
@@ -184,7 +202,9 @@ impl ObjectStore for MemoryObjects {
     /// As in S3, a range is truncated at the end of the object.
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         self.begin_request(Method::Get, name)?;
-        let Some(mut body) = self.body(name) else { return Ok(None) };
+        let Some(mut body) = self.body(name) else {
+            return Ok(None);
+        };
         if let Some(range) = range {
             assert!(!range.is_empty(), "empty range requested for {name}");
             let length = body.len() as u64;

@@ -37,7 +37,8 @@ fn claim(port: u16) -> bool {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-    let name = SocketAddr::from_abstract_name(format!("larder-test-port-{port}")).expect("the name is short");
+    let name = SocketAddr::from_abstract_name(format!("larder-test-port-{port}"))
+        .expect("the name is short");
     UnixDatagram::bind_addr(&name).map(std::mem::forget).is_ok()
 }
 

@@ -34,7 +34,10 @@ impl Default for Machine {
     /// Returns the local machine, with a loopback address that is unique to this process.
     fn default() -> Self {
         let [_, high, middle, low] = std::process::id().to_be_bytes();
-        Self { address: Ipv4Addr::new(127, 128 | high, middle, low).into(), launcher: Vec::new() }
+        Self {
+            address: Ipv4Addr::new(127, 128 | high, middle, low).into(),
+            launcher: Vec::new(),
+        }
     }
 }
 
@@ -57,15 +60,27 @@ impl Postgres {
     /// Starts a new server on `machine`. Returns `None` if PostgreSQL is not installed.
     pub fn start_on(machine: Machine) -> Option<Self> {
         let mut postgres = Self::without_data(bin_dir()?, machine);
-        let options = ["-U", "larder", "-A", "trust", "--no-locale", "--no-sync", "-D"];
+        let options = [
+            "-U",
+            "larder",
+            "-A",
+            "trust",
+            "--no-locale",
+            "--no-sync",
+            "-D",
+        ];
         output(
-            unprivileged_command(&[], postgres.bin_dir.join("initdb")).args(options).arg(postgres.data_dir()),
+            unprivileged_command(&[], postgres.bin_dir.join("initdb"))
+                .args(options)
+                .arg(postgres.data_dir()),
         );
-        fs::write(postgres.data_dir().join("pg_hba.conf"), PG_HBA_CONF).expect("the file is written");
+        fs::write(postgres.data_dir().join("pg_hba.conf"), PG_HBA_CONF)
+            .expect("the file is written");
         // fsync is unnecessary, because killing a process loses nothing that it has written. `ALTER SYSTEM`
         // can override these settings.
         let settings = "fsync = off\nshared_buffers = 32MB\n";
-        fs::write(postgres.data_dir().join("postgresql.auto.conf"), settings).expect("the file is written");
+        fs::write(postgres.data_dir().join("postgresql.auto.conf"), settings)
+            .expect("the file is written");
         postgres.restart();
         Some(postgres)
     }
@@ -78,14 +93,27 @@ impl Postgres {
     }
 
     fn without_data(bin_dir: PathBuf, machine: Machine) -> Self {
-        let folder =
-            output(unprivileged_command(&[], "mktemp").args(["-d", "/tmp/larder-postgres-XXXXXXXX"]));
+        let folder = output(
+            unprivileged_command(&[], "mktemp").args(["-d", "/tmp/larder-postgres-XXXXXXXX"]),
+        );
         let mut cleaner = unprivileged_command(&[], "sh");
-        cleaner.args(["-c", CLEANUP_SCRIPT, &folder]).process_group(0);
-        cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        cleaner
+            .args(["-c", CLEANUP_SCRIPT, &folder])
+            .process_group(0);
+        cleaner
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         let cleaner = cleaner.spawn().expect("the shell starts");
         let port = crate::free_port();
-        Self { bin_dir, folder: folder.into(), machine, port, server: None, cleaner }
+        Self {
+            bin_dir,
+            folder: folder.into(),
+            machine,
+            port,
+            server: None,
+            cleaner,
+        }
     }
 
     /// Returns the address on which the server listens.
@@ -100,7 +128,11 @@ impl Postgres {
 
     /// Returns a connection URL that lists both this server and `other`.
     pub fn url_with(&self, other: &Self) -> String {
-        format!("postgres://larder@{},{}/postgres", self.address(), other.address())
+        format!(
+            "postgres://larder@{},{}/postgres",
+            self.address(),
+            other.address()
+        )
     }
 
     /// Returns the data directory of the server.
@@ -110,7 +142,10 @@ impl Postgres {
 
     /// Runs SQL, and returns its rows as lines with `|` between the values. It does not use the network.
     pub fn sql(&self, statements: &str) -> String {
-        output(self.client("psql").args(["-XAtq", "-d", "postgres", "-c", statements]))
+        output(
+            self.client("psql")
+                .args(["-XAtq", "-d", "postgres", "-c", statements]),
+        )
     }
 
     /// Waits until the SQL query `query` returns true.
@@ -130,24 +165,45 @@ impl Postgres {
         if let Some(mut server) = self.server.take() {
             server.wait().expect("the server is a child");
         }
-        let has_exited = |process: &u32| proc_stat(*process).is_none_or(|stat| stat.starts_with('Z'));
+        let has_exited =
+            |process: &u32| proc_stat(*process).is_none_or(|stat| stat.starts_with('Z'));
         self.wait("exit", || processes.iter().all(has_exited));
     }
 
     /// Kills the server if it is running, starts it, and waits until it accepts connections.
     pub fn restart(&mut self) {
         self.kill();
-        let log = fs::File::options().create(true).append(true).open(self.folder.join("log"));
-        let mut server = unprivileged_command(&self.machine.launcher, self.bin_dir.join("postgres"));
-        server.arg("-D").arg(self.data_dir()).arg("-k").arg(&self.folder);
-        server.args(["-h", &self.machine.address.to_string(), "-p", &self.port.to_string()]);
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.folder.join("log"));
+        let mut server =
+            unprivileged_command(&self.machine.launcher, self.bin_dir.join("postgres"));
+        server
+            .arg("-D")
+            .arg(self.data_dir())
+            .arg("-k")
+            .arg(&self.folder);
+        server.args([
+            "-h",
+            &self.machine.address.to_string(),
+            "-p",
+            &self.port.to_string(),
+        ]);
         // Keep shared memory in files, so that it is removed along with the folder.
         server.arg("--dynamic_shared_memory_type=mmap");
-        server.args(["--wal_retrieve_retry_interval=200ms", "--wal_keep_size=256MB"]);
-        server.stdout(Stdio::null()).stderr(log.expect("the log is opened"));
+        server.args([
+            "--wal_retrieve_retry_interval=200ms",
+            "--wal_keep_size=256MB",
+        ]);
+        server
+            .stdout(Stdio::null())
+            .stderr(log.expect("the log is opened"));
         self.server = Some(server.spawn().expect("the server starts"));
         self.wait("startup", || {
-            self.client("pg_isready").output().is_ok_and(|result| result.status.success())
+            self.client("pg_isready")
+                .output()
+                .is_ok_and(|result| result.status.success())
         });
     }
 
@@ -178,10 +234,14 @@ impl Postgres {
                 .args(["-c", "fast", "--no-sync", "-R", "-D"])
                 .arg(self.data_dir()),
         );
-        let source = format!("host={} port={} user=larder", primary.machine.address, primary.port);
+        let source = format!(
+            "host={} port={} user=larder",
+            primary.machine.address, primary.port
+        );
         let settings = self.data_dir().join("postgresql.auto.conf");
         let copied = fs::read_to_string(&settings).expect("the file is read");
-        fs::write(settings, format!("{copied}primary_conninfo = '{source}'\n")).expect("the file is written");
+        fs::write(settings, format!("{copied}primary_conninfo = '{source}'\n"))
+            .expect("the file is written");
         self.restart();
         primary.set("synchronous_standby_names", "*");
         primary.wait_for("SELECT count(*) > 0 FROM pg_stat_replication WHERE sync_state = 'sync'");
@@ -189,18 +249,25 @@ impl Postgres {
 
     fn client(&self, program: &str) -> Command {
         let mut client = unprivileged_command(&[], self.bin_dir.join(program));
-        client.arg("-h").arg(&self.folder).args(["-U", "larder", "-p", &self.port.to_string()]);
+        client
+            .arg("-h")
+            .arg(&self.folder)
+            .args(["-U", "larder", "-p", &self.port.to_string()]);
         client
     }
 
     /// Sends a signal to all of the server's processes, and returns their IDs. They must be signaled
     /// individually, because each has its own process group.
     fn signal(&self, name: &str) -> Vec<u32> {
-        let Some(server) = self.server.as_ref().map(Child::id) else { return Vec::new() };
+        let Some(server) = self.server.as_ref().map(Child::id) else {
+            return Vec::new();
+        };
         // Stop the main process first, so that it cannot fork more children.
         send_signal("STOP", &[server]);
         let parent = server.to_string();
-        let process_ids = fs::read_dir("/proc").expect("processes are listed").flatten();
+        let process_ids = fs::read_dir("/proc")
+            .expect("processes are listed")
+            .flatten();
         let process_ids = process_ids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let mut processes: Vec<u32> = process_ids
             .filter(|id| proc_stat(*id).is_some_and(|line| line.split(' ').nth(1) == Some(&parent)))
@@ -210,7 +277,10 @@ impl Postgres {
         processes
     }
 
-    #[expect(clippy::disallowed_methods, reason = "there is no event to wait for from another process")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "there is no event to wait for from another process"
+    )]
     fn wait(&self, description: &str, is_done: impl Fn() -> bool) {
         let started = Instant::now();
         while !is_done() {
@@ -238,16 +308,30 @@ impl Drop for Postgres {
 
 /// Returns the folder with the binaries of the newest installed PostgreSQL.
 pub fn bin_dir() -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten().map(|entry| entry.path().join("bin"));
-    versions.filter(|bin_dir| bin_dir.join("initdb").exists()).max()
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path().join("bin"));
+    versions
+        .filter(|bin_dir| bin_dir.join("initdb").exists())
+        .max()
 }
 
 /// Returns a command that drops root privileges if necessary, because PostgreSQL refuses to run as root.
 fn unprivileged_command(launcher: &[String], program: impl AsRef<Path>) -> Command {
     let mut command = Command::new("env");
-    command.arg("LC_ALL=C").args(launcher).current_dir("/").stdin(Stdio::null());
+    command
+        .arg("LC_ALL=C")
+        .args(launcher)
+        .current_dir("/")
+        .stdin(Stdio::null());
     if fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0) {
-        command.args(["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]);
+        command.args([
+            "setpriv",
+            "--reuid=postgres",
+            "--regid=postgres",
+            "--clear-groups",
+        ]);
     }
     command.arg(program.as_ref());
     command
@@ -255,13 +339,18 @@ fn unprivileged_command(launcher: &[String], program: impl AsRef<Path>) -> Comma
 
 fn output(command: &mut Command) -> String {
     let result = command.output().expect("the process starts");
-    assert!(result.status.success(), "{command:?}: {}", String::from_utf8_lossy(&result.stderr));
+    assert!(
+        result.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&result.stderr)
+    );
     String::from_utf8_lossy(&result.stdout).trim().to_owned()
 }
 
 fn send_signal(signal: &str, processes: &[u32]) {
     let mut kill = Command::new("sh");
-    kill.args(["-c", "kill -s $0 \"$@\"", signal]).args(processes.iter().map(u32::to_string));
+    kill.args(["-c", "kill -s $0 \"$@\"", signal])
+        .args(processes.iter().map(u32::to_string));
     // Ignore the exit status, because some processes may already have exited.
     kill.output().expect("the shell starts");
 }

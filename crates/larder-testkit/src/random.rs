@@ -16,7 +16,10 @@ impl Random {
     }
 
     /// Returns the next number.
-    #[expect(clippy::should_implement_trait, reason = "the numbers never end, so callers need no `Option`")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "the numbers never end, so callers need no `Option`"
+    )]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -44,7 +47,10 @@ impl Random {
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {
         // BLAKE3 is written in assembly, so this is fast without optimization.
         let mut bytes = vec![0; length];
-        blake3::Hasher::new().update(&self.next().to_le_bytes()).finalize_xof().fill(&mut bytes);
+        blake3::Hasher::new()
+            .update(&self.next().to_le_bytes())
+            .finalize_xof()
+            .fill(&mut bytes);
         bytes
     }
 }

@@ -80,12 +80,19 @@ impl ServedChunks {
     }
 
     /// Implements [`Origin::chunks`](larder_device_proto::Origin::chunks).
-    pub(crate) fn send(&self, ids: &[ChunkId], cancel: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
+    pub(crate) fn send(
+        &self,
+        ids: &[ChunkId],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
         self.state.lock().calls.push(ids.to_vec());
         self.fault.lock().as_mut().map_or(Ok(()), |fault| fault())?;
         let is_cancelled = || {
             let cancelled = pin!(cancel.cancelled());
-            cancelled.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+            cancelled
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_ready()
         };
         for (index, id) in ids.iter().enumerate() {
             let mut state = self.state.lock();

@@ -11,14 +11,20 @@ use std::io::Write;
 const DEFAULT_SEED: u64 = 1;
 
 /// Returns the value of an environment variable, or `None` if the variable is unset or empty.
-#[expect(clippy::disallowed_methods, reason = "the environment configures the tests")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the environment configures the tests"
+)]
 pub fn setting(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 fn number(name: &str) -> Option<u64> {
     let text = setting(name)?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name}={text} is not a number")),
+    )
 }
 
 /// Returns `LARDER_TEST_SEED`, or a constant if it is unset. Prints the seed, so that a failed test shows it.
@@ -69,10 +75,20 @@ pub(crate) fn is_ci() -> bool {
 #[track_caller]
 pub fn skip(reason: &str) {
     assert!(!is_ci(), "tests may not be skipped in CI: {reason}");
-    let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
-    std::io::stderr().write_all(line.as_bytes()).expect("standard error is writable");
+    let line = format!(
+        "SKIPPED {}: {reason}\n",
+        std::thread::current().name().unwrap_or("a test")
+    );
+    std::io::stderr()
+        .write_all(line.as_bytes())
+        .expect("standard error is writable");
     if let Some(path) = setting("LARDER_TEST_SKIPS") {
-        let mut file = OpenOptions::new().create(true).append(true).open(path).expect("the list opens");
-        file.write_all(line.as_bytes()).expect("the list is writable");
+        let mut file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(path)
+            .expect("the list opens");
+        file.write_all(line.as_bytes())
+            .expect("the list is writable");
     }
 }

@@ -59,7 +59,14 @@ pub struct Inode {
 impl Inode {
     /// Creates an inode without a name.
     pub fn new(kind: NodeKind, mode: u16) -> Self {
-        Self { kind, entries: BTreeMap::new(), name_count: 0, mode, bytes: Vec::new(), xattr: None }
+        Self {
+            kind,
+            entries: BTreeMap::new(),
+            name_count: 0,
+            mode,
+            bytes: Vec::new(),
+            xattr: None,
+        }
     }
 }
 
@@ -75,7 +82,10 @@ pub struct Model {
 impl Model {
     /// Creates a model that contains only an empty root folder.
     pub fn new(root: u64, mode: u16) -> Self {
-        Self { root, inodes: BTreeMap::from([(root, Inode::new(NodeKind::Folder, mode))]) }
+        Self {
+            root,
+            inodes: BTreeMap::from([(root, Inode::new(NodeKind::Folder, mode))]),
+        }
     }
 
     /// Returns the folders that have a name: the root first, and each folder after its parent.
@@ -107,7 +117,10 @@ impl Model {
 
     fn is_below(&self, folder: u64, top: u64) -> bool {
         folder == top
-            || self.inodes[&top].entries.values().any(|id| self.is_folder(*id) && self.is_below(folder, *id))
+            || self.inodes[&top]
+                .entries
+                .values()
+                .any(|id| self.is_folder(*id) && self.is_below(folder, *id))
     }
 
     /// Returns the link count that stat(2) shows.
@@ -115,7 +128,13 @@ impl Model {
         let inode = &self.inodes[&id];
         match inode.kind {
             NodeKind::Folder if self.is_deleted(id) => 0,
-            NodeKind::Folder => 2 + inode.entries.values().filter(|id| self.is_folder(**id)).count() as u32,
+            NodeKind::Folder => {
+                2 + inode
+                    .entries
+                    .values()
+                    .filter(|id| self.is_folder(**id))
+                    .count() as u32
+            }
             _ => inode.name_count,
         }
     }
@@ -142,7 +161,9 @@ impl Model {
 
     fn create_errors(&self, location: &Location) -> Vec<ErrorKind> {
         let gone = self.is_deleted(location.0).then_some(ErrorKind::NotFound);
-        gone.into_iter().chain(self.lookup(location).map(|_| ErrorKind::Exists)).collect()
+        gone.into_iter()
+            .chain(self.lookup(location).map(|_| ErrorKind::Exists))
+            .collect()
     }
 
     fn remove_error(&self, op: &Op, id: u64) -> Option<ErrorKind> {
@@ -165,7 +186,9 @@ impl Model {
 
     /// Returns the reasons why a rename must fail. Source: rename(2).
     fn rename_errors(&self, from: &Location, to: &Location, mode: RenameMode) -> Vec<ErrorKind> {
-        let Some(source) = self.lookup(from) else { return vec![ErrorKind::NotFound] };
+        let Some(source) = self.lookup(from) else {
+            return vec![ErrorKind::NotFound];
+        };
         let mut expected_errors = Vec::new();
         let target = self.lookup(to);
         expected_errors.extend(self.is_deleted(to.0).then_some(ErrorKind::NotFound));
@@ -198,7 +221,10 @@ impl Model {
                 if inode.kind == NodeKind::Folder {
                     inode.mode |= self.inodes[&location.0].mode & SET_GID;
                 }
-                assert!(self.inodes.insert(new_id, inode).is_none(), "an inode number was used twice");
+                assert!(
+                    self.inodes.insert(new_id, inode).is_none(),
+                    "an inode number was used twice"
+                );
                 self.add_name(location, new_id)
             }
             Op::Link(id, location) => self.add_name(location, *id),
@@ -209,14 +235,23 @@ impl Model {
     }
 
     fn add_name(&mut self, (folder, name): &Location, id: u64) -> u64 {
-        self.inodes.get_mut(folder).expect("folder exists").entries.insert(name.clone(), id);
+        self.inodes
+            .get_mut(folder)
+            .expect("folder exists")
+            .entries
+            .insert(name.clone(), id);
         self.inodes.get_mut(&id).expect("inode exists").name_count += 1;
         id
     }
 
     fn remove_name(&mut self, (folder, name): &Location) -> u64 {
-        let id =
-            self.inodes.get_mut(folder).expect("folder exists").entries.remove(name).expect("entry exists");
+        let id = self
+            .inodes
+            .get_mut(folder)
+            .expect("folder exists")
+            .entries
+            .remove(name)
+            .expect("entry exists");
         self.inodes.get_mut(&id).expect("inode exists").name_count -= 1;
         id
     }

@@ -32,7 +32,12 @@ struct CacheEntry {
 
 impl ThumbnailCache {
     pub(crate) fn new(folder: PathBuf) -> Self {
-        Self { folder, max_bytes: MAX_CACHE_BYTES, bytes: Mutex::new(None), next_temp_id: AtomicU64::new(0) }
+        Self {
+            folder,
+            max_bytes: MAX_CACHE_BYTES,
+            bytes: Mutex::new(None),
+            next_temp_id: AtomicU64::new(0),
+        }
     }
 
     /// Reads a cached file and marks it as recently used. Returns `None` on a cache miss.
@@ -44,7 +49,10 @@ impl ThumbnailCache {
         // If this fails, the file is merely evicted sooner.
         let _ = futimens(
             &file,
-            &Timestamps { last_access: time(UTIME_OMIT), last_modification: time(UTIME_NOW) },
+            &Timestamps {
+                last_access: time(UTIME_OMIT),
+                last_modification: time(UTIME_NOW),
+            },
         );
         Some(bytes)
     }
@@ -59,8 +67,10 @@ impl ThumbnailCache {
     fn try_write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap_or(&self.folder))?;
-        let temp_path =
-            self.folder.join(format!("begun-{}", self.next_temp_id.fetch_add(1, Ordering::Relaxed)));
+        let temp_path = self.folder.join(format!(
+            "begun-{}",
+            self.next_temp_id.fetch_add(1, Ordering::Relaxed)
+        ));
         File::create(&temp_path)?.write_all(bytes)?;
         fs::rename(&temp_path, path)?;
         let mut total = self.bytes.lock();
@@ -68,7 +78,11 @@ impl ThumbnailCache {
             Some(size) => size + bytes.len() as u64,
             None => self.list_entries()?.iter().map(|entry| entry.bytes).sum(),
         };
-        *total = Some(if size > self.max_bytes { self.evict_oldest()? } else { size });
+        *total = Some(if size > self.max_bytes {
+            self.evict_oldest()?
+        } else {
+            size
+        });
         Ok(())
     }
 
@@ -131,10 +145,15 @@ mod tests {
     #[test]
     fn evicts_least_recently_used_first() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let cache =
-            ThumbnailCache { max_bytes: 1000, ..ThumbnailCache::new(folder.path().join("thumbnails")) };
+        let cache = ThumbnailCache {
+            max_bytes: 1000,
+            ..ThumbnailCache::new(folder.path().join("thumbnails"))
+        };
         let set_age = |name: &str, hours: u64| {
-            let file = File::options().write(true).open(cache.path(name)).expect("it is stored");
+            let file = File::options()
+                .write(true)
+                .open(cache.path(name))
+                .expect("it is stored");
             // Far in the past, so that any later use is newer.
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(3600 * (100 - hours));
             file.set_modified(time).expect("the time is set");
@@ -143,7 +162,11 @@ mod tests {
             cache.write(name, &[7; 300]);
             set_age(name, hours);
         }
-        assert_eq!(cache.read("aa-1"), Some(vec![7; 300]), "reading makes it the most recently used");
+        assert_eq!(
+            cache.read("aa-1"),
+            Some(vec![7; 300]),
+            "reading makes it the most recently used"
+        );
         cache.write("dd-1", &[7; 300]);
         let remaining = ["aa-1", "bb-1", "cc-1", "dd-1"].map(|name| cache.read(name).is_some());
         assert_eq!(remaining, [true, false, false, true]);

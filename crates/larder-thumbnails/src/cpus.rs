@@ -27,7 +27,13 @@ pub(crate) struct CpuPermit<'a>(&'a Cpus);
 
 impl Cpus {
     pub(crate) fn new(count: usize) -> Self {
-        Self { state: Mutex::new(State { free: count, queue: VecDeque::new() }), changed: Condvar::new() }
+        Self {
+            state: Mutex::new(State {
+                free: count,
+                queue: VecDeque::new(),
+            }),
+            changed: Condvar::new(),
+        }
     }
 
     /// Waits until a CPU is free and it is the turn of `user`.

@@ -23,9 +23,15 @@ pub fn decoder() -> Option<ExitCode> {
         drop(tool.exec());
         return Some(CANNOT_START.into());
     }
-    let size = task.to_str().and_then(|text| text.parse().ok()).and_then(ThumbnailSize::from_pixels);
+    let size = task
+        .to_str()
+        .and_then(|text| text.parse().ok())
+        .and_then(ThumbnailSize::from_pixels);
     let option = arguments.next().unwrap_or_default();
-    Some(size.and_then(|size| thumbnail_from_stdin(size, &option).ok()).unwrap_or(CANNOT_START.into()))
+    Some(
+        size.and_then(|size| thumbnail_from_stdin(size, &option).ok())
+            .unwrap_or(CANNOT_START.into()),
+    )
 }
 
 /// Returns `ExitCode::FAILURE` if the content cannot be decoded, and an error if the machine is at fault.
@@ -40,7 +46,9 @@ fn thumbnail_from_stdin(size: ThumbnailSize, option: &OsStr) -> io::Result<ExitC
     } else {
         render::thumbnail(&content, size, option == UPRIGHT)
     };
-    let Ok(thumbnail) = rendered else { return Ok(ExitCode::FAILURE) };
+    let Ok(thumbnail) = rendered else {
+        return Ok(ExitCode::FAILURE);
+    };
     io::stdout().write_all(&thumbnail)?;
     Ok(ExitCode::SUCCESS)
 }

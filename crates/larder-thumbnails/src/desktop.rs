@@ -33,7 +33,10 @@ impl CacheEntry {
                 percent::encode(&[*byte], &mut uri);
             }
         }
-        Self { cache, uri: String::from_utf8_lossy(&uri).into_owned() }
+        Self {
+            cache,
+            uri: String::from_utf8_lossy(&uri).into_owned(),
+        }
     }
 
     /// Stores a thumbnail that a server has generated. It is valid while the file's mtime is `mtime_secs`.
@@ -51,7 +54,10 @@ impl CacheEntry {
             if image.width().max(image.height()) > side {
                 image = image.thumbnail(side, side);
             }
-            DirBuilder::new().recursive(true).mode(0o700).create(self.cache.join(folder))?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(self.cache.join(folder))?;
             let temporary = self.path(folder).with_extension("larder");
             self.write_png(&temporary, &image, mtime_secs)?;
             fs::rename(temporary, self.path(folder))?;
@@ -65,7 +71,12 @@ impl CacheEntry {
     }
 
     fn write_png(&self, path: &Path, image: &DynamicImage, mtime_secs: i64) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(path)?;
         let mut encoder = png::Encoder::new(file, image.width(), image.height());
         encoder.set_color(png::ColorType::Rgba);
         encoder.add_text_chunk("Thumb::URI".to_owned(), self.uri.clone())?;
@@ -76,6 +87,8 @@ impl CacheEntry {
     }
 
     fn path(&self, folder: &str) -> PathBuf {
-        self.cache.join(folder).join(format!("{}.png", hex::encode(&Md5::digest(&self.uri)[..])))
+        self.cache
+            .join(folder)
+            .join(format!("{}.png", hex::encode(&Md5::digest(&self.uri)[..])))
     }
 }

@@ -78,7 +78,11 @@ pub enum ThumbnailSize {
 }
 
 impl ThumbnailSize {
-    const ALL: [ThumbnailSize; 3] = [ThumbnailSize::Row, ThumbnailSize::Gallery, ThumbnailSize::Preview];
+    const ALL: [ThumbnailSize; 3] = [
+        ThumbnailSize::Row,
+        ThumbnailSize::Gallery,
+        ThumbnailSize::Preview,
+    ];
 
     /// Returns the size with exactly this many pixels, if there is one.
     pub fn from_pixels(pixels: u32) -> Option<Self> {
@@ -87,7 +91,10 @@ impl ThumbnailSize {
 
     /// Returns the smallest size with at least this many pixels, or else the largest size.
     pub fn covering(pixels: u32) -> Self {
-        Self::ALL.into_iter().find(|size| size.pixels() >= pixels).unwrap_or(ThumbnailSize::Preview)
+        Self::ALL
+            .into_iter()
+            .find(|size| size.pixels() >= pixels)
+            .unwrap_or(ThumbnailSize::Preview)
     }
 
     /// Returns the number of pixels.
@@ -122,7 +129,13 @@ pub struct ThumbnailKey {
 
 impl ThumbnailKey {
     fn file_name(&self, size: ThumbnailSize) -> String {
-        format!("{}-{}-{}-{}-{REVISION}", hex::encode(&self.digest), self.project, self.node.0, size.pixels())
+        format!(
+            "{}-{}-{}-{}-{REVISION}",
+            hex::encode(&self.digest),
+            self.project,
+            self.node.0,
+            size.pixels()
+        )
     }
 
     fn from_file_name(name: &str) -> Option<Self> {
@@ -130,7 +143,11 @@ impl ThumbnailKey {
             return None;
         };
         let digest = hex::decode(digest)?.try_into().ok()?;
-        Some(Self { project: project.parse().ok()?, node: NodeId(node.parse().ok()?), digest })
+        Some(Self {
+            project: project.parse().ok()?,
+            node: NodeId(node.parse().ok()?),
+            digest,
+        })
     }
 }
 
@@ -141,7 +158,9 @@ impl ThumbnailKey {
 /// Disk errors.
 pub fn remove_stale(folder: &Path, is_current: &dyn Fn(ThumbnailKey) -> bool) -> Result<()> {
     let is_kept = |name: &str| ThumbnailKey::from_file_name(name).is_some_and(is_current);
-    ThumbnailCache::new(folder.to_owned()).retain(&is_kept).map_err(|e| Error::io("removing thumbnails", e))
+    ThumbnailCache::new(folder.to_owned())
+        .retain(&is_kept)
+        .map_err(|e| Error::io("removing thumbnails", e))
 }
 
 /// Generates a thumbnail of a built-in image, to check that this process can run the sandboxed decoder.
@@ -151,9 +170,12 @@ pub fn remove_stale(folder: &Path, is_current: &dyn Fn(ThumbnailKey) -> bool) ->
 pub fn self_test() -> Result<()> {
     const ONE_PIXEL_GIF: &[u8] =
         b"GIF89a\x01\0\x01\0\x80\0\0\0\0\0\xff\xff\xff,\0\0\0\0\x01\0\x01\0\0\x02\x02\x44\x01\0;";
-    let thumbnail =
-        process::generate(ThumbnailSize::Row, None, |input| process::write(ONE_PIXEL_GIF, input))?;
-    thumbnail.map(drop).ok_or_else(|| Error::unavailable("the thumbnail decoder failed on a valid image"))
+    let thumbnail = process::generate(ThumbnailSize::Row, None, |input| {
+        process::write(ONE_PIXEL_GIF, input)
+    })?;
+    thumbnail
+        .map(drop)
+        .ok_or_else(|| Error::unavailable("the thumbnail decoder failed on a valid image"))
 }
 
 /// The content of a file to generate a thumbnail for.
@@ -222,7 +244,8 @@ impl Thumbnails {
             return Ok(None);
         }
         let first_bytes = content.read(0)?;
-        let is_image = render::is_supported(&first_bytes) && content.size_bytes() <= MAX_IMAGE_BYTES;
+        let is_image =
+            render::is_supported(&first_bytes) && content.size_bytes() <= MAX_IMAGE_BYTES;
         let tools = ExternalTool::for_content(&first_bytes, content.size_bytes());
         if !is_image && tools.is_empty() {
             return Ok(None);
@@ -239,13 +262,16 @@ impl Thumbnails {
                 }
             } else if let Some(image) = tool::extract_image(&tools, content)? {
                 // Tools rotate the pixels, but heif-thumbnailer also copies the Exif orientation.
-                process::generate(size, Some(process::UPRIGHT), |input| process::write(&image, input))?
+                process::generate(size, Some(process::UPRIGHT), |input| {
+                    process::write(&image, input)
+                })?
             } else {
                 None
             }
         };
         if let Some(thumbnail) = &thumbnail {
-            self.cache.write(&name, &self.cipher.encrypt(&name, thumbnail)?);
+            self.cache
+                .write(&name, &self.cipher.encrypt(&name, thumbnail)?);
         } else {
             let mut undecodable = self.undecodable.lock();
             if undecodable.len() >= MAX_UNDECODABLE {

@@ -53,7 +53,12 @@ impl Drop for DecoderProcess {
 pub(crate) fn command(task: &str) -> Command {
     // This link refers to the running binary even if an upgrade has replaced the file.
     let mut command = Command::new("/proc/self/exe");
-    command.arg0(PROCESS_NAME).arg(task).env_clear().stdout(Stdio::piped()).stderr(Stdio::null());
+    command
+        .arg0(PROCESS_NAME)
+        .arg(task)
+        .env_clear()
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     command
 }
 
@@ -93,7 +98,8 @@ pub(crate) fn send(content: &dyn ThumbnailSource, to: &mut dyn Write) -> Result<
 
 /// Writes bytes to a process.
 pub(crate) fn write(bytes: &[u8], to: &mut dyn Write) -> Result<()> {
-    to.write_all(bytes).map_err(|e| Error::io("making a thumbnail", e))
+    to.write_all(bytes)
+        .map_err(|e| Error::io("making a thumbnail", e))
 }
 
 /// Collects a child process's output until it exits. Returns `None` if the process rejects the content.
@@ -105,12 +111,18 @@ pub(crate) fn collect_output(decoder: DecoderProcess) -> Result<Option<Vec<u8>>>
 }
 
 fn collect_within(mut decoder: DecoderProcess, time_limit: Duration) -> Result<Option<Vec<u8>>> {
-    let (bytes, status) = wait(&mut decoder.0, time_limit).map_err(|e| Error::io("making a thumbnail", e))?;
+    let (bytes, status) =
+        wait(&mut decoder.0, time_limit).map_err(|e| Error::io("making a thumbnail", e))?;
     if status.code() == Some(CANNOT_START.into()) {
-        tracing::warn!("thumbnail decoder cannot start; check that the server may use seccomp and Landlock");
+        tracing::warn!(
+            "thumbnail decoder cannot start; check that the server may use seccomp and Landlock"
+        );
         return Err(Error::unavailable("the thumbnail decoder cannot start"));
     }
-    if status.signal().is_some_and(|signal| !CONTENT_SIGNALS.contains(&signal)) {
+    if status
+        .signal()
+        .is_some_and(|signal| !CONTENT_SIGNALS.contains(&signal))
+    {
         tracing::warn!(%status, "thumbnail decoder was killed");
         return Err(Error::unavailable("the thumbnail decoder was killed"));
     }
@@ -128,16 +140,21 @@ fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitSta
     let mut bytes = Vec::new();
     std::thread::scope(|scope| {
         let (_running, finished) = mpsc::channel::<()>();
-        std::thread::Builder::new().name("larder-decoder".to_owned()).spawn_scoped(scope, move || {
-            if finished.recv_timeout(time_limit) == Err(RecvTimeoutError::Timeout) {
-                let _ = kill_process(pid, Signal::KILL);
-            }
-        })?;
+        std::thread::Builder::new()
+            .name("larder-decoder".to_owned())
+            .spawn_scoped(scope, move || {
+                if finished.recv_timeout(time_limit) == Err(RecvTimeoutError::Timeout) {
+                    let _ = kill_process(pid, Signal::KILL);
+                }
+            })?;
         // If the process writes more than the limit, it fails, because the pipe is closed.
         stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
         // Do not reap the process while the timer runs, because another process could then get its ID.
         rustix::io::retry_on_intr(|| {
-            waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
+            waitid(
+                WaitId::Pid(pid),
+                WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+            )
         })?;
         Ok::<_, io::Error>(())
     })?;
@@ -150,8 +167,12 @@ mod tests {
     use larder_core::ErrorKind;
 
     fn outcome(script: &str, time_limit: Duration) -> Result<Option<Vec<u8>>, ErrorKind> {
-        let child = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn();
-        collect_within(DecoderProcess(child.expect("the shell starts")), time_limit).map_err(|e| e.kind())
+        let child = Command::new("sh")
+            .args(["-c", script])
+            .stdout(Stdio::piped())
+            .spawn();
+        collect_within(DecoderProcess(child.expect("the shell starts")), time_limit)
+            .map_err(|e| e.kind())
     }
 
     #[test]
@@ -159,14 +180,22 @@ mod tests {
         assert_eq!(outcome("printf a", TIME_LIMIT), Ok(Some(b"a".to_vec())));
         assert_eq!(outcome("printf a; exit 1", TIME_LIMIT), Ok(None));
         for script in ["exit 127", "kill -KILL $$", "kill -USR1 $$"] {
-            assert_eq!(outcome(script, TIME_LIMIT), Err(ErrorKind::Unavailable), "{script}");
+            assert_eq!(
+                outcome(script, TIME_LIMIT),
+                Err(ErrorKind::Unavailable),
+                "{script}"
+            );
         }
     }
 
     #[test]
     fn the_parent_enforces_the_time_limit() {
         for script in ["exec sleep 100", "exec sleep 100 >&-"] {
-            assert_eq!(outcome(script, Duration::from_millis(50)), Err(ErrorKind::Unavailable), "{script}");
+            assert_eq!(
+                outcome(script, Duration::from_millis(50)),
+                Err(ErrorKind::Unavailable),
+                "{script}"
+            );
         }
     }
 }

@@ -4,8 +4,8 @@ use crate::ThumbnailSize;
 use image::codecs::jpeg::JpegEncoder;
 use image::metadata::Orientation;
 use image::{
-    DynamicImage, GenericImageView, GrayAlphaImage, GrayImage, ImageDecoder, ImageEncoder, ImageFormat,
-    ImageReader, RgbImage, RgbaImage,
+    DynamicImage, GenericImageView, GrayAlphaImage, GrayImage, ImageDecoder, ImageEncoder,
+    ImageFormat, ImageReader, RgbImage, RgbaImage,
 };
 use jpeg_decoder::PixelFormat;
 use std::error::Error;
@@ -31,7 +31,12 @@ struct DecodedImage {
 
 /// Returns true if content starting with these bytes looks like a supported image format.
 pub(crate) fn is_supported(first_bytes: &[u8]) -> bool {
-    let supported = [ImageFormat::Jpeg, ImageFormat::Png, ImageFormat::WebP, ImageFormat::Gif];
+    let supported = [
+        ImageFormat::Jpeg,
+        ImageFormat::Png,
+        ImageFormat::WebP,
+        ImageFormat::Gif,
+    ];
     image::guess_format(first_bytes).is_ok_and(|format| supported.contains(&format))
 }
 
@@ -60,17 +65,33 @@ pub(crate) fn thumbnail(
 }
 
 /// Like [`thumbnail`], but decodes only the small copy in a JPEG's Exif data, typically 160 pixels wide.
-pub(crate) fn embedded_thumbnail(content: &[u8], size: ThumbnailSize) -> Result<Vec<u8>, Box<dyn Error>> {
+pub(crate) fn embedded_thumbnail(
+    content: &[u8],
+    size: ThumbnailSize,
+) -> Result<Vec<u8>, Box<dyn Error>> {
     let mut decoder = jpeg_decoder::Decoder::new(content);
     decoder.read_info()?;
     let exif = decoder.exif_data().ok_or("no Exif data")?;
-    let start = exif.windows(3).rposition(is_jpeg).ok_or("no embedded thumbnail")?;
+    let start = exif
+        .windows(3)
+        .rposition(is_jpeg)
+        .ok_or("no embedded thumbnail")?;
     let orientation = read_orientation(Some(exif), decoder.xmp_data());
-    scale_and_encode(DecodedImage { orientation, ..decode_jpeg(&exif[start..], size)? }, size)
+    scale_and_encode(
+        DecodedImage {
+            orientation,
+            ..decode_jpeg(&exif[start..], size)?
+        },
+        size,
+    )
 }
 
 fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>, Box<dyn Error>> {
-    let DecodedImage { pixels, orientation, profile } = image;
+    let DecodedImage {
+        pixels,
+        orientation,
+        profile,
+    } = image;
     let max_pixels = size.pixels();
     let mut thumbnail = if pixels.width().max(pixels.height()) > max_pixels {
         pixels.thumbnail(max_pixels, max_pixels)
@@ -79,8 +100,11 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
     };
     thumbnail.apply_orientation(orientation);
     let mut encoded = Vec::new();
-    if thumbnail.color().has_alpha() && thumbnail.pixels().any(|(_, _, color)| color.0[3] < u8::MAX) {
-        thumbnail.into_rgba8().write_to(&mut Cursor::new(&mut encoded), ImageFormat::Png)?;
+    if thumbnail.color().has_alpha() && thumbnail.pixels().any(|(_, _, color)| color.0[3] < u8::MAX)
+    {
+        thumbnail
+            .into_rgba8()
+            .write_to(&mut Cursor::new(&mut encoded), ImageFormat::Png)?;
         return Ok(encoded);
     }
     let mut encoder = JpegEncoder::new_with_quality(&mut encoded, QUALITY);
@@ -98,23 +122,31 @@ fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<
     // Some cameras omit the marker for the end of the image.
     let mut decoder = jpeg_decoder::Decoder::new(content.chain(&b"\xff\xd9"[..]));
     let pixels = size.pixels() as u16;
-    let (width, height): (u32, u32) =
-        decoder.scale(pixels, pixels).map(|(width, height)| (width.into(), height.into()))?;
+    let (width, height): (u32, u32) = decoder
+        .scale(pixels, pixels)
+        .map(|(width, height)| (width.into(), height.into()))?;
     let bytes = decoder.decode()?;
     let format = decoder.info().ok_or("no header")?.pixel_format;
     let colors = match format {
         PixelFormat::RGB24 => RgbImage::from_raw(width, height, bytes).map(DynamicImage::from),
         PixelFormat::L8 => GrayImage::from_raw(width, height, bytes).map(DynamicImage::from),
         PixelFormat::L16 => {
-            let high = bytes.chunks_exact(2).map(|pair| u16::from_ne_bytes([pair[0], pair[1]]) >> 8);
-            GrayImage::from_raw(width, height, high.map(|byte| byte as u8).collect()).map(DynamicImage::from)
+            let high = bytes
+                .chunks_exact(2)
+                .map(|pair| u16::from_ne_bytes([pair[0], pair[1]]) >> 8);
+            GrayImage::from_raw(width, height, high.map(|byte| byte as u8).collect())
+                .map(DynamicImage::from)
         }
-        PixelFormat::CMYK32 => RgbImage::from_raw(width, height, cmyk_to_rgb(&bytes)).map(DynamicImage::from),
+        PixelFormat::CMYK32 => {
+            RgbImage::from_raw(width, height, cmyk_to_rgb(&bytes)).map(DynamicImage::from)
+        }
     };
     Ok(DecodedImage {
         pixels: colors.ok_or("too few pixels")?,
         orientation: read_orientation(decoder.exif_data(), decoder.xmp_data()),
-        profile: decoder.icc_profile().filter(|_| format == PixelFormat::RGB24),
+        profile: decoder
+            .icc_profile()
+            .filter(|_| format == PixelFormat::RGB24),
     })
 }
 
@@ -125,10 +157,15 @@ fn read_orientation(exif: Option<&[u8]>, xmp: Option<&[u8]>) -> Orientation {
     let from_xmp = || {
         let text = String::from_utf8_lossy(xmp?);
         // The value is either an attribute or the text of an element.
-        let value = text.split_once("tiff:Orientation")?.1.trim_start_matches(['=', '"', '\'', '>']);
+        let value = text
+            .split_once("tiff:Orientation")?
+            .1
+            .trim_start_matches(['=', '"', '\'', '>']);
         Orientation::from_exif(value.get(..1)?.parse().ok()?)
     };
-    exif.and_then(Orientation::from_exif_chunk).or_else(from_xmp).unwrap_or(Orientation::NoTransforms)
+    exif.and_then(Orientation::from_exif_chunk)
+        .or_else(from_xmp)
+        .unwrap_or(Orientation::NoTransforms)
 }
 
 /// Converts CMYK pixels to RGB.
@@ -141,16 +178,27 @@ fn cmyk_to_rgb(inks: &[u8]) -> Vec<u8> {
 }
 
 fn decode_other(content: &[u8]) -> Result<DecodedImage, Box<dyn Error>> {
-    let mut decoder = ImageReader::new(Cursor::new(content)).with_guessed_format()?.into_decoder()?;
-    let [exif, xmp] = [decoder.exif_metadata(), decoder.xmp_metadata()].map(Result::unwrap_or_default);
+    let mut decoder = ImageReader::new(Cursor::new(content))
+        .with_guessed_format()?
+        .into_decoder()?;
+    let [exif, xmp] =
+        [decoder.exif_metadata(), decoder.xmp_metadata()].map(Result::unwrap_or_default);
     let orientation = read_orientation(exif.as_deref(), xmp.as_deref());
     let profile = decoder.icc_profile()?;
     if decoder.total_bytes() > MAX_WHOLE_PNG_BYTES
         && let Some(pixels) = sample_png(content, MAX_SAMPLED_SIDE)
     {
-        return Ok(DecodedImage { pixels, orientation, profile });
+        return Ok(DecodedImage {
+            pixels,
+            orientation,
+            profile,
+        });
     }
-    Ok(DecodedImage { pixels: DynamicImage::from_decoder(decoder)?, orientation, profile })
+    Ok(DecodedImage {
+        pixels: DynamicImage::from_decoder(decoder)?,
+        orientation,
+        profile,
+    })
 }
 
 /// Decodes a PNG row by row, and keeps at most `max_side` evenly spaced rows and columns. Returns `None` if
@@ -158,7 +206,10 @@ fn decode_other(content: &[u8]) -> Result<DecodedImage, Box<dyn Error>> {
 fn sample_png(content: &[u8], max_side: u32) -> Option<DynamicImage> {
     let mut decoder = png::Decoder::new(Cursor::new(content));
     decoder.set_transformations(png::Transformations::normalize_to_color8());
-    let mut reader = decoder.read_info().ok().filter(|reader| !reader.info().interlaced)?;
+    let mut reader = decoder
+        .read_info()
+        .ok()
+        .filter(|reader| !reader.info().interlaced)?;
     let (full_width, full_height) = reader.info().size();
     let step = full_width.max(full_height).div_ceil(max_side);
     let (width, height) = (full_width.div_ceil(step), full_height.div_ceil(step));
@@ -188,13 +239,18 @@ mod tests {
     /// Returns an image whose left half is red and whose right half is blue.
     fn two_color_image(width: u32, height: u32, alpha: u8) -> RgbaImage {
         RgbaImage::from_fn(width, height, |x, _| {
-            if x < width / 2 { Rgba([255, 0, 0, alpha]) } else { Rgba([0, 0, 255, alpha]) }
+            if x < width / 2 {
+                Rgba([255, 0, 0, alpha])
+            } else {
+                Rgba([0, 0, 255, alpha])
+            }
         })
     }
 
     fn encoded(img: &DynamicImage, format: ImageFormat) -> Vec<u8> {
         let mut bytes = Vec::new();
-        img.write_to(&mut Cursor::new(&mut bytes), format).expect("the image is encoded");
+        img.write_to(&mut Cursor::new(&mut bytes), format)
+            .expect("the image is encoded");
         bytes
     }
 
@@ -208,9 +264,18 @@ mod tests {
     #[test]
     fn the_orientation_is_found_in_prefixed_exif_and_in_xmp() {
         let jpeg = with_exif_rotation(b"\xff\xd8");
-        assert_eq!(read_orientation(Some(&jpeg[6..]), None), Orientation::Rotate90);
-        for xmp in ["<a tiff:Orientation='6'/>", "<tiff:Orientation>6</tiff:Orientation>"] {
-            assert_eq!(read_orientation(None, Some(xmp.as_bytes())), Orientation::Rotate90);
+        assert_eq!(
+            read_orientation(Some(&jpeg[6..]), None),
+            Orientation::Rotate90
+        );
+        for xmp in [
+            "<a tiff:Orientation='6'/>",
+            "<tiff:Orientation>6</tiff:Orientation>",
+        ] {
+            assert_eq!(
+                read_orientation(None, Some(xmp.as_bytes())),
+                Orientation::Rotate90
+            );
         }
     }
 
@@ -225,8 +290,14 @@ mod tests {
     fn upright_images_are_not_rotated_again_and_the_end_marker_is_optional() {
         let source = DynamicImage::from(two_color_image(60, 40, 255)).into_rgb8();
         let jpeg = with_exif_rotation(&encoded(&source.into(), ImageFormat::Jpeg));
-        let bytes = thumbnail(&jpeg[..jpeg.len() - 2], ThumbnailSize::Row, true).expect("it is an image");
-        assert_eq!(image::load_from_memory(&bytes).expect("the thumbnail decodes").dimensions(), (60, 40));
+        let bytes =
+            thumbnail(&jpeg[..jpeg.len() - 2], ThumbnailSize::Row, true).expect("it is an image");
+        assert_eq!(
+            image::load_from_memory(&bytes)
+                .expect("the thumbnail decodes")
+                .dimensions(),
+            (60, 40)
+        );
     }
 
     #[test]
@@ -236,15 +307,25 @@ mod tests {
         let decoded_thumbnail = |content: &[u8], size| {
             let bytes = thumbnail(content, size, false).expect("the content is an image");
             let format = image::guess_format(&bytes).expect("it has a format");
-            let img = image::load_from_memory(&bytes).expect("the thumbnail decodes").into_rgb8();
+            let img = image::load_from_memory(&bytes)
+                .expect("the thumbnail decodes")
+                .into_rgb8();
             (format, img.dimensions(), img)
         };
         let (format, dimensions, img) = decoded_thumbnail(&jpeg, ThumbnailSize::Gallery);
         assert_eq!((format, dimensions), (ImageFormat::Jpeg, (256, 171)));
-        assert!(img[(10, 10)].0[0] > 200 && img[(245, 10)].0[2] > 200, "{:?}", img[(10, 10)]);
-        let (_, dimensions, img) = decoded_thumbnail(&with_exif_rotation(&jpeg), ThumbnailSize::Row);
+        assert!(
+            img[(10, 10)].0[0] > 200 && img[(245, 10)].0[2] > 200,
+            "{:?}",
+            img[(10, 10)]
+        );
+        let (_, dimensions, img) =
+            decoded_thumbnail(&with_exif_rotation(&jpeg), ThumbnailSize::Row);
         assert_eq!(dimensions, (43, 64));
-        assert!(img[(5, 5)].0[0] > 200 && img[(5, 60)].0[2] > 200, "red is on top");
+        assert!(
+            img[(5, 5)].0[0] > 200 && img[(5, 60)].0[2] > 200,
+            "red is on top"
+        );
         for (format, alpha, expected) in [
             (ImageFormat::Png, 100, ImageFormat::Png),
             (ImageFormat::WebP, 255, ImageFormat::Jpeg),
@@ -253,7 +334,11 @@ mod tests {
             let content = encoded(&two_color_image(90, 60, alpha).into(), format);
             assert!(is_supported(&content));
             let (format, dimensions, _) = decoded_thumbnail(&content, ThumbnailSize::Gallery);
-            assert_eq!((format, dimensions), (expected, (90, 60)), "small images keep their size");
+            assert_eq!(
+                (format, dimensions),
+                (expected, (90, 60)),
+                "small images keep their size"
+            );
         }
         assert!(!is_supported(b"<svg></svg>") && !is_supported(b""));
     }

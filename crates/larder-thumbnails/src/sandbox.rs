@@ -10,7 +10,9 @@
 
 use rustix::fd::AsRawFd;
 use rustix::fs::{Mode, OFlags, fchmod, open};
-use rustix::process::{Resource, Rlimit, Signal, geteuid, set_parent_process_death_signal, setrlimit};
+use rustix::process::{
+    Resource, Rlimit, Signal, geteuid, set_parent_process_death_signal, setrlimit,
+};
 use std::io;
 
 /// The limit on data memory, in bytes.
@@ -101,25 +103,66 @@ struct Rule {
 
 const DECODER_RULES: &[Rule] = &[
     // Only threads, because a child process could outlive this one.
-    Rule { call: libc::SYS_clone, argument: 0, mask: libc::CLONE_THREAD, value: libc::CLONE_THREAD },
+    Rule {
+        call: libc::SYS_clone,
+        argument: 0,
+        mask: libc::CLONE_THREAD,
+        value: libc::CLONE_THREAD,
+    },
     // Shared mappings and stacks do not count toward the memory limit.
-    Rule { call: libc::SYS_mmap, argument: 3, mask: libc::MAP_SHARED | libc::MAP_GROWSDOWN, value: 0 },
+    Rule {
+        call: libc::SYS_mmap,
+        argument: 3,
+        mask: libc::MAP_SHARED | libc::MAP_GROWSDOWN,
+        value: 0,
+    },
 ];
 
 const TOOL_RULES: &[Rule] = &[
     // Only F_DUPFD, F_GETFD, F_SETFD and F_GETFL, which are 0 to 3. Other commands can send signals.
-    Rule { call: libc::SYS_fcntl, argument: 1, mask: !3, value: 0 },
+    Rule {
+        call: libc::SYS_fcntl,
+        argument: 1,
+        mask: !3,
+        value: 0,
+    },
     // The first Landlock ABI checks opening for writing, but lets O_RDONLY | O_TRUNC empty a file.
-    Rule { call: libc::SYS_openat, argument: 2, mask: libc::O_TRUNC, value: 0 },
-    Rule { call: libc::SYS_openat, argument: 2, mask: libc::O_WRONLY | libc::O_RDWR, value: libc::O_WRONLY },
+    Rule {
+        call: libc::SYS_openat,
+        argument: 2,
+        mask: libc::O_TRUNC,
+        value: 0,
+    },
+    Rule {
+        call: libc::SYS_openat,
+        argument: 2,
+        mask: libc::O_WRONLY | libc::O_RDWR,
+        value: libc::O_WRONLY,
+    },
     #[cfg(target_arch = "x86_64")]
-    Rule { call: libc::SYS_open, argument: 1, mask: libc::O_TRUNC, value: 0 },
+    Rule {
+        call: libc::SYS_open,
+        argument: 1,
+        mask: libc::O_TRUNC,
+        value: 0,
+    },
     #[cfg(target_arch = "x86_64")]
-    Rule { call: libc::SYS_open, argument: 1, mask: libc::O_WRONLY | libc::O_RDWR, value: libc::O_WRONLY },
+    Rule {
+        call: libc::SYS_open,
+        argument: 1,
+        mask: libc::O_WRONLY | libc::O_RDWR,
+        value: libc::O_WRONLY,
+    },
 ];
 
 /// The directories with binaries, their libraries, and the font configuration that documents may need.
-const READABLE_DIRS: [&str; 5] = ["/usr", "/lib", "/lib64", "/etc/fonts", "/var/cache/fontconfig"];
+const READABLE_DIRS: [&str; 5] = [
+    "/usr",
+    "/lib",
+    "/lib64",
+    "/etc/fonts",
+    "/var/cache/fontconfig",
+];
 /// The dynamic linker's cache, which a binary needs in order to start.
 const LINKER_CACHE: &str = "/etc/ld.so.cache";
 /// LANDLOCK_ACCESS_FS_EXECUTE, READ_FILE and READ_DIR.
@@ -169,9 +212,11 @@ pub(crate) fn enter_for_tool() -> io::Result<()> {
 /// Returns false if the kernel lacks Landlock, so that [`enter_for_tool`] can never succeed.
 pub(crate) fn supports_tools() -> bool {
     // SAFETY: the call takes only integer arguments.
-    let version =
-        check_syscall(unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0, 0, QUERY_VERSION) });
-    !version.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP)))
+    let version = check_syscall(unsafe {
+        libc::syscall(libc::SYS_landlock_create_ruleset, 0, 0, QUERY_VERSION)
+    });
+    !version
+        .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP)))
 }
 
 /// Gives up root, limits memory and CPU time, and prevents an executed binary from gaining privileges.
@@ -182,8 +227,15 @@ fn set_limits() -> io::Result<()> {
     }
     // The parent enforces the wall clock limit. This must come after the change of user, which resets it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    let limit =
-        |resource, soft, hard| setrlimit(resource, Rlimit { current: Some(soft), maximum: Some(hard) });
+    let limit = |resource, soft, hard| {
+        setrlimit(
+            resource,
+            Rlimit {
+                current: Some(soft),
+                maximum: Some(hard),
+            },
+        )
+    };
     limit(Resource::Data, MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)?;
     // The soft limit sends SIGXCPU, which the parent can tell from the SIGKILL of a machine without memory.
     limit(Resource::Cpu, MAX_CPU_TIME_S, MAX_CPU_TIME_S + 1)?;
@@ -206,12 +258,19 @@ fn become_nobody() -> io::Result<()> {
 }
 
 fn check_syscall(outcome: libc::c_long) -> io::Result<i32> {
-    if outcome < 0 { Err(io::Error::last_os_error()) } else { Ok(outcome as i32) }
+    if outcome < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(outcome as i32)
+    }
 }
 
 /// Installs `filter` as the seccomp filter for all threads.
 fn install_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
-    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_ptr().cast_mut() };
+    let program = libc::sock_fprog {
+        len: filter.len() as u16,
+        filter: filter.as_ptr().cast_mut(),
+    };
     // SAFETY: the call reads `program` and the filter, which live until it returns.
     let outcome = unsafe {
         libc::syscall(
@@ -227,7 +286,12 @@ fn install_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
 /// Builds a BPF program that allows `calls` and whatever matches one of `rules`. All other system calls fail
 /// with EPERM.
 fn filter(calls: &[libc::c_long], rules: &[Rule]) -> Vec<libc::sock_filter> {
-    let instruction = |code: u32, k, jt, jf| libc::sock_filter { code: code as u16, jt, jf, k };
+    let instruction = |code: u32, k, jt, jf| libc::sock_filter {
+        code: code as u16,
+        jt,
+        jf,
+        k,
+    };
     let load = |at| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0, 0);
     let and = |mask| instruction(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, mask, 0, 0);
     let skip_unless =
@@ -237,13 +301,26 @@ fn filter(calls: &[libc::c_long], rules: &[Rule]) -> Vec<libc::sock_filter> {
     // The arguments of `clone3` cannot be inspected. Reporting it as missing makes libraries fall back to
     // `clone`.
     let not_implemented = ret(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
-    let mut checks = vec![load(NUMBER_OFFSET), skip_unless(libc::SYS_clone3 as u32, 1), not_implemented];
+    let mut checks = vec![
+        load(NUMBER_OFFSET),
+        skip_unless(libc::SYS_clone3 as u32, 1),
+        not_implemented,
+    ];
     for call in calls {
         checks.extend([skip_unless(*call as u32, 1), allow]);
     }
-    for Rule { call, argument, mask, value } in rules {
+    for Rule {
+        call,
+        argument,
+        mask,
+        value,
+    } in rules
+    {
         checks.extend([load(NUMBER_OFFSET), skip_unless(*call as u32, 4)]);
-        checks.extend([load(FIRST_ARGUMENT_OFFSET + 8 * argument), and(*mask as u32)]);
+        checks.extend([
+            load(FIRST_ARGUMENT_OFFSET + 8 * argument),
+            and(*mask as u32),
+        ]);
         checks.extend([skip_unless(*value as u32, 1), allow]);
     }
     // System call numbers mean different things on other architectures.
@@ -270,19 +347,37 @@ struct PathBeneath {
 /// Restricts file access to reading and executing installed software. Descriptors that are already open are
 /// unaffected.
 fn restrict_files() -> io::Result<()> {
-    let ruleset = Ruleset { handled: ALL_RIGHTS };
+    let ruleset = Ruleset {
+        handled: ALL_RIGHTS,
+    };
     // SAFETY: the call reads `ruleset`.
     let rules = check_syscall(unsafe {
-        libc::syscall(libc::SYS_landlock_create_ruleset, &raw const ruleset, size_of::<Ruleset>(), 0)
+        libc::syscall(
+            libc::SYS_landlock_create_ruleset,
+            &raw const ruleset,
+            size_of::<Ruleset>(),
+            0,
+        )
     })?;
     let folders = READABLE_DIRS.map(|folder| (folder, EXECUTE | READ_FILE | READ_FOLDER));
     for (path, allowed) in folders.into_iter().chain([(LINKER_CACHE, READ_FILE)]) {
         // Not every system has all of these paths.
-        let Ok(parent) = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else { continue };
-        let rule = PathBeneath { allowed, parent: parent.as_raw_fd() };
+        let Ok(parent) = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else {
+            continue;
+        };
+        let rule = PathBeneath {
+            allowed,
+            parent: parent.as_raw_fd(),
+        };
         // SAFETY: the call reads `rule`, whose descriptor is open.
         check_syscall(unsafe {
-            libc::syscall(libc::SYS_landlock_add_rule, rules, PATH_BENEATH, &raw const rule, 0)
+            libc::syscall(
+                libc::SYS_landlock_add_rule,
+                rules,
+                PATH_BENEATH,
+                &raw const rule,
+                0,
+            )
         })?;
     }
     // SAFETY: the call takes only integer arguments.
@@ -299,7 +394,10 @@ mod tests {
     /// The environment variable that marks the sandboxed child process.
     const CHILD: &str = "LARDER_CONFINED";
 
-    #[expect(clippy::disallowed_methods, reason = "the environment marks the child process")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the environment marks the child process"
+    )]
     fn is_child() -> bool {
         std::env::var(CHILD).is_ok()
     }
@@ -308,19 +406,34 @@ mod tests {
     fn first_failed_check() -> i32 {
         let is_rejected = |error: io::Error| error.raw_os_error() == Some(libc::EPERM);
         let attempts = [
-            File::open("/proc/self/status").err().is_some_and(is_rejected),
-            UdpSocket::bind("127.0.0.1:0").err().is_some_and(is_rejected),
+            File::open("/proc/self/status")
+                .err()
+                .is_some_and(is_rejected),
+            UdpSocket::bind("127.0.0.1:0")
+                .err()
+                .is_some_and(is_rejected),
             Command::new("/bin/true").spawn().is_err(),
-            Vec::<u8>::new().try_reserve_exact(MAX_MEMORY_BYTES as usize).is_err(),
-            std::thread::spawn(|| vec![1_u8; 1 << 20]).join().is_ok_and(|bytes| bytes[7] == 1),
+            Vec::<u8>::new()
+                .try_reserve_exact(MAX_MEMORY_BYTES as usize)
+                .is_err(),
+            std::thread::spawn(|| vec![1_u8; 1 << 20])
+                .join()
+                .is_ok_and(|bytes| bytes[7] == 1),
         ];
-        attempts.iter().position(|passed| !passed).map_or(0, |at| at as i32 + 1)
+        attempts
+            .iter()
+            .position(|passed| !passed)
+            .map_or(0, |at| at as i32 + 1)
     }
 
     #[test]
     fn a_confined_process_can_only_compute() {
         if is_child() {
-            exit(if enter_for_decoder().is_ok() { first_failed_check() } else { -1 });
+            exit(if enter_for_decoder().is_ok() {
+                first_failed_check()
+            } else {
+                -1
+            });
         }
         assert_eq!(run_as_child("a_confined_process_can_only_compute"), Some(0));
     }
@@ -338,8 +451,18 @@ mod tests {
             let has_all_users = user_map.contains(&u32::MAX.to_string());
             // Without the filter, these calls fail with an error other than EPERM, or have no effect.
             let bad = usize::MAX;
-            let changes = [libc::SYS_fchmod, libc::SYS_fchown, libc::SYS_fsetxattr, libc::SYS_ftruncate];
-            let others = [libc::SYS_truncate, libc::SYS_fchmodat, libc::SYS_ioctl, libc::SYS_prlimit64];
+            let changes = [
+                libc::SYS_fchmod,
+                libc::SYS_fchown,
+                libc::SYS_fsetxattr,
+                libc::SYS_ftruncate,
+            ];
+            let others = [
+                libc::SYS_truncate,
+                libc::SYS_fchmodat,
+                libc::SYS_ioctl,
+                libc::SYS_prlimit64,
+            ];
             let attempts = [
                 enter_for_tool().is_ok(),
                 File::open("/usr/bin/env").is_ok(),
@@ -347,23 +470,41 @@ mod tests {
                 File::create("/tmp/larder-confined").is_err(),
                 UdpSocket::bind("127.0.0.1:0").is_err(),
                 Command::new("/usr/bin/env").spawn().is_err(),
-                Vec::<u8>::new().try_reserve_exact(MAX_MEMORY_BYTES as usize).is_err(),
+                Vec::<u8>::new()
+                    .try_reserve_exact(MAX_MEMORY_BYTES as usize)
+                    .is_err(),
                 !geteuid().is_root() || !has_all_users,
-                changes.into_iter().chain(others).all(|call| is_rejected(call, [bad, 0, 0, 0])),
+                changes
+                    .into_iter()
+                    .chain(others)
+                    .all(|call| is_rejected(call, [bad, 0, 0, 0])),
                 is_rejected(libc::SYS_openat, [0, path, libc::O_TRUNC as usize, 0]),
-                is_rejected(libc::SYS_mmap, [0, 0, 0, (libc::MAP_SHARED | libc::MAP_ANONYMOUS) as usize]),
+                is_rejected(
+                    libc::SYS_mmap,
+                    [0, 0, 0, (libc::MAP_SHARED | libc::MAP_ANONYMOUS) as usize],
+                ),
                 is_rejected(libc::SYS_fcntl, [1, libc::F_SETOWN as usize, 0, 0]),
                 !is_rejected(libc::SYS_fcntl, [1, libc::F_GETFL as usize, 0, 0]),
             ];
-            exit(attempts.iter().position(|passed| !passed).map_or(0, |at| at as i32 + 1));
+            exit(
+                attempts
+                    .iter()
+                    .position(|passed| !passed)
+                    .map_or(0, |at| at as i32 + 1),
+            );
         }
-        assert_eq!(run_as_child("a_confined_tool_can_only_read_installed_software"), Some(0));
+        assert_eq!(
+            run_as_child("a_confined_tool_can_only_read_installed_software"),
+            Some(0)
+        );
     }
 
     /// Runs a test of this module in another process, and returns its exit code.
     fn run_as_child(test: &str) -> Option<i32> {
         let mut child = Command::new(std::env::current_exe().expect("the test binary has a path"));
-        child.args(["--exact", &format!("sandbox::tests::{test}"), "--nocapture"]).env(CHILD, "1");
+        child
+            .args(["--exact", &format!("sandbox::tests::{test}"), "--nocapture"])
+            .env(CHILD, "1");
         child.output().expect("the child exits").status.code()
     }
 }

@@ -32,7 +32,8 @@ const FFMPEG_PATH: &str = "/usr/bin/ffmpeg";
 /// Without the whitelist, content that starts with an ID3 tag could select any of ffmpeg's 350 formats.
 const FFMPEG_INPUT: &str = "-v error -threads 1 \
     -format_whitelist mov,matroska,avi,asf,mpegts,mp3,aac,flac,ogg,tiff_pipe,bmp_pipe -i /proc/self/fd/0";
-const FFMPEG_SCALE: &str = "-vf scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease";
+const FFMPEG_SCALE: &str =
+    "-vf scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease";
 const FFMPEG_OUTPUT: &str = "-frames:v 1 -threads 1 -c:v png -f image2pipe pipe:1";
 
 const FIRST_FRAME: ExternalTool = ExternalTool {
@@ -76,8 +77,16 @@ pub fn missing_decoders() -> Vec<&'static str> {
     if !sandbox::supports_tools() {
         return vec!["landlock"];
     }
-    let packages = [(FIRST_FRAME, "ffmpeg"), (HEIF, "heif-thumbnailer"), (POPPLER, "poppler-utils")];
-    packages.into_iter().filter(|(tool, _)| !tool.is_installed()).map(|(_, package)| package).collect()
+    let packages = [
+        (FIRST_FRAME, "ffmpeg"),
+        (HEIF, "heif-thumbnailer"),
+        (POPPLER, "poppler-utils"),
+    ];
+    packages
+        .into_iter()
+        .filter(|(tool, _)| !tool.is_installed())
+        .map(|(_, package)| package)
+        .collect()
 }
 
 /// Extracts a PNG image from `content` with the first of `tools` that finds one.
@@ -99,7 +108,9 @@ pub(crate) fn extract_image(
 
 /// Returns the first image, or `None` only if every attempt has rejected the content. A tool that was killed
 /// might have found an image.
-fn first_image(attempts: impl IntoIterator<Item = Result<Option<Vec<u8>>>>) -> Result<Option<Vec<u8>>> {
+fn first_image(
+    attempts: impl IntoIterator<Item = Result<Option<Vec<u8>>>>,
+) -> Result<Option<Vec<u8>>> {
     let mut outcome = Ok(None);
     for attempt in attempts {
         match attempt {
@@ -115,17 +126,22 @@ impl ExternalTool {
     /// Returns the tools to try for content that starts with these bytes, if they are installed and can be
     /// sandboxed.
     pub(crate) fn for_content(start: &[u8], size_bytes: u64) -> Vec<&'static Self> {
-        let starts_with = |signatures: &[&[u8]]| signatures.iter().any(|bytes| start.starts_with(bytes));
+        let starts_with =
+            |signatures: &[&[u8]]| signatures.iter().any(|bytes| start.starts_with(bytes));
         let brand = start.get(8..12).unwrap_or_default();
         let is_iso = start.get(4..8) == Some(b"ftyp");
         let is_avi = start.starts_with(b"RIFF") && brand == b"AVI ";
         let is_matroska_or_wmv = starts_with(&[b"\x1a\x45\xdf\xa3", b"\x30\x26\xb2\x75"]);
         // Each packet of an MPEG transport stream starts with 0x47. Camcorders add a 4-byte prefix.
-        let has_packets_at = |offsets: [usize; 3]| offsets.iter().all(|at| start.get(*at) == Some(&0x47));
+        let has_packets_at =
+            |offsets: [usize; 3]| offsets.iter().all(|at| start.get(*at) == Some(&0x47));
         let is_transport_stream = has_packets_at([0, 188, 376]) || has_packets_at([4, 196, 388]);
         // A tool would not get the middle of a larger image.
-        let is_tiff_or_bmp = starts_with(&[b"II*\0", b"MM\0*", b"BM"]) && size_bytes <= 2 * END_BYTES;
-        let tools: &'static [Self] = if is_iso && [&b"heic"[..], b"heix", b"mif1", b"msf1"].contains(&brand) {
+        let is_tiff_or_bmp =
+            starts_with(&[b"II*\0", b"MM\0*", b"BM"]) && size_bytes <= 2 * END_BYTES;
+        let tools: &'static [Self] = if is_iso
+            && [&b"heic"[..], b"heix", b"mif1", b"msf1"].contains(&brand)
+        {
             &[HEIF]
         } else if is_iso && brand == b"avif" {
             &[HEIF, FIRST_FRAME]
@@ -138,12 +154,21 @@ impl ExternalTool {
         } else {
             &[]
         };
-        tools.iter().filter(|tool| tool.is_installed() && sandbox::supports_tools()).collect()
+        tools
+            .iter()
+            .filter(|tool| tool.is_installed() && sandbox::supports_tools())
+            .collect()
     }
 
     /// Returns the tool named by the child process's task argument.
     pub(crate) fn for_task(task: &OsStr) -> Option<Self> {
-        let all = [FIRST_FRAME, FIRST_FRAME_UNLESS_BLACK, LATER_FRAME, HEIF, POPPLER];
+        let all = [
+            FIRST_FRAME,
+            FIRST_FRAME_UNLESS_BLACK,
+            LATER_FRAME,
+            HEIF,
+            POPPLER,
+        ];
         all.into_iter().find(|tool| task == tool.task)
     }
 
@@ -156,7 +181,9 @@ impl ExternalTool {
         if let Err(error) = sandbox::enter_for_tool() {
             return error;
         }
-        Command::new(self.path).args(self.arguments.iter().flat_map(|group| group.split(' '))).exec()
+        Command::new(self.path)
+            .args(self.arguments.iter().flat_map(|group| group.split(' ')))
+            .exec()
     }
 }
 
@@ -191,7 +218,10 @@ mod tests {
     fn a_later_rejection_does_not_hide_a_killed_tool() {
         let killed = || Err(Error::unavailable("killed"));
         assert!(first_image([killed(), Ok(None)]).is_err());
-        assert_eq!(first_image([killed(), Ok(Some(vec![1]))]).ok(), Some(Some(vec![1])));
+        assert_eq!(
+            first_image([killed(), Ok(Some(vec![1]))]).ok(),
+            Some(Some(vec![1]))
+        );
         assert_eq!(first_image([Ok(None), Ok(None)]).ok(), Some(None));
     }
 }

@@ -9,7 +9,9 @@ use larder_testkit::Random;
 use std::fs;
 
 fn env_with_key(arguments: &[&str]) -> TestEnv {
-    TestEnv::new().with_env_var("LARDER_BACKUP_KEY", KEY).with_args(arguments)
+    TestEnv::new()
+        .with_env_var("LARDER_BACKUP_KEY", KEY)
+        .with_args(arguments)
 }
 
 #[test]
@@ -21,19 +23,30 @@ fn backup_catches_up_when_its_disk_returns() {
     put(&mut server.client(), "first", b"with the disk");
     backup(&home, "run");
     let status = home.run(&["backup", "status"], TIMEOUT_SECS).ok().stdout;
-    assert!(status.contains("up to date") && !status.contains('$'), "{status}");
+    assert!(
+        status.contains("up to date") && !status.contains('$'),
+        "{status}"
+    );
     assert_eq!(home.run(&["backup", "offload"], TIMEOUT_SECS).code(), 2);
 
-    fs::rename(&disk, &unplugged).and_then(|()| fs::create_dir(&disk)).expect("only the mount point is left");
+    fs::rename(&disk, &unplugged)
+        .and_then(|()| fs::create_dir(&disk))
+        .expect("only the mount point is left");
     put(&mut server.client(), "second", b"without the disk");
     assert_eq!(home.run(&["backup", "run"], TIMEOUT_SECS).code(), 75);
     server.stop();
     let server = home.start();
-    assert!(eventually(|| warnings(&mut server.client()).contains(&"backup_late".into())));
+    assert!(eventually(
+        || warnings(&mut server.client()).contains(&"backup_late".into())
+    ));
     assert_eq!(home.run(&["backup", "status"], TIMEOUT_SECS).code(), 1);
 
     fs::rename(&unplugged, &disk).expect("the mount point is still empty");
-    assert!(eventually(|| backup_status(&home)["unsent_bytes"] == 0), "{}", backup_status(&home));
+    assert!(
+        eventually(|| backup_status(&home)["unsent_bytes"] == 0),
+        "{}",
+        backup_status(&home)
+    );
     backup(&home, "drill");
     server.kill();
     let replacement = env_with_key(&["--restore-from", text(&disk), "--take-over"]);
@@ -56,7 +69,9 @@ fn restored_drive_does_not_depend_on_the_backup_disk() {
 
     let replacement = env_with_key(&["--restore-from", text(&disk), "--take-over"]);
     let server = replacement.start();
-    assert!(eventually(|| backup_status(&replacement)["is_fetching"] == false));
+    assert!(eventually(
+        || backup_status(&replacement)["is_fetching"] == false
+    ));
     fs::remove_dir_all(&disk).expect("the backup is removed");
     assert!(get(&mut server.client(), "film") == film);
 }
@@ -65,7 +80,13 @@ fn restored_drive_does_not_depend_on_the_backup_disk() {
 fn missing_backup_is_a_hint_and_not_a_warning() {
     let home = TestEnv::new();
     let server = home.start();
-    assert_eq!(server.client().ok("GET", "/api/server/status", &[], b"").json()["has_backup"], false);
+    assert_eq!(
+        server
+            .client()
+            .ok("GET", "/api/server/status", &[], b"")
+            .json()["has_backup"],
+        false
+    );
     let findings = home.run(&["doctor"], TIMEOUT_SECS).stdout;
     assert!(findings.contains("ok    backup      none"), "{findings}");
     home.run(&["status"], TIMEOUT_SECS).ok();
@@ -74,7 +95,12 @@ fn missing_backup_is_a_hint_and_not_a_warning() {
 #[test]
 fn share_link_serves_offloaded_files() {
     let media = TestEnv::new();
-    let home = env_with_key(&["--backup", text(&media.path("usb")), "--backup-local-size", "64MiB"]);
+    let home = env_with_key(&[
+        "--backup",
+        text(&media.path("usb")),
+        "--backup-local-size",
+        "64MiB",
+    ]);
     let film = Random::seeded().bytes(10 * MIB);
     let server = home.start();
     put(&mut server.client(), "film", &film);
@@ -84,9 +110,16 @@ fn share_link_serves_offloaded_files() {
     server.stop();
     let server = home.start();
     let created = home.json(&["share", "create", "home/film"], TIMEOUT_SECS);
-    let (_, secret) = created["link"].as_str().and_then(|url| url.split_once("/s/")).expect("it is a link");
+    let (_, secret) = created["link"]
+        .as_str()
+        .and_then(|url| url.split_once("/s/"))
+        .expect("it is a link");
     let path = format!("/s/{}/film", secret.trim_end_matches('/'));
-    let local_bytes = || backup_status(&home)["local_bytes"].as_u64().expect("it is a number");
+    let local_bytes = || {
+        backup_status(&home)["local_bytes"]
+            .as_u64()
+            .expect("it is a number")
+    };
     let before = local_bytes();
     assert!(server.client().ok("GET", &path, &[], b"").body == film);
     assert!(local_bytes() > before + (4 << 20), "the film was fetched");

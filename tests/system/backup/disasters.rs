@@ -1,7 +1,8 @@
 //! Follows the advice in each row of the guide's disaster table.
 
 use super::{
-    TIMEOUT_SECS, backup, backup_env, bucket_in_memory, env_with_credentials, faults, get, put, restore,
+    TIMEOUT_SECS, backup, backup_env, bucket_in_memory, env_with_credentials, faults, get, put,
+    restore,
 };
 use crate::support::disk::text;
 use crate::support::world::MIB;
@@ -14,24 +15,60 @@ use std::process::Command;
 
 /// The first cell of each row, and the test that covers the row.
 const ROWS: [(&str, fn()); 11] = [
-    ("The machine or disk fails", restore::restore_keeps_users_links_and_devices),
-    ("Data on the disk is corrupted", faults::disk_corruption_is_repaired_from_the_backup),
-    ("The disk cannot read a block that is not backed up yet", backup_continues_on_a_clone_of_a_failing_disk),
-    ("The bucket is unreachable", faults::server_works_while_the_bucket_is_unreachable),
-    ("Objects are damaged or missing", faults::lost_objects_are_reported_and_do_not_trap_the_drive),
+    (
+        "The machine or disk fails",
+        restore::restore_keeps_users_links_and_devices,
+    ),
+    (
+        "Data on the disk is corrupted",
+        faults::disk_corruption_is_repaired_from_the_backup,
+    ),
+    (
+        "The disk cannot read a block that is not backed up yet",
+        backup_continues_on_a_clone_of_a_failing_disk,
+    ),
+    (
+        "The bucket is unreachable",
+        faults::server_works_while_the_bucket_is_unreachable,
+    ),
+    (
+        "Objects are damaged or missing",
+        faults::lost_objects_are_reported_and_do_not_trap_the_drive,
+    ),
     ("The bucket is lost", drive_moves_on_from_a_lost_bucket),
-    ("A user or ransomware destroys files", restore::point_in_time_view_does_not_modify_the_backup),
-    ("An attacker controls the server", versioned_bucket_survives_the_deletion_of_every_object),
-    ("The old server returns after a restore", restore::replaced_primary_stops_backing_up_and_warns),
-    ("The data directory is rolled back to a snapshot", rolled_back_data_directory_leaves_the_backup_intact),
-    ("The key is lost", key_in_the_data_directory_restores_the_drive),
+    (
+        "A user or ransomware destroys files",
+        restore::point_in_time_view_does_not_modify_the_backup,
+    ),
+    (
+        "An attacker controls the server",
+        versioned_bucket_survives_the_deletion_of_every_object,
+    ),
+    (
+        "The old server returns after a restore",
+        restore::replaced_primary_stops_backing_up_and_warns,
+    ),
+    (
+        "The data directory is rolled back to a snapshot",
+        rolled_back_data_directory_leaves_the_backup_intact,
+    ),
+    (
+        "The key is lost",
+        key_in_the_data_directory_restores_the_drive,
+    ),
 ];
 
 #[test]
 fn every_row_of_the_table_has_a_test() {
     let guide = include_str!("../../../docs/guide/backups.md");
-    let table = guide.lines().skip_while(|line| !line.starts_with("| Event |")).skip(2);
-    let events: Vec<_> = table.map_while(|line| line.split('|').nth(1)).map(str::trim).collect();
+    let table = guide
+        .lines()
+        .skip_while(|line| !line.starts_with("| Event |"))
+        .skip(2);
+    let events: Vec<_> = table
+        .map_while(|line| line.split('|').nth(1))
+        .map(str::trim)
+        .collect();
     assert_eq!(events, ROWS.map(|(event, _)| event));
 }
 
@@ -39,7 +76,8 @@ fn every_row_of_the_table_has_a_test() {
 fn backup_continues_on_a_clone_of_a_failing_disk() {
     const BLOCK_BYTES: u64 = 4096;
     let mut random = Random::seeded();
-    let files = ["first.jpg", "second.jpg", "third.jpg", "fourth.jpg"].map(|name| (name, random.bytes(MIB)));
+    let files = ["first.jpg", "second.jpg", "third.jpg", "fourth.jpg"]
+        .map(|name| (name, random.bytes(MIB)));
     let (bucket, _) = bucket_in_memory();
     let url = bucket.url("home");
     let home = backup_env(&["--backup", &url]);
@@ -56,12 +94,17 @@ fn backup_continues_on_a_clone_of_a_failing_disk() {
     for needle in [&files[0].1[10_000..10_032], b"second.jpg"] {
         let (segment, offset) = faults::find_in_log(&home, needle);
         let block_start = offset - offset % BLOCK_BYTES;
-        segment.write_all_at(&[0; BLOCK_BYTES as usize], block_start).expect("the block is written");
+        segment
+            .write_all_at(&[0; BLOCK_BYTES as usize], block_start)
+            .expect("the block is written");
     }
     bucket.restart();
     let server = home.start();
     let scrubbed = home.run(&["admin", "scrub"], TIMEOUT_SECS);
-    assert!(scrubbed.stdout.contains("/first.jpg") && !scrubbed.stdout.contains("/fourth.jpg"), "{scrubbed}");
+    assert!(
+        scrubbed.stdout.contains("/first.jpg") && !scrubbed.stdout.contains("/fourth.jpg"),
+        "{scrubbed}"
+    );
     for (name, content) in &files {
         if scrubbed.stdout.contains(name) {
             put(&mut server.client(), name, content);
@@ -82,8 +125,10 @@ fn backup_continues_on_a_clone_of_a_failing_disk() {
 #[test]
 fn drive_moves_on_from_a_lost_bucket() {
     let (bucket, _) = bucket_in_memory();
-    let home = backup_env(&[])
-        .with_config(&format!("backup = {:?}\nbackup-local-size = \"64MiB\"", bucket.url("home")));
+    let home = backup_env(&[]).with_config(&format!(
+        "backup = {:?}\nbackup-local-size = \"64MiB\"",
+        bucket.url("home")
+    ));
     let film = Random::seeded().bytes(10 * MIB);
     let server = home.start();
     put(&mut server.client(), "film", &film);
@@ -92,8 +137,14 @@ fn drive_moves_on_from_a_lost_bucket() {
     put(&mut server.client(), "letter", b"on the disk");
     bucket.kill();
 
-    let stopped = home.run(&["backup", "stop", "--yes", "--force", "--no-download"], TIMEOUT_SECS);
-    assert!(stopped.stdout.contains("/film") && !stopped.stdout.contains("/letter"), "{stopped}");
+    let stopped = home.run(
+        &["backup", "stop", "--yes", "--force", "--no-download"],
+        TIMEOUT_SECS,
+    );
+    assert!(
+        stopped.stdout.contains("/film") && !stopped.stdout.contains("/letter"),
+        "{stopped}"
+    );
     server.stop();
     let (new_bucket, _) = bucket_in_memory();
     let url = new_bucket.url("home");
@@ -110,16 +161,34 @@ fn drive_moves_on_from_a_lost_bucket() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "tests/setup passes the path of rclone in a variable")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests/setup passes the path of rclone in a variable"
+)]
 fn versioned_bucket_survives_the_deletion_of_every_object() {
-    let Some(rclone) = std::env::var_os("LARDER_TEST_RCLONE") else { return skip("rclone is not installed") };
-    let Some(bucket) = Bucket::start_real(S3Server::Minio) else { return };
+    let Some(rclone) = std::env::var_os("LARDER_TEST_RCLONE") else {
+        return skip("rclone is not installed");
+    };
+    let Some(bucket) = Bucket::start_real(S3Server::Minio) else {
+        return;
+    };
     let rclone = |arguments: &[&str]| {
         let mut command = Command::new(&rclone);
-        command.args(arguments).envs(Bucket::ENV).env("RCLONE_S3_ENV_AUTH", "true");
-        command.env("RCLONE_S3_ENDPOINT", format!("http://{}", bucket.address())).env_remove("AWS_CA_BUNDLE");
-        command.envs([("RCLONE_S3_PROVIDER", "Minio"), ("RCLONE_S3_REGION", Bucket::REGION)]);
-        process::start(&mut command).finish(TIMEOUT_SECS).ok().stdout
+        command
+            .args(arguments)
+            .envs(Bucket::ENV)
+            .env("RCLONE_S3_ENV_AUTH", "true");
+        command
+            .env("RCLONE_S3_ENDPOINT", format!("http://{}", bucket.address()))
+            .env_remove("AWS_CA_BUNDLE");
+        command.envs([
+            ("RCLONE_S3_PROVIDER", "Minio"),
+            ("RCLONE_S3_REGION", Bucket::REGION),
+        ]);
+        process::start(&mut command)
+            .finish(TIMEOUT_SECS)
+            .ok()
+            .stdout
     };
     rclone(&["backend", "versioning", ":s3:larder", "Enabled"]);
     let home = backup_env(&["--backup", &bucket.url("home")]);
@@ -129,11 +198,21 @@ fn versioned_bucket_survives_the_deletion_of_every_object() {
     let now = larder_drive::Clock::system().now();
     let before = jiff::Timestamp::from_nanosecond(now.0.into()).expect("the timestamp is valid");
     rclone(&["delete", ":s3:larder/home"]);
-    assert_eq!(rclone(&["lsf", "--recursive", "--files-only", ":s3:larder"]), "");
+    assert_eq!(
+        rclone(&["lsf", "--recursive", "--files-only", ":s3:larder"]),
+        ""
+    );
 
-    rclone(&["copy", &format!(":s3,version_at='{before}':larder/home"), ":s3:larder/rescued"]);
+    rclone(&[
+        "copy",
+        &format!(":s3,version_at='{before}':larder/home"),
+        ":s3:larder/rescued",
+    ]);
     let replacement = backup_env(&["--restore-from", &bucket.url("rescued"), "--take-over"]);
-    assert_eq!(get(&mut replacement.start().client(), "letter"), b"before the attack");
+    assert_eq!(
+        get(&mut replacement.start().client(), "letter"),
+        b"before the attack"
+    );
 }
 
 #[test]
@@ -144,7 +223,9 @@ fn rolled_back_data_directory_leaves_the_backup_intact() {
     home.start().stop();
     let snapshot = home.path("snapshot");
     let copy = ["-a", text(&home.data_dir()), text(&snapshot)].map(str::to_owned);
-    process::start(Command::new("cp").args(copy)).finish(TIMEOUT_SECS).ok();
+    process::start(Command::new("cp").args(copy))
+        .finish(TIMEOUT_SECS)
+        .ok();
     let server = home.start();
     put(&mut server.client(), "letter", b"after the snapshot");
     server.stop();
@@ -154,15 +235,24 @@ fn rolled_back_data_directory_leaves_the_backup_intact() {
     let names = objects.names("");
     let server = home.start();
     let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
-    assert!(failed.code() == 1 && failed.stderr.contains("--restore-from"), "{failed}");
-    let rejected = server.client().send("PUT", "/dav/home/note", &[], b"text").expect("the server responds");
+    assert!(
+        failed.code() == 1 && failed.stderr.contains("--restore-from"),
+        "{failed}"
+    );
+    let rejected = server
+        .client()
+        .send("PUT", "/dav/home/note", &[], b"text")
+        .expect("the server responds");
     assert_eq!(rejected.status, 503);
     home.json(&["backup", "stop", "--yes"], TIMEOUT_SECS);
     put(&mut server.client(), "note", b"without a backup");
     server.stop();
     assert_eq!(objects.names(""), names);
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
-    assert_eq!(get(&mut replacement.start().client(), "letter"), b"after the snapshot");
+    assert_eq!(
+        get(&mut replacement.start().client(), "letter"),
+        b"after the snapshot"
+    );
 }
 
 #[test]
@@ -181,5 +271,8 @@ fn key_in_the_data_directory_restores_the_drive() {
         "--backup-key",
         text(&key),
     ]);
-    assert_eq!(get(&mut replacement.start().client(), "letter"), b"under a generated key");
+    assert_eq!(
+        get(&mut replacement.start().client(), "letter"),
+        b"under a generated key"
+    );
 }

@@ -27,7 +27,11 @@ fn read_only_data_directory_is_exported_with_attributes_and_links() -> std::io::
     let home = TestEnv::new();
     let [data, mount, target] = [home.data_dir(), home.path("mount"), home.path("target")];
     fs::create_dir(&mount)?;
-    home.run(&["up", "--daemon", "--listen", "127.0.0.1:0", text(&mount)], TIMEOUT_SECS).ok();
+    home.run(
+        &["up", "--daemon", "--listen", "127.0.0.1:0", text(&mount)],
+        TIMEOUT_SECS,
+    )
+    .ok();
     let film = Random::seeded().bytes(3 * MIB);
     let modified = UNIX_EPOCH + Duration::new(1_500_000_000, 25);
     fs::create_dir_all(mount.join("a/empty"))?;
@@ -41,23 +45,40 @@ fn read_only_data_directory_is_exported_with_attributes_and_links() -> std::io::
     }
     let busy = home.run(&["export", text(&data), text(&target)], TIMEOUT_SECS);
     home.run(&["stop"], TIMEOUT_SECS).ok();
-    assert!(busy.code() > 0 && busy.stderr.contains("stop the server"), "{busy}");
+    assert!(
+        busy.code() > 0 && busy.stderr.contains("stop the server"),
+        "{busy}"
+    );
 
     let larder = home.command(&[]);
     let script = r#"mount --bind -o ro "$1" "$1" && "$0" export "$1" "$2""#;
     let mut export = Command::new("unshare");
-    export.args(["--map-root-user", "--mount", "sh", "-c", script]).arg(larder.get_program());
-    process::start(export.args([&data, &target])).finish(TIMEOUT_SECS).ok();
+    export
+        .args(["--map-root-user", "--mount", "sh", "-c", script])
+        .arg(larder.get_program());
+    process::start(export.args([&data, &target]))
+        .finish(TIMEOUT_SECS)
+        .ok();
 
-    assert_eq!(fs::read_dir(&target)?.count(), 1, "there is one project, and no leftovers");
+    assert_eq!(
+        fs::read_dir(&target)?.count(),
+        1,
+        "there is one project, and no leftovers"
+    );
     let project = target.join("home");
     let metadata = |name: &str| fs::metadata(project.join(name));
     assert!(fs::read(project.join("a/film"))? == film);
     assert_eq!(metadata("a/film")?.mode() & 0o7777, 0o750);
-    assert_eq!([metadata("a/film")?.modified()?, metadata("a")?.modified()?], [modified; 2]);
+    assert_eq!(
+        [metadata("a/film")?.modified()?, metadata("a")?.modified()?],
+        [modified; 2]
+    );
     assert_eq!(metadata("again")?.ino(), metadata("a/film")?.ino());
     assert_eq!(fs::read_link(project.join("link"))?, Path::new("a/film"));
-    assert_eq!((metadata("sparse")?.len(), metadata("sparse")?.blocks()), (64 << 20, 0));
+    assert_eq!(
+        (metadata("sparse")?.len(), metadata("sparse")?.blocks()),
+        (64 << 20, 0)
+    );
     assert!(metadata("a/empty")?.is_dir());
     Ok(())
 }
@@ -68,7 +89,10 @@ fn export_continues_past_damage_and_lists_it() -> std::io::Result<()> {
     let film = Random::seeded().bytes(MIB);
     let server = home.start();
     put(&mut server.client(), "film", &film);
-    home.json(&["project", "add", "photos", "--owner", "admin"], TIMEOUT_SECS);
+    home.json(
+        &["project", "add", "photos", "--owner", "admin"],
+        TIMEOUT_SECS,
+    );
     server.client().ok("PUT", "/dav/photos/cat", &[], b"a cat");
     server.kill();
     damage(&home, &film[1000..1032]);
@@ -76,11 +100,17 @@ fn export_continues_past_damage_and_lists_it() -> std::io::Result<()> {
 
     let exports = export_with_both(&home, None);
     for (target, output) in &exports {
-        assert!(output.code() == 1 && !target.join("home/film").exists(), "{output}");
+        assert!(
+            output.code() == 1 && !target.join("home/film").exists(),
+            "{output}"
+        );
     }
     // The script cannot rule out a power loss, so it stops at damage after the checkpoint.
     let (target, exported) = &exports[0];
-    assert!(exported.code() == 1 && exported.stdout.contains("home/film: "), "{exported}");
+    assert!(
+        exported.code() == 1 && exported.stdout.contains("home/film: "),
+        "{exported}"
+    );
     assert_eq!(fs::read(target.join("photos/cat"))?, b"a cat");
     Ok(())
 }
@@ -99,8 +129,15 @@ fn encrypted_drive_is_exported_only_with_its_key() -> std::io::Result<()> {
     let data = home.data_dir();
     let export = ["export", text(&data), text(&target)];
     let rejected = keys.run(&export, TIMEOUT_SECS);
-    assert!(rejected.code() > 0 && rejected.stderr.contains("encryption key"), "{rejected}");
-    keys.run(&[&export[..], &["--encryption-key", text(&key)]].concat(), TIMEOUT_SECS).ok();
+    assert!(
+        rejected.code() > 0 && rejected.stderr.contains("encryption key"),
+        "{rejected}"
+    );
+    keys.run(
+        &[&export[..], &["--encryption-key", text(&key)]].concat(),
+        TIMEOUT_SECS,
+    )
+    .ok();
     assert_eq!(fs::read(target.join("home/letter"))?, b"secret");
     Ok(())
 }
@@ -138,7 +175,9 @@ fn both_exporters_match_the_mount_after_compaction_and_a_kill() -> std::io::Resu
         return Ok(());
     }
     for is_encrypted in [false, true] {
-        let mut home = TestEnv::new().with_config("history-days = 0").with_mount(TIMEOUT_SECS);
+        let mut home = TestEnv::new()
+            .with_config("history-days = 0")
+            .with_mount(TIMEOUT_SECS);
         let key = is_encrypted.then(|| home.path("key"));
         if let Some(key) = &key {
             fs::write(key, KEY)?;
@@ -148,13 +187,20 @@ fn both_exporters_match_the_mount_after_compaction_and_a_kill() -> std::io::Resu
         let mount = home.mount_point();
         let server = home.start();
         write_varied_tree(&mount)?;
-        put(&mut server.client(), "garbage", &Random::new(77).bytes(6 * MIB));
+        put(
+            &mut server.client(),
+            "garbage",
+            &Random::new(77).bytes(6 * MIB),
+        );
         fs::remove_file(mount.join("garbage"))?;
         crash_and_end_segment(&home, server)?;
 
         let server = home.start();
         home.json(&["admin", "gc"], TIMEOUT_SECS);
-        assert!(!home.data_dir().join("segments/00000001").exists(), "the segment is compacted");
+        assert!(
+            !home.data_dir().join("segments/00000001").exists(),
+            "the segment is compacted"
+        );
         fs::rename(mount.join("a/b"), mount.join("moved"))?;
         fs::create_dir(mount.join("deleted"))?;
         fs::write(mount.join("deleted/file"), b"in the history")?;
@@ -169,7 +215,12 @@ fn both_exporters_match_the_mount_after_compaction_and_a_kill() -> std::io::Resu
         assert_eq!(expected.len(), 10);
         for (target, output) in exports {
             output.ok();
-            assert_eq!(exported_state(&target.join("home")), expected, "{}", target.display());
+            assert_eq!(
+                exported_state(&target.join("home")),
+                expected,
+                "{}",
+                target.display()
+            );
         }
     }
     Ok(())
@@ -181,7 +232,9 @@ fn projects_with_the_same_name_are_all_exported_from_the_segments_alone() -> std
     let server = home.start();
     for name in ["deleted", "photos"] {
         home.json(&["project", "add", name, "--owner", "admin"], TIMEOUT_SECS);
-        server.client().ok("PUT", &format!("/dav/{name}/cat"), &[], b"a cat");
+        server
+            .client()
+            .ok("PUT", &format!("/dav/{name}/cat"), &[], b"a cat");
     }
     home.json(&["project", "remove", "deleted"], TIMEOUT_SECS);
     for user in ["ann", "bob"] {
@@ -191,12 +244,20 @@ fn projects_with_the_same_name_are_all_exported_from_the_segments_alone() -> std
     server.stop();
     let copy = TestEnv::new();
     fs::create_dir_all(copy.data_dir())?;
-    fs::rename(home.data_dir().join("segments"), copy.data_dir().join("segments"))?;
+    fs::rename(
+        home.data_dir().join("segments"),
+        copy.data_dir().join("segments"),
+    )?;
 
     for (target, output) in export_with_both(&copy, None) {
         output.ok();
         let paths: Vec<_> = exported_state(&target).into_keys().collect();
-        let count = |prefix: &str| paths.iter().filter(|path| text(path).starts_with(prefix)).count();
+        let count = |prefix: &str| {
+            paths
+                .iter()
+                .filter(|path| text(path).starts_with(prefix))
+                .count()
+        };
         assert_eq!([count("photos ("), count("deleted")], [2, 0], "{paths:?}");
         assert_eq!(fs::read(target.join("photos/cat"))?, b"a cat");
     }
@@ -207,16 +268,28 @@ fn projects_with_the_same_name_are_all_exported_from_the_segments_alone() -> std
 fn files_are_rescued_when_their_folder_and_project_are_lost() -> std::io::Result<()> {
     let home = TestEnv::new();
     let server = home.start();
-    home.json(&["project", "add", "photos", "--owner", "admin"], TIMEOUT_SECS);
+    home.json(
+        &["project", "add", "photos", "--owner", "admin"],
+        TIMEOUT_SECS,
+    );
     for folder in ["2019", "2019/may"] {
-        server.client().ok("MKCOL", &format!("/dav/photos/{folder}"), &[], b"");
+        server
+            .client()
+            .ok("MKCOL", &format!("/dav/photos/{folder}"), &[], b"");
     }
     crash_and_end_segment(&home, server)?;
     let server = home.start();
     for name in ["cat", "deleted"] {
-        server.client().ok("PUT", &format!("/dav/photos/2019/may/{name}"), &[], b"a cat");
+        server.client().ok(
+            "PUT",
+            &format!("/dav/photos/2019/may/{name}"),
+            &[],
+            b"a cat",
+        );
     }
-    server.client().ok("DELETE", "/dav/photos/2019/may/deleted", &[], b"");
+    server
+        .client()
+        .ok("DELETE", "/dav/photos/2019/may/deleted", &[], b"");
     put(&mut server.client(), "letter", b"in its place");
     server.stop();
     fs::remove_file(home.data_dir().join("segments/00000001"))?;
@@ -228,7 +301,10 @@ fn files_are_rescued_when_their_folder_and_project_are_lost() -> std::io::Result
     }
     let (target, output) = &exports[0];
     assert!(output.stdout.contains("1 file into lost+found"), "{output}");
-    assert_eq!(fs::read(target.join("project (1)/lost+found/2/may/cat"))?, b"a cat");
+    assert_eq!(
+        fs::read(target.join("project (1)/lost+found/2/may/cat"))?,
+        b"a cat"
+    );
     Ok(())
 }
 
@@ -254,29 +330,42 @@ fn content_that_is_stored_elsewhere_is_listed() -> std::io::Result<()> {
             .send("PROPFIND", path, &[("Depth", "0")], b"")
             .is_ok_and(|response| response.status == 207)
     };
-    assert!(eventually(|| exists("/dav/home/shared/clip") && exists("/dav/footage/clip")));
+    assert!(eventually(
+        || exists("/dav/home/shared/clip") && exists("/dav/footage/clip")
+    ));
     drop(publisher);
     put(&mut server.client(), "letter", b"on the disk");
     server.kill();
 
     for (target, output) in export_with_both(&home, None) {
         let listed = format!("{}{}", output.stdout, output.stderr);
-        let is_listed = ["home/film: ", "home/shared/clip: ", "footage"].map(|path| listed.contains(path));
+        let is_listed =
+            ["home/film: ", "home/shared/clip: ", "footage"].map(|path| listed.contains(path));
         assert_eq!((output.code(), is_listed), (1, [true; 3]), "{output}");
         assert!(!target.join("home/film").exists());
         assert_eq!(fs::read(target.join("home/letter"))?, b"on the disk");
     }
     // After a reboot, offloaded chunks must not be mistaken for a torn end of the log.
-    let deps = LogDeps { boot_id: "later".into(), random: |bytes| bytes.fill(7), key: None, trace: None };
-    let store =
-        LogStore::open_read_only(&home.data_dir(), &home.path("scratch"), &deps).expect("the store opens");
-    store.check_complete().and_then(|()| store.close()).expect("nothing is lost");
+    let deps = LogDeps {
+        boot_id: "later".into(),
+        random: |bytes| bytes.fill(7),
+        key: None,
+        trace: None,
+    };
+    let store = LogStore::open_read_only(&home.data_dir(), &home.path("scratch"), &deps)
+        .expect("the store opens");
+    store
+        .check_complete()
+        .and_then(|()| store.close())
+        .expect("nothing is lost");
     Ok(())
 }
 
 #[test]
 fn a_backup_is_exported_without_larder() -> std::io::Result<()> {
-    let Some(mut unpack) = example_script("unpack-backup.py") else { return Ok(()) };
+    let Some(mut unpack) = example_script("unpack-backup.py") else {
+        return Ok(());
+    };
     let rescuer = TestEnv::new();
     let [disk, key] = ["usb", "key"].map(|name| rescuer.path(name));
     fs::write(&key, KEY)?;
@@ -295,11 +384,21 @@ fn a_backup_is_exported_without_larder() -> std::io::Result<()> {
         crash_and_end_segment(&home, server)?;
     }
 
-    process::run(unpack.args([disk, rescuer.data_dir()]).arg("--key").arg(key), TIMEOUT_SECS).ok();
+    process::run(
+        unpack
+            .args([disk, rescuer.data_dir()])
+            .arg("--key")
+            .arg(key),
+        TIMEOUT_SECS,
+    )
+    .ok();
     for (target, output) in export_with_both(&rescuer, None) {
         output.ok();
         for (name, content) in &files {
-            assert!(fs::read(target.join("home").join(name))? == *content, "{name}");
+            assert!(
+                fs::read(target.join("home").join(name))? == *content,
+                "{name}"
+            );
         }
     }
     Ok(())
@@ -318,9 +417,18 @@ fn unprivileged_user_needs_only_read_access() -> std::io::Result<()> {
     let [data, target] = [home.data_dir(), home.path("target")];
     let mut export = Command::new(home.copy_binary());
     fs::set_permissions(home.path(""), Permissions::from_mode(0o777))?;
-    export.arg("export").args([&data, &target]).env_clear().env("TMPDIR", "/absent").uid(65_534).gid(65_534);
+    export
+        .arg("export")
+        .args([&data, &target])
+        .env_clear()
+        .env("TMPDIR", "/absent")
+        .uid(65_534)
+        .gid(65_534);
     let denied = process::run(&mut export, TIMEOUT_SECS);
-    assert!(denied.code() > 0 && denied.stderr.contains("sudo"), "{denied}");
+    assert!(
+        denied.code() > 0 && denied.stderr.contains("sudo"),
+        "{denied}"
+    );
 
     process::ok("chmod", &["-R", "o+rX", text(&data)], TIMEOUT_SECS);
     process::run(&mut export, TIMEOUT_SECS).ok();

@@ -1,6 +1,8 @@
 //! Tests `larder up --restore-from`, with and without `--at`, and the drill.
 
-use super::{TIMEOUT_SECS, backup, backup_env, backup_status, bucket_in_memory, get, put, warnings};
+use super::{
+    TIMEOUT_SECS, backup, backup_env, backup_status, bucket_in_memory, get, put, warnings,
+};
 use crate::server::shares::share;
 use crate::support::http::Client;
 use crate::support::server::{LineProcess, PASSWORD, TestEnv};
@@ -21,7 +23,10 @@ pub(super) fn restore_keeps_users_links_and_devices() {
     let film = world.random_bytes(3 * MIB);
     put(&mut world.server().client(), "film", &film);
     let add = ["user", "add", "ben", "--password-stdin"];
-    process::start(&mut world.server_env.command(&add)).feed(b"the words of ben").finish(TIMEOUT_SECS).ok();
+    process::start(&mut world.server_env.command(&add))
+        .feed(b"the words of ben")
+        .finish(TIMEOUT_SECS)
+        .ok();
     let (_, link) = share(&world.server_env, &["home/film"]);
     let device = world.device();
     device.write("letter", b"from the device");
@@ -46,11 +51,20 @@ pub(super) fn restore_keeps_users_links_and_devices() {
     let address = world.server().address();
     let mut ben = Client::new(address, "ben", "the words of ben");
     assert_eq!(get(&mut ben, "letter"), b"from the device");
-    assert!(Client::anonymous(address).ok("GET", &format!("{link}/film"), &[], b"").body == film);
+    assert!(
+        Client::anonymous(address)
+            .ok("GET", &format!("{link}/film"), &[], b"")
+            .body
+            == film
+    );
     device.push();
     assert_eq!(world.get("meanwhile"), b"without a server");
     assert!(device.read("film") == film);
-    assert_eq!(device.names(), ["film", "letter", "meanwhile"], "there are no conflicts");
+    assert_eq!(
+        device.names(),
+        ["film", "letter", "meanwhile"],
+        "there are no conflicts"
+    );
     // Restarting with `--restore-from` is harmless, so the flag can stay in a service file.
     world.crash_and_restart_server();
     assert_eq!(world.get("meanwhile"), b"without a server");
@@ -68,14 +82,29 @@ fn a_restored_server_has_the_same_certificate() {
     let laptop = TestEnv::new();
     let address = format!("https://{}", server.address());
     let text = fingerprint.as_str().expect("there is a fingerprint");
-    let login = ["login", &address, "--user", "admin", "--password-stdin", "--fingerprint", text];
-    process::start(&mut laptop.command(&login)).feed(PASSWORD.as_bytes()).finish(TIMEOUT_SECS).ok();
+    let login = [
+        "login",
+        &address,
+        "--user",
+        "admin",
+        "--password-stdin",
+        "--fingerprint",
+        text,
+    ];
+    process::start(&mut laptop.command(&login))
+        .feed(PASSWORD.as_bytes())
+        .finish(TIMEOUT_SECS)
+        .ok();
     // Stopping the server backs up the login, even though the backup interval has not elapsed yet.
     server.stop();
 
-    let second = backup_env(&["--restore-from", &url, "--take-over", "--tls-self-signed"]).on_port(port);
+    let second =
+        backup_env(&["--restore-from", &url, "--take-over", "--tls-self-signed"]).on_port(port);
     let server = second.start();
-    assert_eq!(second.json(&["status"], TIMEOUT_SECS)["fingerprint"], fingerprint);
+    assert_eq!(
+        second.json(&["status"], TIMEOUT_SECS)["fingerprint"],
+        fingerprint
+    );
     laptop.json(&["project", "list", "--server", &address], TIMEOUT_SECS);
     server.stop();
 }
@@ -89,8 +118,9 @@ pub(super) fn point_in_time_view_does_not_modify_the_backup() {
     put(&mut server.client(), "letter", b"first");
     backup(&home, "run");
     let now = larder_drive::Clock::system().now();
-    let restore_time =
-        jiff::Timestamp::from_nanosecond(now.0.into()).expect("the timestamp is valid").to_string();
+    let restore_time = jiff::Timestamp::from_nanosecond(now.0.into())
+        .expect("the timestamp is valid")
+        .to_string();
     put(&mut server.client(), "letter", b"second");
     backup(&home, "run");
 
@@ -111,10 +141,31 @@ pub(super) fn point_in_time_view_does_not_modify_the_backup() {
         view.stop();
     }
     assert_eq!(objects.names(""), names);
-    let present =
-        past_env.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--restore-from", &url], TIMEOUT_SECS);
-    assert!(present.code() == 1 && present.stderr.contains("shows the drive as it was"), "{present}");
-    let early = ["up", "--no-mount", "--listen", "127.0.0.1:0", "--restore-from", &url, "--at", "2020-01-01"];
+    let present = past_env.run(
+        &[
+            "up",
+            "--no-mount",
+            "--listen",
+            "127.0.0.1:0",
+            "--restore-from",
+            &url,
+        ],
+        TIMEOUT_SECS,
+    );
+    assert!(
+        present.code() == 1 && present.stderr.contains("shows the drive as it was"),
+        "{present}"
+    );
+    let early = [
+        "up",
+        "--no-mount",
+        "--listen",
+        "127.0.0.1:0",
+        "--restore-from",
+        &url,
+        "--at",
+        "2020-01-01",
+    ];
     assert_eq!(backup_env(&[]).run(&early, TIMEOUT_SECS).code(), 1);
 
     put(&mut server.client(), "letter", b"third");
@@ -124,8 +175,15 @@ pub(super) fn point_in_time_view_does_not_modify_the_backup() {
     // Turn the point-in-time view into an independent drive.
     backup(&past_env, "stop");
     let new_url = bucket.url("again");
-    let mut start =
-        past_env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--backup", &new_url, "--json"]);
+    let mut start = past_env.command(&[
+        "up",
+        "--no-mount",
+        "--listen",
+        "127.0.0.1:0",
+        "--backup",
+        &new_url,
+        "--json",
+    ]);
     let independent = LineProcess::start(&mut start);
     independent.line(TIMEOUT_SECS);
     assert_eq!(backup(&past_env, "run")["role"], "primary");
@@ -153,7 +211,10 @@ pub(super) fn replaced_primary_stops_backing_up_and_warns() {
     assert!(warnings(&mut old.client()).contains(&json!("replaced")));
     for command in [&["backup", "status"][..], &["doctor"]] {
         let output = former_env.run(command, TIMEOUT_SECS);
-        assert!(output.code() == 1 && output.stdout.contains("has taken over this drive"), "{output}");
+        assert!(
+            output.code() == 1 && output.stdout.contains("has taken over this drive"),
+            "{output}"
+        );
     }
     assert_ne!(former_env.run(&["backup", "run"], TIMEOUT_SECS).code(), 0);
     assert_eq!(get(&mut old.client(), "old"), b"only here");
@@ -163,7 +224,10 @@ pub(super) fn replaced_primary_stops_backing_up_and_warns() {
     let third = backup_env(&["--restore-from", &url, "--take-over"]);
     let last = third.start();
     assert_eq!(get(&mut last.client(), "new"), b"of the next one");
-    let response = last.client().send("GET", "/dav/home/old", &[], b"").expect("the server responds");
+    let response = last
+        .client()
+        .send("GET", "/dav/home/old", &[], b"")
+        .expect("the server responds");
     assert_eq!(response.status, 404);
     last.stop();
 }
@@ -175,15 +239,26 @@ fn real_server_reclaims_its_backup_after_a_trial_restore() {
     let home = backup_env(&["--backup", &url]);
     let server = home.start();
     backup(&home, "run");
-    let restore = || backup_env(&[]).with_config(&format!("restore-from = {url:?}\ntake-over = true"));
+    let restore =
+        || backup_env(&[]).with_config(&format!("restore-from = {url:?}\ntake-over = true"));
     restore().start().stop();
     put(&mut server.client(), "letter", b"after the trial");
     assert_eq!(home.run(&["backup", "run"], TIMEOUT_SECS).code(), 1);
-    assert_eq!(home.run(&["backup", "reclaim"], TIMEOUT_SECS).code(), 2, "confirmation is required");
-    assert_eq!(home.json(&["backup", "reclaim", "--yes"], TIMEOUT_SECS)["role"], "primary");
+    assert_eq!(
+        home.run(&["backup", "reclaim"], TIMEOUT_SECS).code(),
+        2,
+        "confirmation is required"
+    );
+    assert_eq!(
+        home.json(&["backup", "reclaim", "--yes"], TIMEOUT_SECS)["role"],
+        "primary"
+    );
     home.run(&["backup", "status"], TIMEOUT_SECS).ok();
     server.kill();
-    assert_eq!(get(&mut restore().start().client(), "letter"), b"after the trial");
+    assert_eq!(
+        get(&mut restore().start().client(), "letter"),
+        b"after the trial"
+    );
 }
 
 #[test]
@@ -193,24 +268,50 @@ fn drill_detects_corruption_in_the_bucket() {
     let server = home.start();
     let film = Random::seeded().bytes(MIB / 2);
     put(&mut server.client(), "film", &film);
-    home.json(&["project", "add", "photos", "--owner", "admin"], TIMEOUT_SECS);
+    home.json(
+        &["project", "add", "photos", "--owner", "admin"],
+        TIMEOUT_SECS,
+    );
     server.client().ok("PUT", "/dav/photos/cat", &[], b"a cat");
     backup(&home, "run");
     let report = backup(&home, "drill");
-    assert_eq!([&report["projects"], &report["read_files"]], [2, 2], "{report}");
+    assert_eq!(
+        [&report["projects"], &report["read_files"]],
+        [2, 2],
+        "{report}"
+    );
     assert_eq!(report["read_bytes"], film.len() + 5);
     assert!(!home.data_dir().join("drill").exists());
 
-    let schedule = home.json(&["admin", "schedule", "create", "--task", "drill"], TIMEOUT_SECS);
-    let run = ["admin", "schedule", "run", schedule["id"].as_str().expect("it has an id"), "--of-server"];
-    let last_result =
-        || home.json(&["admin", "schedule", "list", "--of-server"], TIMEOUT_SECS)[0]["last_result"].clone();
+    let schedule = home.json(
+        &["admin", "schedule", "create", "--task", "drill"],
+        TIMEOUT_SECS,
+    );
+    let run = [
+        "admin",
+        "schedule",
+        "run",
+        schedule["id"].as_str().expect("it has an id"),
+        "--of-server",
+    ];
+    let last_result = || {
+        home.json(&["admin", "schedule", "list", "--of-server"], TIMEOUT_SECS)[0]["last_result"]
+            .clone()
+    };
     home.run(&run, TIMEOUT_SECS).ok();
-    assert!(eventually(|| last_result()["success"] == true), "{}", last_result());
+    assert!(
+        eventually(|| last_result()["success"] == true),
+        "{}",
+        last_result()
+    );
     assert_eq!(backup(&home, "run")["role"], "primary");
 
     let size = |name: &String| objects.body(name).map_or(0, |body| body.len() as u64);
-    let largest = objects.names("").into_iter().max_by_key(size).expect("there are objects");
+    let largest = objects
+        .names("")
+        .into_iter()
+        .max_by_key(size)
+        .expect("there are objects");
     objects.flip_bit_in(&largest, size(&largest) / 2);
     assert_eq!(home.run(&["backup", "drill"], TIMEOUT_SECS).code(), 1);
     assert_eq!(backup(&home, "verify")["repaired"], 1);

@@ -21,39 +21,71 @@ fn links_work_on_another_machine() {
         return skip(&reason);
     }
     // This network has neither DNS nor a router.
-    let Some(machines) = Namespace::bridged("10.9.0.", 2) else { return skip("namespaces require root") };
+    let Some(machines) = Namespace::bridged("10.9.0.", 2) else {
+        return skip("namespaces require root");
+    };
     let env = TestEnv::new();
     let larder = |arguments: &[&str]| machines[0].enter(&env.command(arguments));
     let run = |arguments: &[&str]| process::run(&mut larder(arguments), 60).ok().stdout;
     let fetch = |url: &str| {
         let mut curl = Command::new("curl");
-        curl.args(["-fsSL", "--noproxy", "*", url, "--cacert"]).arg(env.data_dir().join("tls-cert.pem"));
+        curl.args(["-fsSL", "--noproxy", "*", url, "--cacert"])
+            .arg(env.data_dir().join("tls-cert.pem"));
         process::run(&mut machines[1].enter(&curl), 60).ok().stdout
     };
     let up = ["up", "--no-mount", "--listen", "0.0.0.0"];
     let server = LineProcess::start(&mut larder(&[&up[..], &["--json"]].concat()));
     let ready = server.line(60);
     assert_eq!(field(&ready, "app"), URL);
-    assert!(!fetch("http://10.9.0.1:4918/api/server").contains(URL), "anonymous clients are not told");
+    assert!(
+        !fetch("http://10.9.0.1:4918/api/server").contains(URL),
+        "anonymous clients are not told"
+    );
 
     let fingerprint = field(&ready, "fingerprint");
-    let login = ["login", LOOPBACK_URL, "--user", "admin", "--password-stdin", "--fingerprint", &fingerprint];
-    process::start(&mut larder(&login)).feed(PASSWORD.as_bytes()).finish(60).ok();
+    let login = [
+        "login",
+        LOOPBACK_URL,
+        "--user",
+        "admin",
+        "--password-stdin",
+        "--fingerprint",
+        &fingerprint,
+    ];
+    process::start(&mut larder(&login))
+        .feed(PASSWORD.as_bytes())
+        .finish(60)
+        .ok();
     let letter = env.path("letter").display().to_string();
     std::fs::write(&letter, "x").expect("the file is written");
     for options in [&["--json"][..], &["--json", "--server", LOOPBACK_URL]] {
         for command in ["share", "invite"] {
-            let create = process::start(&mut larder(&[&[command, "create", "home"][..], options].concat()));
-            fetch(&field(&create.feed(PASSWORD.as_bytes()).finish(60).ok().stdout, "link"));
+            let create = process::start(&mut larder(
+                &[&[command, "create", "home"][..], options].concat(),
+            ));
+            fetch(&field(
+                &create.feed(PASSWORD.as_bytes()).finish(60).ok().stdout,
+                "link",
+            ));
         }
-        let sender = LineProcess::start(&mut larder(&[&["send", letter.as_str()][..], options].concat()));
+        let sender = LineProcess::start(&mut larder(
+            &[&["send", letter.as_str()][..], options].concat(),
+        ));
         let link = field(&sender.line(60), "link");
-        assert!(link.starts_with(URL) && link.contains("?certificate="), "{link}");
+        assert!(
+            link.starts_with(URL) && link.contains("?certificate="),
+            "{link}"
+        );
     }
     run(&["stop"]);
 
     let in_background = larder(&[&up[..], &["--daemon"]].concat());
-    let shown = process::run(&mut on_terminal(&in_background), 60).ok().stdout;
+    let shown = process::run(&mut on_terminal(&in_background), 60)
+        .ok()
+        .stdout;
     run(&["stop"]);
-    assert!(shown.contains(&format!("Scan to open {URL}/")) && shown.contains('█'), "{shown}");
+    assert!(
+        shown.contains(&format!("Scan to open {URL}/")) && shown.contains('█'),
+        "{shown}"
+    );
 }

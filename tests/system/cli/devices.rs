@@ -23,8 +23,15 @@ const PING: u8 = 0x89;
 /// Registers a device of `user`. Returns its id and a client with its token.
 fn device(server: &Server, user: &str, password: &str) -> (String, Client) {
     let mut client = Client::new(server.address(), user, password);
-    let created = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
-    let text = |field: &str| created[field].as_str().expect("the field is a string").to_owned();
+    let created = client
+        .ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#)
+        .json();
+    let text = |field: &str| {
+        created[field]
+            .as_str()
+            .expect("the field is a string")
+            .to_owned()
+    };
     (text("id"), Client::bearer(server.address(), &text("token")))
 }
 
@@ -39,7 +46,10 @@ fn changes(client: &mut Client, cursor: &str) -> Value {
 }
 
 fn status(client: &mut Client, path: &str) -> u16 {
-    client.send("GET", path, &[], b"").expect("the server responds").status
+    client
+        .send("GET", path, &[], b"")
+        .expect("the server responds")
+        .status
 }
 
 #[test]
@@ -56,12 +66,24 @@ fn a_device_has_access_until_it_is_removed() {
     assert_eq!(&listed["entries"][0]["node"], node);
     let root: larder_device_proto::WireManifestRoot =
         serde_json::from_value(node["file"].clone()).expect("the manifest root is valid");
-    let ids: Vec<_> =
-        root.decode().expect("the manifest root is valid").extents.iter().map(|extent| extent.id).collect();
+    let ids: Vec<_> = root
+        .decode()
+        .expect("the manifest root is valid")
+        .extents
+        .iter()
+        .map(|extent| extent.id)
+        .collect();
     let node = node["id"].as_str().expect("there is an id");
     let wanted = ids.iter().flat_map(|id| id.0).collect::<Vec<u8>>();
     let octets = [("Content-Type", "application/octet-stream")];
-    let batch = client.ok("POST", &format!("{HOME}/nodes/{node}/chunks"), &octets, &wanted).body;
+    let batch = client
+        .ok(
+            "POST",
+            &format!("{HOME}/nodes/{node}/chunks"),
+            &octets,
+            &wanted,
+        )
+        .body;
     let mut rest = &batch[..];
     let mut reassembled = Vec::new();
     for id in &ids {
@@ -69,7 +91,9 @@ fn a_device_has_access_until_it_is_removed() {
         let header = FrameHeader::decode(*header);
         let (payload, after) = after.split_at(header.payload_bytes());
         let chunk = match header {
-            FrameHeader::Compressed(_) => decompress(payload, MAX_CHUNK_BYTES).expect("the payload is valid"),
+            FrameHeader::Compressed(_) => {
+                decompress(payload, MAX_CHUNK_BYTES).expect("the payload is valid")
+            }
             _ => payload.to_vec(),
         };
         assert_eq!(blake3::hash(&chunk).as_bytes(), &id.0);
@@ -77,21 +101,44 @@ fn a_device_has_access_until_it_is_removed() {
         rest = after;
     }
     assert!(reassembled == body && rest.is_empty());
-    let first_chunk = client.ok("GET", &format!("{HOME}/nodes/{node}/chunks/{}", ids[0]), &[], b"");
+    let first_chunk = client.ok(
+        "GET",
+        &format!("{HOME}/nodes/{node}/chunks/{}", ids[0]),
+        &[],
+        b"",
+    );
     assert_eq!(blake3::hash(&first_chunk.body).as_bytes(), &ids[0].0);
-    assert_eq!(status(&mut server.client(), HOME), 401, "a password was accepted as a token");
-    assert_eq!(status(&mut client, "/dav/home/a%20file"), 200, "the device's rules do not apply");
+    assert_eq!(
+        status(&mut server.client(), HOME),
+        401,
+        "a password was accepted as a token"
+    );
+    assert_eq!(
+        status(&mut client, "/dav/home/a%20file"),
+        200,
+        "the device's rules do not apply"
+    );
     assert_eq!(status(&mut client, "/api/v1/nothing"), 404);
 
     let listed_access = env.json(&["access", "list"], 60);
     assert_eq!(
-        (&listed_access[0]["id"], &listed_access[0]["name"], &listed_access[0]["user"]),
+        (
+            &listed_access[0]["id"],
+            &listed_access[0]["name"],
+            &listed_access[0]["user"]
+        ),
         (&id.as_str().into(), &"laptop".into(), &"admin".into())
     );
     let table = env.run(&["access", "list"], 60).ok();
-    assert!(table.stdout.contains("laptop") && table.stdout.contains(&id), "{table}");
+    assert!(
+        table.stdout.contains("laptop") && table.stdout.contains(&id),
+        "{table}"
+    );
     let metrics = client.ok("GET", "/metrics", &[], b"").text();
-    assert!(metrics.contains(r#"larder_requests_total{method="POST",status="2xx"} 2"#), "{metrics}");
+    assert!(
+        metrics.contains(r#"larder_requests_total{method="POST",status="2xx"} 2"#),
+        "{metrics}"
+    );
     env.run(&["access", "remove", &id], 60).ok();
     assert_eq!(status(&mut client, HOME), 401);
     assert_eq!(status(&mut client, "/dav/home/a%20file"), 401);
@@ -106,7 +153,10 @@ fn devices_survive_a_restart_and_are_removed_with_their_user() {
     let server = env.start();
     let added = |env: &TestEnv| {
         let added = env.json(&["user", "add", "ann", "--role", "viewer"], 60);
-        added["password"].as_str().expect("there is a password").to_owned()
+        added["password"]
+            .as_str()
+            .expect("there is a password")
+            .to_owned()
     };
     let (_, client) = device(&server, "ann", &added(&env));
     assert!(server.stop().success());
@@ -116,7 +166,11 @@ fn devices_survive_a_restart_and_are_removed_with_their_user() {
     env.run(&["user", "remove", "ann"], 60).ok();
     assert_eq!(status(&mut client, HOME), 401);
     added(&env);
-    assert_eq!(status(&mut client, HOME), 401, "a new user with the same name got the old devices");
+    assert_eq!(
+        status(&mut client, HOME),
+        401,
+        "a new user with the same name got the old devices"
+    );
     assert!(server.stop().success());
 }
 
@@ -125,16 +179,28 @@ fn removing_a_device_removes_its_limits() {
     let env = TestEnv::new();
     let server = env.start();
     let added = env.json(&["user", "add", "ann", "--role", "viewer"], 60);
-    let password = added["password"].as_str().expect("there is a password").to_owned();
-    let mut devices: Vec<(String, Client)> = (0..3).map(|_| device(&server, "ann", &password)).collect();
+    let password = added["password"]
+        .as_str()
+        .expect("there is a password")
+        .to_owned();
+    let mut devices: Vec<(String, Client)> =
+        (0..3).map(|_| device(&server, "ann", &password)).collect();
     for (id, _) in &devices {
-        env.run(&["limit", "--device", id, "--down", "1MiB/s"], 60).ok();
+        env.run(&["limit", "--device", id, "--down", "1MiB/s"], 60)
+            .ok();
     }
-    let count_limited = || env.json(&["limit"], 60)["devices"].as_object().map_or(0, serde_json::Map::len);
+    let count_limited = || {
+        env.json(&["limit"], 60)["devices"]
+            .as_object()
+            .map_or(0, serde_json::Map::len)
+    };
     assert_eq!(count_limited(), 3);
     let (id, client) = &mut devices[0];
     assert_eq!(
-        client.send("DELETE", &format!("/api/devices/{id}"), &[], b"").expect("the server responds").status,
+        client
+            .send("DELETE", &format!("/api/devices/{id}"), &[], b"")
+            .expect("the server responds")
+            .status,
         204
     );
     assert_eq!(count_limited(), 2, "removed by the device");
@@ -150,37 +216,59 @@ fn change_feed_streams_until_shutdown() {
     let env = TestEnv::new();
     let server = env.start();
     let (_, mut client) = device(&server, "admin", PASSWORD);
-    let cursor = json(&mut client, HOME)["cursor"].as_str().expect("there is a cursor").to_owned();
+    let cursor = json(&mut client, HOME)["cursor"]
+        .as_str()
+        .expect("there is a cursor")
+        .to_owned();
     let (mut stream, _) = client.open(&format!("GET {HOME}/news?after={cursor}"), "");
     server.client().ok("PUT", "/dav/home/x", &[], b"x");
     let mut line = String::new();
     while !line.starts_with("data: ") {
         line.clear();
-        assert!(stream.read_line(&mut line).expect("the line is read") > 0, "the stream ended");
+        assert!(
+            stream.read_line(&mut line).expect("the line is read") > 0,
+            "the stream ended"
+        );
     }
     let after = line.trim_end().trim_start_matches("data: ");
     assert_eq!(changes(&mut client, &cursor)[0]["name"]["name"], "x");
     assert_eq!(changes(&mut client, after), json!([]));
     let stopped_at = Instant::now();
     assert!(server.stop().success());
-    assert_within(stopped_at.elapsed(), SHUTDOWN_LIMIT, "shutdown with an open change feed");
+    assert_within(
+        stopped_at.elapsed(),
+        SHUTDOWN_LIMIT,
+        "shutdown with an open change feed",
+    );
     let mut rest = Vec::new();
-    stream.read_to_end(&mut rest).expect("the stream ended cleanly");
-    assert!(rest.ends_with(b"0\r\n\r\n"), "{}", String::from_utf8_lossy(&rest));
+    stream
+        .read_to_end(&mut rest)
+        .expect("the stream ended cleanly");
+    assert!(
+        rest.ends_with(b"0\r\n\r\n"),
+        "{}",
+        String::from_utf8_lossy(&rest)
+    );
 }
 
 /// Opens a WebSocket for the change feed. Returns the connection, positioned after the response headers,
 /// along with the status line and headers.
 fn open_websocket(client: &Client, cursor: &str, fields: &str) -> (BufReader<TcpStream>, String) {
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket";
-    client.open(&format!("GET {HOME}/news?after={cursor}"), &format!("{upgrade}\r\n{fields}"))
+    client.open(
+        &format!("GET {HOME}/news?after={cursor}"),
+        &format!("{upgrade}\r\n{fields}"),
+    )
 }
 
 /// Reads the next frame from the server: its first byte and its payload. Source: RFC 6455 § 5.2.
 fn read_frame(stream: &mut BufReader<TcpStream>) -> (u8, Vec<u8>) {
     let mut header = [0; 2];
     stream.read_exact(&mut header).expect("the frame is read");
-    assert!(header[1] < 126, "expected a short, unmasked frame: {header:?}");
+    assert!(
+        header[1] < 126,
+        "expected a short, unmasked frame: {header:?}"
+    );
     let mut body = vec![0; header[1].into()];
     stream.read_exact(&mut body).expect("the body is read");
     (header[0], body)
@@ -189,30 +277,47 @@ fn read_frame(stream: &mut BufReader<TcpStream>) -> (u8, Vec<u8>) {
 /// Reads the next frame other than a ping.
 fn read_message(stream: &mut BufReader<TcpStream>) -> (u8, Vec<u8>) {
     let mut frames = std::iter::repeat_with(|| read_frame(stream));
-    frames.find(|(kind, _)| *kind != PING).expect("the iterator is infinite")
+    frames
+        .find(|(kind, _)| *kind != PING)
+        .expect("the iterator is infinite")
 }
 
 #[test]
 fn the_change_feed_works_over_a_websocket() {
-    const KEY: &str = "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    const KEY: &str =
+        "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
     let env = TestEnv::new();
     let server = env.start();
     let (_, mut client) = device(&server, "admin", PASSWORD);
-    let cursor = json(&mut client, HOME)["cursor"].as_str().expect("there is a cursor").to_owned();
+    let cursor = json(&mut client, HOME)["cursor"]
+        .as_str()
+        .expect("there is a cursor")
+        .to_owned();
     let open = |fields| open_websocket(&client, &cursor, fields);
     for (fields, status) in [
         ("", "426 "),
-        ("Sec-WebSocket-Version: 8\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n", "426 "),
+        (
+            "Sec-WebSocket-Version: 8\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n",
+            "426 ",
+        ),
         ("Sec-WebSocket-Version: 13\r\n", "400 "),
-        ("Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: c2hvcnQ=\r\n", "400 "),
+        (
+            "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: c2hvcnQ=\r\n",
+            "400 ",
+        ),
     ] {
         let (_, response) = open(fields);
-        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{fields}: {response}");
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{fields}: {response}"
+        );
     }
     let (mut stream, response) = open(KEY);
     assert!(response.starts_with("HTTP/1.1 101 "), "{response}");
     assert!(
-        response.to_lowercase().contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="),
+        response
+            .to_lowercase()
+            .contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="),
         "{response}"
     );
     assert_eq!(read_frame(&mut stream), (PING, Vec::new()));
@@ -224,15 +329,28 @@ fn the_change_feed_works_over_a_websocket() {
     assert_eq!(changes(&mut client, &cursor)[0]["name"]["name"], "x");
     assert_eq!(changes(&mut client, after), json!([]));
     // A text frame of one byte, masked with zeros. Clients may not send any data here.
-    stream.get_mut().write_all(&[0x81, 0x81, 0, 0, 0, 0, b'x']).expect("the data is sent");
-    assert_eq!(read_message(&mut stream), (0x88, 1003u16.to_be_bytes().to_vec()));
+    stream
+        .get_mut()
+        .write_all(&[0x81, 0x81, 0, 0, 0, 0, b'x'])
+        .expect("the data is sent");
+    assert_eq!(
+        read_message(&mut stream),
+        (0x88, 1003u16.to_be_bytes().to_vec())
+    );
 
     let (mut stream, _) = open_websocket(&client, after, KEY);
     assert_eq!(read_frame(&mut stream), (PING, Vec::new()));
     let stopped_at = Instant::now();
     assert!(server.stop().success());
-    assert_within(stopped_at.elapsed(), SHUTDOWN_LIMIT, "shutdown with an open WebSocket");
-    assert_eq!(read_message(&mut stream), (0x88, 1001u16.to_be_bytes().to_vec()));
+    assert_within(
+        stopped_at.elapsed(),
+        SHUTDOWN_LIMIT,
+        "shutdown with an open WebSocket",
+    );
+    assert_eq!(
+        read_message(&mut stream),
+        (0x88, 1001u16.to_be_bytes().to_vec())
+    );
 }
 
 #[test]
@@ -245,7 +363,12 @@ fn device_receives_only_its_own_transfer_events() {
     let cursor = cursor.as_str().expect("the value is a string");
     let mut socket = WebSocket::open(&own, &format!("{HOME}/news?after={cursor}&transfers"));
     for client in [&mut other, &mut own] {
-        client.ok("POST", "/api/projects/home/files/download", &[JSON], br#"{"file_path":"film"}"#);
+        client.ok(
+            "POST",
+            "/api/projects/home/files/download",
+            &[JSON],
+            br#"{"file_path":"film"}"#,
+        );
     }
     let transfer = loop {
         let mut message = socket.message();
@@ -253,7 +376,10 @@ fn device_receives_only_its_own_transfer_events() {
             break message["transfer"].take();
         }
     };
-    assert_eq!((&transfer["type"], &transfer["device_id"]), (&json!("download_requested"), &json!(own_id)));
+    assert_eq!(
+        (&transfer["type"], &transfer["device_id"]),
+        (&json!("download_requested"), &json!(own_id))
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -261,7 +387,16 @@ fn device_receives_only_its_own_transfer_events() {
 #[test]
 fn plain_http_to_another_machine_needs_a_flag() {
     let env = TestEnv::new();
-    let rejected = env.run(&["login", "http://192.0.2.1:1", "--user", "admin", "--password-stdin"], 60);
+    let rejected = env.run(
+        &[
+            "login",
+            "http://192.0.2.1:1",
+            "--user",
+            "admin",
+            "--password-stdin",
+        ],
+        60,
+    );
     assert_eq!(rejected.code(), 2, "{rejected}");
     assert!(rejected.stderr.contains("--insecure-http"), "{rejected}");
 }
@@ -273,13 +408,23 @@ fn login_normalizes_the_server_url() {
     let address = server.address();
     let log_in = |url: &str| {
         let login = ["login", url, "--password-stdin"];
-        process::start(&mut env.command(&login)).feed(PASSWORD.as_bytes()).finish(60)
+        process::start(&mut env.command(&login))
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
     };
     let rejected = log_in(&format!("https://{address}"));
-    assert!(rejected.code() == 2 && rejected.stderr.contains("use http://"), "{rejected}");
+    assert!(
+        rejected.code() == 2 && rejected.stderr.contains("use http://"),
+        "{rejected}"
+    );
     for other in [format!("http://{address}/home"), address.to_string()] {
         let output = log_in(&other).ok();
-        assert!(output.stdout.contains(&format!("Logged in to http://{address} as admin")), "{output}");
+        assert!(
+            output
+                .stdout
+                .contains(&format!("Logged in to http://{address} as admin")),
+            "{output}"
+        );
     }
     assert!(server.stop().success());
 }
@@ -292,10 +437,17 @@ fn folder_commands_use_the_only_login_even_with_a_local_drive() {
     std::fs::create_dir(&folder).expect("the folder is created");
     let create = ["admin", "schedule", "create", &folder, "home/notes"];
     let assert_rejected = |words: &[&str]| {
-        for command in [&create[..], &["sync", &folder, "home/notes"], &["publish", &folder, "home/notes"]] {
+        for command in [
+            &create[..],
+            &["sync", &folder, "home/notes"],
+            &["publish", &folder, "home/notes"],
+        ] {
             let rejected = env.run(command, 60);
             assert_ne!(rejected.code(), 0, "{rejected}");
-            assert!(words.iter().all(|word| rejected.stderr.contains(word)), "{rejected}");
+            assert!(
+                words.iter().all(|word| rejected.stderr.contains(word)),
+                "{rejected}"
+            );
         }
     };
     assert_rejected(&["larder login"]);
@@ -305,7 +457,11 @@ fn folder_commands_use_the_only_login_even_with_a_local_drive() {
         let list = env.json(&[&["admin", "schedule", "list"], options].concat(), 60);
         list.as_array().expect("there is a list").len()
     };
-    assert_eq!((listed(&[]), listed(&["--of-server"])), (1, 0), "the drive has its own tasks");
+    assert_eq!(
+        (listed(&[]), listed(&["--of-server"])),
+        (1, 0),
+        "the drive has its own tasks"
+    );
 
     let other = TestEnv::new();
     let second = other.start();
@@ -327,12 +483,16 @@ fn logout_revokes_access_unless_a_folder_is_in_use() {
     let name = folder.display().to_string();
     let assert_rejected = || {
         let rejected = device.run(&["logout", &url], 60);
-        assert!(rejected.code() == 1 && rejected.stderr.contains("/notes"), "{rejected}");
+        assert!(
+            rejected.code() == 1 && rejected.stderr.contains("/notes"),
+            "{rejected}"
+        );
     };
     let published = publish(&device, &folder);
     assert_rejected();
     drop(published);
-    let watching = LineProcess::start(&mut device.command(&["sync", &name, "home/notes", "--watch"]));
+    let watching =
+        LineProcess::start(&mut device.command(&["sync", &name, "home/notes", "--watch"]));
     // Wait for the summary of the first sync run.
     watching.line(60);
     assert_rejected();
@@ -344,13 +504,20 @@ fn logout_revokes_access_unless_a_folder_is_in_use() {
     assert!(logout["error"].is_null(), "{logout}");
     assert_eq!(listed(), Some(0));
     let again = device.run(&["logout", &url], 60);
-    assert!(again.code() == 1 && again.stderr.contains("not logged in"), "{again}");
+    assert!(
+        again.code() == 1 && again.stderr.contains("not logged in"),
+        "{again}"
+    );
 
     device.log_in(server.address());
     assert!(server.stop().success());
     let logout = device.json(&["logout", &url], 60);
     assert!(logout["error"].is_string(), "{logout}");
-    assert_eq!(device.run(&["logout", &url], 60).code(), 1, "the token is gone");
+    assert_eq!(
+        device.run(&["logout", &url], 60).code(),
+        1,
+        "the token is gone"
+    );
 }
 
 #[test]
@@ -364,7 +531,12 @@ fn first_mount_fails_clearly_without_the_server() {
     let point = device.path("point").display().to_string();
     let rejected = device.run(&["mount", &project, &point], 60);
     assert_eq!(rejected.code(), 75, "{rejected}");
-    assert!(rejected.stderr.contains("must be reachable the first time you mount a project"), "{rejected}");
+    assert!(
+        rejected
+            .stderr
+            .contains("must be reachable the first time you mount a project"),
+        "{rejected}"
+    );
 }
 
 #[test]
@@ -372,14 +544,20 @@ fn mirror_cannot_be_served() {
     let env = TestEnv::new();
     std::fs::create_dir_all(env.data_dir()).expect("the folder is created");
     let origin = r#"{"server":"http://127.0.0.1:1","project":"home"}"#;
-    std::fs::write(std::path::Path::new(&env.data_dir()).join("origin.json"), origin)
-        .expect("the file is written");
+    std::fs::write(
+        std::path::Path::new(&env.data_dir()).join("origin.json"),
+        origin,
+    )
+    .expect("the file is written");
     for command in ["up --no-mount", "up"] {
         let mut arguments: Vec<&str> = command.split(' ').collect();
         arguments.extend(["--listen", "127.0.0.1:0"]);
         let rejected = env.run(&arguments, 60);
         assert_eq!(rejected.code(), 2, "{command}: {rejected}");
-        assert!(rejected.stderr.contains("larder mount"), "{command}: {rejected}");
+        assert!(
+            rejected.stderr.contains("larder mount"),
+            "{command}: {rejected}"
+        );
     }
 }
 
@@ -392,15 +570,27 @@ fn publish_fails_early_if_not_possible() {
     std::fs::create_dir(&folder).expect("the folder is created");
     let publish_args = ["publish", &folder.display().to_string(), "home/shared"];
     let viewer = TestEnv::new();
-    viewer.log_in_as(server.address(), ["vic", added["password"].as_str().expect("there is a password")]);
+    viewer.log_in_as(
+        server.address(),
+        [
+            "vic",
+            added["password"].as_str().expect("there is a password"),
+        ],
+    );
     let rejected = viewer.run(&publish_args, 60);
-    assert!(rejected.code() != 0 && rejected.stderr.contains("has read-only access"), "{rejected}");
+    assert!(
+        rejected.code() != 0 && rejected.stderr.contains("has read-only access"),
+        "{rejected}"
+    );
 
     let host = TestEnv::new();
     host.log_in(server.address());
     let published = publish(&host, &folder);
     let rejected = host.run(&publish_args, 60);
-    assert!(rejected.code() != 0 && rejected.stderr.contains("is already published"), "{rejected}");
+    assert!(
+        rejected.code() != 0 && rejected.stderr.contains("is already published"),
+        "{rejected}"
+    );
     drop(published);
     assert!(server.stop().success());
 }

@@ -12,7 +12,8 @@ const SECRET: &[u8] = b"written by this test only, and in clear on no disk";
 fn key_file(env: &TestEnv, name: &str, text: &str, mode: u32) -> String {
     let path = env.path(name);
     std::fs::write(&path, text).expect("the key file is written");
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("the mode is set");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode))
+        .expect("the mode is set");
     path.display().to_string()
 }
 
@@ -44,25 +45,41 @@ fn every_command_works_with_the_key_even_without_an_index() {
     let server = env.start();
     server.client().ok("PUT", "/dav/home/secret", &[], SECRET);
     // A running server already has the key, so the command needs none.
-    assert_eq!(env.json(&["status", "/secret"], 60)["size_bytes"], SECRET.len());
+    assert_eq!(
+        env.json(&["status", "/secret"], 60)["size_bytes"],
+        SECRET.len()
+    );
     assert!(server.stop().success());
     assert!(!contains_plaintext(&env.data_dir()));
 
-    assert!(env.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
+    assert!(
+        env.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0)
+    );
     let mut command = env.command(&["admin", "stats"]);
     process::run(command.env("LARDER_ENCRYPTION_KEY", &key), 60).ok();
-    for arguments in [&["admin", "stats"][..], &["admin", "stats", "--encryption-key", &wrong]] {
+    for arguments in [
+        &["admin", "stats"][..],
+        &["admin", "stats", "--encryption-key", &wrong],
+    ] {
         assert_rejected(&env.run(arguments, 60), 1, "encryption key");
     }
 
     std::fs::remove_dir_all(env.data_dir().join("index")).expect("the index is deleted");
     std::fs::remove_file(env.data_dir().join("superblock")).expect("the superblock is deleted");
-    for arguments in [&["admin", "stats"][..], &["admin", "stats", "--encryption-key", &wrong]] {
+    for arguments in [
+        &["admin", "stats"][..],
+        &["admin", "stats", "--encryption-key", &wrong],
+    ] {
         assert_rejected(&env.run(arguments, 60), 1, "use the encryption key");
     }
-    assert!(env.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
+    assert!(
+        env.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0)
+    );
     let server = env.start();
-    assert_eq!(server.client().ok("GET", "/dav/home/secret", &[], b"").body, SECRET);
+    assert_eq!(
+        server.client().ok("GET", "/dav/home/secret", &[], b"").body,
+        SECRET
+    );
     assert!(server.stop().success());
     assert!(!contains_plaintext(&env.data_dir()));
 }
@@ -90,10 +107,23 @@ fn unsafe_or_invalid_key_files_are_rejected() {
         ("", 0o600, "64 hexadecimal digits"),
     ] {
         let key = key_file(&env, "key", text, mode);
-        let output = env.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--encryption-key", &key], 60);
+        let output = env.run(
+            &[
+                "up",
+                "--no-mount",
+                "--listen",
+                "127.0.0.1:0",
+                "--encryption-key",
+                &key,
+            ],
+            60,
+        );
         assert_rejected(&output, 2, expected);
     }
-    assert!(!env.data_dir().join("superblock").exists(), "a rejected start created a drive");
+    assert!(
+        !env.data_dir().join("superblock").exists(),
+        "a rejected start created a drive"
+    );
 }
 
 #[test]
@@ -109,9 +139,23 @@ fn mount_accepts_an_encryption_key() {
     let data = env.data_dir().display().to_string();
     let point_arg = point.display().to_string();
     for _ in 0..2 {
-        env.run(&["mount", &data, &point_arg, "--daemon", "--encryption-key", &key], 60).ok();
+        env.run(
+            &[
+                "mount",
+                &data,
+                &point_arg,
+                "--daemon",
+                "--encryption-key",
+                &key,
+            ],
+            60,
+        )
+        .ok();
         std::fs::write(point.join("secret"), SECRET).expect("the file is written");
-        assert_eq!(std::fs::read(point.join("secret")).expect("the file is read"), SECRET);
+        assert_eq!(
+            std::fs::read(point.join("secret")).expect("the file is read"),
+            SECRET
+        );
         super::background::stop_daemon(&env);
     }
     assert!(!contains_plaintext(&env.data_dir()));

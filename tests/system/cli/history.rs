@@ -13,29 +13,62 @@ fn restores_versions_and_deleted_files() {
         client.ok("PUT", "/dav/home/note.txt", &[], text.as_bytes());
     }
     let versions = env.json(&["versions", "/note.txt"], 60);
-    let sizes: Vec<u64> =
-        versions.as_array().expect("there is a list").iter().filter_map(|v| v["size"].as_u64()).collect();
+    let sizes: Vec<u64> = versions
+        .as_array()
+        .expect("there is a list")
+        .iter()
+        .filter_map(|v| v["size"].as_u64())
+        .collect();
     assert_eq!(sizes, [3, 3, 5]);
-    assert_eq!(versions[2].get("until"), Some(&serde_json::Value::Null), "the last version is current");
+    assert_eq!(
+        versions[2].get("until"),
+        Some(&serde_json::Value::Null),
+        "the last version is current"
+    );
 
-    env.run(&["restore", "/note.txt", "--version", "1"], 60).ok();
-    assert_eq!(client.ok("GET", "/dav/home/note.txt", &[], b"").text(), "one");
+    env.run(&["restore", "/note.txt", "--version", "1"], 60)
+        .ok();
+    assert_eq!(
+        client.ok("GET", "/dav/home/note.txt", &[], b"").text(),
+        "one"
+    );
 
     client.ok("DELETE", "/dav/home/note.txt", &[], b"");
-    assert_eq!(client.send("GET", "/dav/home/note.txt", &[], b"").expect("the server responds").status, 404);
+    assert_eq!(
+        client
+            .send("GET", "/dav/home/note.txt", &[], b"")
+            .expect("the server responds")
+            .status,
+        404
+    );
     env.run(&["restore", "/note.txt"], 60).ok();
-    assert_eq!(client.ok("GET", "/dav/home/note.txt", &[], b"").text(), "one");
+    assert_eq!(
+        client.ok("GET", "/dav/home/note.txt", &[], b"").text(),
+        "one"
+    );
     assert!(server.stop().success());
 
     // Listing versions also works without a running server.
     let versions = env.json(&["versions", "note.txt"], 60);
-    assert!(versions.as_array().expect("there is a list").len() >= 4, "{versions}");
+    assert!(
+        versions.as_array().expect("there is a list").len() >= 4,
+        "{versions}"
+    );
     let server = env.start();
     server.client().ok("PUT", "/dav/home/at.txt", &[], b"first");
     let time_between_writes = jiff::Timestamp::now().to_string();
-    server.client().ok("PUT", "/dav/home/at.txt", &[], b"second");
-    env.run(&["restore", "/at.txt", "--at", &time_between_writes], 60).ok();
-    assert_eq!(server.client().ok("GET", "/dav/home/at.txt", &[], b"").text(), "first");
+    server
+        .client()
+        .ok("PUT", "/dav/home/at.txt", &[], b"second");
+    env.run(&["restore", "/at.txt", "--at", &time_between_writes], 60)
+        .ok();
+    assert_eq!(
+        server
+            .client()
+            .ok("GET", "/dav/home/at.txt", &[], b"")
+            .text(),
+        "first"
+    );
     assert_eq!(
         env.run(&["restore", "/at.txt", "--at", "1h"], 60).code(),
         1,
@@ -51,8 +84,13 @@ fn restores_versions_and_deleted_files() {
 }
 
 fn deleted_names(listed: &serde_json::Value) -> Vec<&str> {
-    let entries = listed["deleted"].as_array().expect("there is a list").iter();
-    entries.map(|entry| entry["name"].as_str().expect("there is a name")).collect()
+    let entries = listed["deleted"]
+        .as_array()
+        .expect("there is a list")
+        .iter();
+    entries
+        .map(|entry| entry["name"].as_str().expect("there is a name"))
+        .collect()
 }
 
 #[test]
@@ -75,19 +113,36 @@ fn a_removed_folder_is_restored_with_its_content() {
     assert_eq!(deleted_names(&first), ["a0", "a1"]);
     let next = first["next"].as_str().expect("there is a next page");
     let rest = env.json(&["deleted", "/g", "--after", next], 60);
-    assert_eq!((deleted_names(&rest), rest["next"].is_null()), (vec!["h"], true));
+    assert_eq!(
+        (deleted_names(&rest), rest["next"].is_null()),
+        (vec!["h"], true)
+    );
     let output = env.run(&["deleted", "/g"], 60).ok().stdout;
-    assert!(output.starts_with("Deleted") && output.contains("2 B") && output.contains("folder"), "{output}");
+    assert!(
+        output.starts_with("Deleted") && output.contains("2 B") && output.contains("folder"),
+        "{output}"
+    );
 
     let restored = env.run(&["restore", "/g"], 60).ok().stdout;
-    assert_eq!(restored, "Restored /g: 5 items brought back, 0 files reverted\n");
+    assert_eq!(
+        restored,
+        "Restored /g: 5 items brought back, 0 files reverted\n"
+    );
     for file in ["a0", "a1", "h/a2"] {
-        assert_eq!(client.ok("GET", &format!("/dav/home/g/{file}"), &[], b"").text(), file);
+        assert_eq!(
+            client
+                .ok("GET", &format!("/dav/home/g/{file}"), &[], b"")
+                .text(),
+            file
+        );
     }
     assert!(deleted_names(&env.json(&["deleted"], 60)).is_empty());
     client.ok("MKCOL", "/dav/home/there", &[], b"");
     let existing = env.run(&["restore", "/there"], 60);
-    assert!(existing.code() == 1 && existing.stderr.contains("/there was not deleted"), "{existing}");
+    assert!(
+        existing.code() == 1 && existing.stderr.contains("/there was not deleted"),
+        "{existing}"
+    );
     let bad = env.run(&["deleted", "--after", "x"], 60);
     assert_eq!(bad.code(), 2, "{bad}");
     assert_eq!(env.run(&["deleted", "/nothing"], 60).code(), 1);
@@ -104,18 +159,40 @@ fn versions_of_a_path_are_found_after_its_folder_was_replaced() {
     client.ok("MKCOL", "/dav/home/d", &[], b"");
     assert_eq!(env.json(&["versions", "d/a"], 60)[0]["deleted"], true);
     let rejected = env.run(&["restore", "d", "--version", "1"], 60);
-    assert!(rejected.code() != 0 && rejected.stderr.contains("--to"), "{rejected}");
+    assert!(
+        rejected.code() != 0 && rejected.stderr.contains("--to"),
+        "{rejected}"
+    );
     env.run(&["restore", "d/a"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/home/d/a", &[], b"").text(), "one");
-    env.run(&["restore", "d", "--version", "1", "--to", "/d.old"], 60).ok();
-    assert_eq!(client.ok("GET", "/dav/home/d.old/a", &[], b"").text(), "one");
+    env.run(&["restore", "d", "--version", "1", "--to", "/d.old"], 60)
+        .ok();
+    assert_eq!(
+        client.ok("GET", "/dav/home/d.old/a", &[], b"").text(),
+        "one"
+    );
 
-    client.ok("MOVE", "/dav/home/d", &[("Destination", "/dav/home/e2")], b"");
+    client.ok(
+        "MOVE",
+        "/dav/home/d",
+        &[("Destination", "/dav/home/e2")],
+        b"",
+    );
     let versions = env.json(&["versions", "d/a"], 60);
     let now_at = |version: &serde_json::Value| version["now_at"].as_str().map(str::to_owned);
-    let found: Vec<_> = versions.as_array().expect("there is a list").iter().filter_map(now_at).collect();
+    let found: Vec<_> = versions
+        .as_array()
+        .expect("there is a list")
+        .iter()
+        .filter_map(now_at)
+        .collect();
     assert!(found.contains(&"e2/a".to_owned()), "{versions}");
-    assert!(env.run(&["versions", "d/a"], 60).ok().stdout.contains("/e2/a"));
+    assert!(
+        env.run(&["versions", "d/a"], 60)
+            .ok()
+            .stdout
+            .contains("/e2/a")
+    );
 }
 
 #[test]
@@ -128,7 +205,10 @@ fn file_names_are_escaped_for_the_terminal() {
     client.ok("DELETE", "/dav/home/%1B%5D0;pwned%07", &[], b"");
     for command in [&["deleted"][..], &["restore", "/\x1b]0;pwned\x07"]] {
         let output = env.run(command, 60).ok().stdout;
-        assert!(output.contains("\\x1b]0;pwned\\x07") && !output.contains('\x1b'), "{command:?}: {output:?}");
+        assert!(
+            output.contains("\\x1b]0;pwned\\x07") && !output.contains('\x1b'),
+            "{command:?}: {output:?}"
+        );
     }
     assert!(server.stop().success());
 }
@@ -138,18 +218,38 @@ fn purge_frees_space_immediately() {
     let env = TestEnv::new();
     let server = env.start();
     let mut client = server.client();
-    let noise: Vec<u8> = (0..8 << 20).map(|at: u32| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+    let noise: Vec<u8> = (0..8 << 20)
+        .map(|at: u32| (at.wrapping_mul(2_654_435_761) >> 13) as u8)
+        .collect();
     for name in ["large.bin", "letter.txt"] {
-        let content = if name == "large.bin" { &noise[..] } else { b"x" };
+        let content = if name == "large.bin" {
+            &noise[..]
+        } else {
+            b"x"
+        };
         client.ok("PUT", &format!("/dav/home/{name}"), &[], content);
         client.ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
     }
     assert_eq!(env.run(&["deleted", "--purge", "/nothing"], 60).code(), 1);
-    let stored = || env.json(&["admin", "stats"], 60)["stored_bytes"].as_u64().expect("there is a size");
+    let stored = || {
+        env.json(&["admin", "stats"], 60)["stored_bytes"]
+            .as_u64()
+            .expect("there is a size")
+    };
     let before = stored();
-    assert_eq!(env.json(&["deleted", "--purge", "/large.bin"], 60)["purged"], 1);
-    assert!(stored() < before / 2, "{} of {before} bytes are left", stored());
-    assert_eq!(deleted_names(&env.json(&["deleted", "/"], 60)), ["letter.txt"]);
+    assert_eq!(
+        env.json(&["deleted", "--purge", "/large.bin"], 60)["purged"],
+        1
+    );
+    assert!(
+        stored() < before / 2,
+        "{} of {before} bytes are left",
+        stored()
+    );
+    assert_eq!(
+        deleted_names(&env.json(&["deleted", "/"], 60)),
+        ["letter.txt"]
+    );
     assert_eq!(env.json(&["deleted", "--purge"], 60)["purged"], 1);
     assert!(deleted_names(&env.json(&["deleted", "/"], 60)).is_empty());
     assert!(server.stop().success());
@@ -162,7 +262,12 @@ fn status_shows_where_the_space_went_and_versions_can_be_purged() {
     let mut client = server.client();
     let mut random = Random::new(1);
     for name in ["vm.img", "vm.img", "vm.img", "old"] {
-        client.ok("PUT", &format!("/dav/home/{name}"), &[], &random.bytes(1 << 20));
+        client.ok(
+            "PUT",
+            &format!("/dav/home/{name}"),
+            &[],
+            &random.bytes(1 << 20),
+        );
     }
     client.ok("DELETE", "/dav/home/old", &[], b"");
     let space = || env.json(&["status"], 60)["space"].take();
@@ -173,16 +278,35 @@ fn status_shows_where_the_space_went_and_versions_can_be_purged() {
     let has_mib = |expected: [u64; 4]| parts(&space()).map(|bytes| bytes >> 20)[..4] == expected;
     assert!(eventually(|| has_mib([1, 2, 1, 0])), "{}", space());
     let du = process::ok("du", &["-sk", &env.data_dir().display().to_string()], 60).stdout;
-    let du_kib: u64 = du.split('\t').next().and_then(|kib| kib.parse().ok()).expect("du prints a size");
+    let du_kib: u64 = du
+        .split('\t')
+        .next()
+        .and_then(|kib| kib.parse().ok())
+        .expect("du prints a size");
     let total_bytes: u64 = parts(&space()).iter().sum();
-    assert!(total_bytes.abs_diff(du_kib << 10) < 2 << 20, "{du}: {}", space());
-    assert!(env.run(&["status"], 60).ok().stdout.contains("2.0 MiB  home/vm.img, 2 old versions\n"));
+    assert!(
+        total_bytes.abs_diff(du_kib << 10) < 2 << 20,
+        "{du}: {}",
+        space()
+    );
+    assert!(
+        env.run(&["status"], 60)
+            .ok()
+            .stdout
+            .contains("2.0 MiB  home/vm.img, 2 old versions\n")
+    );
 
-    assert_eq!(env.json(&["versions", "--purge", "/vm.img"], 60)["purged"], 2);
+    assert_eq!(
+        env.json(&["versions", "--purge", "/vm.img"], 60)["purged"],
+        2
+    );
     assert!(eventually(|| has_mib([1, 0, 1, 2])), "{}", space());
     client.ok("PUT", "/dav/home/old", &[], b"another file");
     let partly = env.run(&["versions", "--purge", "home/old"], 60);
-    assert!(partly.code() == 1 && partly.stdout.contains("Kept 1 version of other files"), "{partly}");
+    assert!(
+        partly.code() == 1 && partly.stdout.contains("Kept 1 version of other files"),
+        "{partly}"
+    );
     assert!(server.stop().success());
 }
 
@@ -190,13 +314,21 @@ fn status_shows_where_the_space_went_and_versions_can_be_purged() {
 fn gc_without_a_server_honors_the_retention_of_home() {
     let env = TestEnv::new().with_config("history-days = 0\n");
     let server = env.start();
-    env.run(&["project", "change", "home", "--keep-days", "90"], 60).ok();
+    env.run(&["project", "change", "home", "--keep-days", "90"], 60)
+        .ok();
     for text in ["one", "two"] {
-        server.client().ok("PUT", "/dav/home/note.txt", &[], text.as_bytes());
+        server
+            .client()
+            .ok("PUT", "/dav/home/note.txt", &[], text.as_bytes());
     }
     assert!(server.stop().success());
     env.run(&["admin", "gc"], 60).ok();
-    assert_eq!(env.json(&["versions", "/note.txt"], 60).as_array().map(Vec::len), Some(2));
+    assert_eq!(
+        env.json(&["versions", "/note.txt"], 60)
+            .as_array()
+            .map(Vec::len),
+        Some(2)
+    );
 }
 
 #[test]
@@ -209,13 +341,33 @@ fn a_path_may_begin_with_its_project() {
     client.ok("DELETE", "/dav/photos/beach.jpg", &[], b"");
 
     let deleted = env.run(&["deleted", "photos"], 60).ok();
-    assert!(deleted.stdout.contains("file  admin  beach.jpg"), "{deleted}");
+    assert!(
+        deleted.stdout.contains("file  admin  beach.jpg"),
+        "{deleted}"
+    );
     env.run(&["restore", "photos/beach.jpg"], 60).ok();
-    assert_eq!(client.ok("GET", "/dav/photos/beach.jpg", &[], b"").text(), "sand");
+    assert_eq!(
+        client.ok("GET", "/dav/photos/beach.jpg", &[], b"").text(),
+        "sand"
+    );
     let versions = env.json(&["versions", "photos/beach.jpg"], 60);
     assert_eq!(versions[0]["type"], "file", "{versions}");
-    env.run(&["restore", "photos/beach.jpg", "--version", "1", "--to", "photos/copy.jpg"], 60).ok();
-    assert_eq!(client.ok("GET", "/dav/photos/copy.jpg", &[], b"").text(), "sand");
+    env.run(
+        &[
+            "restore",
+            "photos/beach.jpg",
+            "--version",
+            "1",
+            "--to",
+            "photos/copy.jpg",
+        ],
+        60,
+    )
+    .ok();
+    assert_eq!(
+        client.ok("GET", "/dav/photos/copy.jpg", &[], b"").text(),
+        "sand"
+    );
 
     // Earlier releases treated a path without a project as a path in `home`, and that still works.
     client.ok("PUT", "/dav/home/film.mkv", &[], b"film");

@@ -51,11 +51,20 @@ fn memory_is_released_after_a_burst() {
             "{scenario}: {idle_kib} KiB before, {peak_kib} KiB at the peak, {} KiB after",
             rss_kib(&server)
         );
-        assert!(is_released, "{scenario}: {} KiB, but {idle_kib} KiB before", rss_kib(&server));
+        assert!(
+            is_released,
+            "{scenario}: {} KiB, but {idle_kib} KiB before",
+            rss_kib(&server)
+        );
     };
     run_concurrently(WRONG_PASSWORDS, |n| {
         let mut client = Client::new(address, &format!("user{n}"), "wrong");
-        let response = client.send("GET", "/dav/home/", &[("X-Forwarded-For", &client_ip(n))], b"");
+        let response = client.send(
+            "GET",
+            "/dav/home/",
+            &[("X-Forwarded-For", &client_ip(n))],
+            b"",
+        );
         assert_eq!(response.expect("the server responds").status, 401);
     });
     assert_released("wrong passwords", rss_kib(&server));
@@ -73,9 +82,15 @@ fn memory_is_released_after_a_burst() {
                 admin.authorization()
             );
             let length = format!("Content-Length: {}\r\n\r\n", 4 * UPLOADED_BYTES);
-            stream.get_mut().write_all((head + &length).as_bytes()).expect("the data is sent");
+            stream
+                .get_mut()
+                .write_all((head + &length).as_bytes())
+                .expect("the data is sent");
             // The write may be partial, because the server only accepts as much as it has room for.
-            stream.get_mut().set_nonblocking(true).expect("socket mode was changed");
+            stream
+                .get_mut()
+                .set_nonblocking(true)
+                .expect("socket mode was changed");
             let _ = stream.get_mut().write(&body);
             stream
         })

@@ -29,7 +29,9 @@ impl Exposition {
             if let Some(help) = line.strip_prefix("# HELP ") {
                 assert!(help.contains(' '), "no help: {line}");
             } else if let Some(type_line) = line.strip_prefix("# TYPE ") {
-                let (name, kind) = type_line.split_once(' ').expect("the line has a name and a type");
+                let (name, kind) = type_line
+                    .split_once(' ')
+                    .expect("the line has a name and a type");
                 assert!(["counter", "gauge", "histogram"].contains(&kind), "{line}");
                 assert_eq!(kind == "counter", name.ends_with("_total"), "{line}");
                 family = (name.to_owned(), kind.to_owned());
@@ -40,19 +42,34 @@ impl Exposition {
                 let suffix = name
                     .strip_prefix(&family.0)
                     .unwrap_or_else(|| panic!("not in family {family:?}: {line}"));
-                let allowed: &[&str] =
-                    if family.1 == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
+                let allowed: &[&str] = if family.1 == "histogram" {
+                    &["_bucket", "_sum", "_count"]
+                } else {
+                    &[""]
+                };
                 assert!(allowed.contains(&suffix), "{line}");
-                let labels =
-                    labels.strip_suffix('}').unwrap_or_else(|| panic!("unterminated labels: {line}"));
+                let labels = labels
+                    .strip_suffix('}')
+                    .unwrap_or_else(|| panic!("unterminated labels: {line}"));
                 for label in labels.split(',').filter(|label| !label.is_empty()) {
                     let (name, value) = label.split_once('=').expect("the label has a value");
-                    let is_name = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-                    let is_quoted = value.len() > 2 && value.starts_with('"') && value.ends_with('"');
-                    assert!(is_name && is_quoted && value.matches('"').count() == 2, "{line}");
+                    let is_name = name
+                        .bytes()
+                        .all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+                    let is_quoted =
+                        value.len() > 2 && value.starts_with('"') && value.ends_with('"');
+                    assert!(
+                        is_name && is_quoted && value.matches('"').count() == 2,
+                        "{line}"
+                    );
                 }
-                let value = value.parse().unwrap_or_else(|_| panic!("not a number: {line}"));
-                assert!(metrics.values.insert(series.to_owned(), value).is_none(), "duplicate: {line}");
+                let value = value
+                    .parse()
+                    .unwrap_or_else(|_| panic!("not a number: {line}"));
+                assert!(
+                    metrics.values.insert(series.to_owned(), value).is_none(),
+                    "duplicate: {line}"
+                );
             }
         }
         metrics.check_histograms();
@@ -61,8 +78,14 @@ impl Exposition {
 
     /// Checks that each histogram's `+Inf` bucket equals its total count.
     fn check_histograms(&self) {
-        for (series, count) in self.values.iter().filter(|(series, _)| series.contains("_count{")) {
-            let bucket = series.replace("_count{", "_bucket{").replace('}', ",le=\"+Inf\"}");
+        for (series, count) in self
+            .values
+            .iter()
+            .filter(|(series, _)| series.contains("_count{"))
+        {
+            let bucket = series
+                .replace("_count{", "_bucket{")
+                .replace('}', ",le=\"+Inf\"}");
             assert_eq!(self.values.get(&bucket), Some(count), "{bucket}");
         }
     }
@@ -75,26 +98,60 @@ impl Exposition {
 
 /// Returns the name and type of each metric in the guide.
 fn documented() -> BTreeSet<(String, String)> {
-    let rows = GUIDE.lines().filter_map(|line| line.strip_prefix("| `larder_"));
-    let cells = rows.map(|row| row.split(" | ").collect::<Vec<_>>()).filter(|cells| cells.len() == 3);
-    cells.map(|cells| (format!("larder_{}", cells[0].trim_end_matches('`')), cells[1].to_owned())).collect()
+    let rows = GUIDE
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `larder_"));
+    let cells = rows
+        .map(|row| row.split(" | ").collect::<Vec<_>>())
+        .filter(|cells| cells.len() == 3);
+    cells
+        .map(|cells| {
+            (
+                format!("larder_{}", cells[0].trim_end_matches('`')),
+                cells[1].to_owned(),
+            )
+        })
+        .collect()
 }
 
 #[test]
 fn metrics_are_accurate_and_documented() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let device = world.mount();
     let mount = world.device.mount_point();
     let mount = mount.to_str().expect("the path is UTF-8");
-    let on_device =
-        || Exposition::parse(&world.device.run(&["admin", "stats", mount, "--metrics"], 60).ok().stdout);
-    let on_server = || Exposition::parse(&world.server().client().ok("GET", "/metrics", &[], b"").text());
+    let on_device = || {
+        Exposition::parse(
+            &world
+                .device
+                .run(&["admin", "stats", mount, "--metrics"], 60)
+                .ok()
+                .stdout,
+        )
+    };
+    let on_server = || {
+        Exposition::parse(
+            &world
+                .server()
+                .client()
+                .ok("GET", "/metrics", &[], b"")
+                .text(),
+        )
+    };
 
     let device_before = on_device();
     let server_before = on_server();
     world.put("film", &world.random_bytes(3 * MIB));
-    assert!(eventually(|| world.file("film").exists()), "the device shows the new file");
-    assert_eq!(world.read("film").expect("the file is read").len() as u64, 3 * MIB);
+    assert!(
+        eventually(|| world.file("film").exists()),
+        "the device shows the new file"
+    );
+    assert_eq!(
+        world.read("film").expect("the file is read").len() as u64,
+        3 * MIB
+    );
     let missing = rustix::fs::getxattr(world.file("film"), "user.none", &mut [0_u8; 8]);
     assert_eq!(errno(missing.map_err(Into::into)), Some(libc::ENODATA));
     fs::write(world.file("letter"), "dear").expect("the file is written");
@@ -117,10 +174,17 @@ fn metrics_are_accurate_and_documented() {
     assert!(delta("larder_pushed_bytes_total") >= 4.0);
     assert_eq!(device_after.value("larder_outbox_entries"), 0.0);
     let delta = |series: &str| server_after.value(series) - server_before.value(series);
-    assert_eq!(delta("larder_requests_total{method=\"PUT\",status=\"2xx\"}"), 1.0);
-    assert_eq!(delta("larder_request_duration_seconds_count{method=\"PUT\"}"), 1.0);
+    assert_eq!(
+        delta("larder_requests_total{method=\"PUT\",status=\"2xx\"}"),
+        1.0
+    );
+    assert_eq!(
+        delta("larder_request_duration_seconds_count{method=\"PUT\"}"),
+        1.0
+    );
     assert!(
-        delta("larder_store_syncs_total") >= 1.0 && delta("larder_received_bytes_total") > (3 * MIB) as f64
+        delta("larder_store_syncs_total") >= 1.0
+            && delta("larder_received_bytes_total") > (3 * MIB) as f64
     );
 
     // A server with TLS and a backup exports additional metrics.
@@ -142,25 +206,46 @@ fn metrics_are_accurate_and_documented() {
 
 #[test]
 fn outbox_metrics_report_count_and_age() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let device = world.mount();
     let mount = world.device.mount_point();
     // List the folder now, because a folder that was never listed cannot be used offline.
     assert!(names(&mount).is_empty());
     let mount = mount.to_str().expect("the path is UTF-8");
-    let metrics =
-        || Exposition::parse(&world.device.run(&["admin", "stats", mount, "--metrics"], 60).ok().stdout);
+    let metrics = || {
+        Exposition::parse(
+            &world
+                .device
+                .run(&["admin", "stats", mount, "--metrics"], 60)
+                .ok()
+                .stdout,
+        )
+    };
     world.proxy.redirect(None);
     fs::write(world.file("letter"), "dear").expect("the file is written");
     assert!(metrics().value("larder_outbox_entries") >= 1.0);
     let is_old = || metrics().value("larder_outbox_oldest_seconds") >= 1.0;
-    assert!(crate::support::eventually(is_old), "the age of the change does not increase");
+    assert!(
+        crate::support::eventually(is_old),
+        "the age of the change does not increase"
+    );
     let is_disconnected = || metrics().value("larder_server_disconnects_total") >= 1.0;
-    assert!(crate::support::eventually(is_disconnected), "the lost connection was not counted");
+    assert!(
+        crate::support::eventually(is_disconnected),
+        "the lost connection was not counted"
+    );
     world.proxy.redirect(Some(world.server().address()));
     world.device.run(&["push", mount, "--wait"], 60).ok();
     let sent = metrics();
-    assert_eq!((sent.value("larder_outbox_entries"), sent.value("larder_outbox_oldest_seconds")), (0.0, 0.0));
+    assert_eq!(
+        (
+            sent.value("larder_outbox_entries"),
+            sent.value("larder_outbox_oldest_seconds")
+        ),
+        (0.0, 0.0)
+    );
     world.shut_down(device);
 }
 
@@ -190,10 +275,22 @@ fn debug_log_lines_identify_their_request() {
 
 #[test]
 fn debug_log_lines_identify_the_sync_step() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--log", "larder_sync=debug"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--log", "larder_sync=debug"]) else {
+        return;
+    };
     let device = world.mount();
     fs::write(world.file("letter"), "dear").expect("the file is written");
-    let names_a_step = || world.device.log().lines().any(|line| line.contains("push{entry="));
-    assert!(crate::support::eventually(names_a_step), "the log names no step:\n{}", world.device.log());
+    let names_a_step = || {
+        world
+            .device
+            .log()
+            .lines()
+            .any(|line| line.contains("push{entry="))
+    };
+    assert!(
+        crate::support::eventually(names_a_step),
+        "the log names no step:\n{}",
+        world.device.log()
+    );
     world.shut_down(device);
 }

@@ -18,13 +18,17 @@ const FAR_OFFSET: u64 = 300 << 20;
 /// Creates one file of each kind.
 fn create_files(root: &Path) {
     let path = |name: &str| root.join(name);
-    let set_mode =
-        |name, bits| fs::set_permissions(path(name), Permissions::from_mode(bits)).expect("mode was changed");
+    let set_mode = |name, bits| {
+        fs::set_permissions(path(name), Permissions::from_mode(bits)).expect("mode was changed")
+    };
     fs::write(path("program"), "#!/bin/sh\n").expect("the file is written");
     fs::hard_link(path("program"), path("program, too")).expect("the link is created");
     fs::create_dir_all(path("team/deep")).expect("folder was created");
-    fs::write(root.join(OsStr::from_bytes(b"team/no \xff\xfe text\n")), "bytes")
-        .expect("the file is written");
+    fs::write(
+        root.join(OsStr::from_bytes(b"team/no \xff\xfe text\n")),
+        "bytes",
+    )
+    .expect("the file is written");
     symlink(OsStr::from_bytes(b"nowhere \xff"), path("link")).expect("the link is created");
     let sparse = File::create(path("sparse")).expect("file was created");
     sparse
@@ -33,8 +37,14 @@ fn create_files(root: &Path) {
         .expect("the data is written");
     drop(sparse);
     drop(UnixListener::bind(path("socket")).expect("the socket is bound"));
-    rustix::fs::mknodat(CWD, path("fifo"), FileType::Fifo, Mode::from_raw_mode(0o620), 0)
-        .expect("node was created");
+    rustix::fs::mknodat(
+        CWD,
+        path("fifo"),
+        FileType::Fifo,
+        Mode::from_raw_mode(0o620),
+        0,
+    )
+    .expect("node was created");
     if is_root() {
         let null = rustix::fs::makedev(1, 3);
         let mode = Mode::from_raw_mode(0o666);
@@ -45,12 +55,19 @@ fn create_files(root: &Path) {
             .expect("attribute was set");
     }
     for (name, value) in [("user.empty", Vec::new()), ("user.long", vec![7; 60_000])] {
-        rustix::fs::setxattr(path("program"), name, &value, XattrFlags::empty()).expect("attribute was set");
+        rustix::fs::setxattr(path("program"), name, &value, XattrFlags::empty())
+            .expect("attribute was set");
     }
     set_mode("program", 0o6751);
     set_mode("team", 0o3775);
-    let old = Timespec { tv_sec: -86_400, tv_nsec: 123_456_789 };
-    let times = Timestamps { last_access: old, last_modification: old };
+    let old = Timespec {
+        tv_sec: -86_400,
+        tv_nsec: 123_456_789,
+    };
+    let times = Timestamps {
+        last_access: old,
+        last_modification: old,
+    };
     rustix::fs::utimensat(CWD, path("team/deep"), &times, rustix::fs::AtFlags::empty())
         .expect("times were set");
 }
@@ -58,7 +75,9 @@ fn create_files(root: &Path) {
 fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut names = vec![0; 4096];
     let length = rustix::fs::llistxattr(path, &mut names[..]).expect("the attributes are listed");
-    let names = names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty());
+    let names = names[..length]
+        .split(|byte| *byte == 0)
+        .filter(|name| !name.is_empty());
     let value = |name: &[u8]| {
         let mut value = vec![0; 70_000];
         let length = rustix::fs::lgetxattr(path, name, &mut value[..]).expect("file type is known");
@@ -72,21 +91,36 @@ fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
 /// content.
 fn snapshot_entry(path: &Path) -> String {
     let stat = fs::symlink_metadata(path).expect("the file exists");
-    let numbers = [stat.ino(), stat.nlink(), stat.rdev(), stat.size(), stat.blocks()];
+    let numbers = [
+        stat.ino(),
+        stat.nlink(),
+        stat.rdev(),
+        stat.size(),
+        stat.blocks(),
+    ];
     let mode = stat.mode();
     let owner = [stat.uid(), stat.gid()];
-    let times = [stat.mtime(), stat.mtime_nsec(), stat.ctime(), stat.ctime_nsec()];
+    let times = [
+        stat.mtime(),
+        stat.mtime_nsec(),
+        stat.ctime(),
+        stat.ctime_nsec(),
+    ];
     let target = fs::read_link(path).ok();
     let content = stat.is_file().then(|| {
         let file = File::open(path).expect("the file opens");
         let end = stat.size().min(100);
         [0, stat.size() - end].map(|offset| {
             let mut bytes = vec![0; end as usize];
-            file.read_exact_at(&mut bytes, offset).expect("the data is read");
+            file.read_exact_at(&mut bytes, offset)
+                .expect("the data is read");
             bytes
         })
     });
-    format!("{numbers:?} {mode:o} {owner:?} {times:?} {target:?} {content:?} {:?}", xattrs(path))
+    format!(
+        "{numbers:?} {mode:o} {owner:?} {times:?} {target:?} {content:?} {:?}",
+        xattrs(path)
+    )
 }
 
 /// Returns a snapshot of every entry under `root`, keyed by path.
@@ -95,7 +129,10 @@ fn snapshot_tree(root: &Path) -> BTreeMap<Vec<u8>, String> {
     let mut pending = vec![root.to_path_buf()];
     while let Some(path) = pending.pop() {
         found.insert(path.as_os_str().as_bytes().to_vec(), snapshot_entry(&path));
-        if fs::symlink_metadata(&path).expect("the file exists").is_dir() {
+        if fs::symlink_metadata(&path)
+            .expect("the file exists")
+            .is_dir()
+        {
             pending.extend(
                 fs::read_dir(&path)
                     .expect("the folder is listed")

@@ -10,7 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 fn status(address: SocketAddr, user: &str, password: &str, client_ip: &str) -> u16 {
     let mut client = Client::new(address, user, password);
     let headers = [("Depth", "0"), ("X-Forwarded-For", client_ip)];
-    client.send("PROPFIND", "/dav/home/", &headers, b"").expect("the server responds").status
+    client
+        .send("PROPFIND", "/dav/home/", &headers, b"")
+        .expect("the server responds")
+        .status
 }
 
 /// Guesses passwords for `user` until rate limited. Returns how many guesses were checked.
@@ -33,7 +36,10 @@ fn attacker_behind_a_proxy_does_not_lock_others_out() {
     let ann_password = added["password"].as_str().expect("there is a password");
     // The first address is tried again at the end. It may have regained an attempt by then, but not many.
     for n in [1, 2, 3, 4, 1] {
-        assert!(guess(address, "admin", &format!("203.0.113.{n}")) < 20, "guesses are not limited");
+        assert!(
+            guess(address, "admin", &format!("203.0.113.{n}")) < 20,
+            "guesses are not limited"
+        );
     }
     env.json(&["user", "password", "ann"], 60);
     assert_eq!(
@@ -46,7 +52,11 @@ fn attacker_behind_a_proxy_does_not_lock_others_out() {
         207,
         "rejected from a new address with no wrong guesses"
     );
-    assert_eq!(status(address, "ann", ann_password, "192.0.2.2"), 401, "the old password was accepted");
+    assert_eq!(
+        status(address, "ann", ann_password, "192.0.2.2"),
+        401,
+        "the old password was accepted"
+    );
     assert!(server.stop().success());
 }
 
@@ -57,8 +67,11 @@ fn attackers_cannot_lock_users_out_after_a_restart() {
     let admin_ip = "198.51.100.7";
     assert_eq!(status(server.address(), "admin", PASSWORD, admin_ip), 207);
     // The login is recorded asynchronously, after the response.
-    let is_recorded =
-        || env.json(&["admin", "audit", "--user", "admin"], 60)["events"].to_string().contains(admin_ip);
+    let is_recorded = || {
+        env.json(&["admin", "audit", "--user", "admin"], 60)["events"]
+            .to_string()
+            .contains(admin_ip)
+    };
     assert!(eventually(is_recorded), "the login is not in the audit log");
     assert!(server.stop().success());
 
@@ -73,7 +86,10 @@ fn attackers_cannot_lock_users_out_after_a_restart() {
         }
         status(address, "admin", PASSWORD, admin_ip) == 207
     };
-    assert!(eventually(logs_in), "rejected from an address where admin logged in before the restart");
+    assert!(
+        eventually(logs_in),
+        "rejected from an address where admin logged in before the restart"
+    );
     assert!(server.stop().success());
 }
 
@@ -83,11 +99,22 @@ fn forwarded_addresses_count_only_from_trusted_proxies() {
     let server = env.start();
     let mut tries = 0;
     // The attacker claims a new address each time.
-    while status(server.address(), "admin", &format!("guess {tries}"), &format!("203.0.113.{tries}")) == 401 {
+    while status(
+        server.address(),
+        "admin",
+        &format!("guess {tries}"),
+        &format!("203.0.113.{tries}"),
+    ) == 401
+    {
         tries += 1;
         assert!(tries < 20, "a client's own header was trusted");
     }
-    assert_eq!(env.log().matches("--trusted-proxy").count(), 1, "the log warns once:\n{}", env.log());
+    assert_eq!(
+        env.log().matches("--trusted-proxy").count(),
+        1,
+        "the log warns once:\n{}",
+        env.log()
+    );
     assert!(server.stop().success());
 }
 
@@ -109,11 +136,21 @@ fn server_works_under_a_proxy_path_prefix() {
             client.ok(method, &format!("{path}{rest}"), &headers, b"")
         };
         send("PUT", "/dav/home/a", &[]);
-        let moved = send("MOVE", "/dav/home/a", &[("Destination", "https://drive.example/drive/dav/home/b")]);
-        assert_eq!((moved.status, moved.header("location")), (201, Some("/drive/dav/home/b")));
+        let moved = send(
+            "MOVE",
+            "/dav/home/a",
+            &[("Destination", "https://drive.example/drive/dav/home/b")],
+        );
+        assert_eq!(
+            (moved.status, moved.header("location")),
+            (201, Some("/drive/dav/home/b"))
+        );
         for (folder, entry) in [
             ("/dav/home/", "/drive/dav/home/b"),
-            ("/remote.php/dav/files/admin/home/", "/drive/remote.php/dav/files/admin/home/b"),
+            (
+                "/remote.php/dav/files/admin/home/",
+                "/drive/remote.php/dav/files/admin/home/b",
+            ),
         ] {
             let listed = send("PROPFIND", folder, &[("Depth", "1")]).text();
             // Nextcloud clients get a different prefix.
@@ -123,15 +160,29 @@ fn server_works_under_a_proxy_path_prefix() {
         let page = send("GET", "/", &[]).text();
         assert!(page.contains("src=\"/drive/assets/"), "{page}");
         let flow = send("POST", "/index.php/login/v2", &[]).json();
-        let login = flow["login"].as_str().expect("the response has a login URL");
-        assert!(login.starts_with("https://drive.example/drive/index.php/login/v2/flow/"), "{login}");
-        let tus = [("Tus-Resumable", "1.0.0"), ("Upload-Length", "3"), ("Upload-Metadata", "filename Yw==")];
+        let login = flow["login"]
+            .as_str()
+            .expect("the response has a login URL");
+        assert!(
+            login.starts_with("https://drive.example/drive/index.php/login/v2/flow/"),
+            "{login}"
+        );
+        let tus = [
+            ("Tus-Resumable", "1.0.0"),
+            ("Upload-Length", "3"),
+            ("Upload-Metadata", "filename Yw=="),
+        ];
         for (folder, upload) in [
             ("/api/tus", "/drive/api/tus/"),
-            ("/remote.php/dav/files/admin/home/", "https://drive.example/drive/api/tus/"),
+            (
+                "/remote.php/dav/files/admin/home/",
+                "https://drive.example/drive/api/tus/",
+            ),
         ] {
             let created = send("POST", folder, &tus);
-            let location = created.header("location").expect("the response has a Location");
+            let location = created
+                .header("location")
+                .expect("the response has a Location");
             assert!(location.starts_with(upload), "{location}");
         }
     }
@@ -146,19 +197,34 @@ fn links_start_with_the_public_url() {
     server.client().ok("MKCOL", "/dav/home/photos/", &[], b"");
     let created = env.json(&["share", "create", "home/photos", "--password"], 60);
     let link = created["link"].as_str().expect("there is a link");
-    let path = link.strip_prefix("https://drive.example").expect("the link is below the public URL");
+    let path = link
+        .strip_prefix("https://drive.example")
+        .expect("the link is below the public URL");
     let mut visitor = Client::anonymous(server.address());
-    let form = format!("password={}", created["generated_password"].as_str().expect("there is a password"));
+    let form = format!(
+        "password={}",
+        created["generated_password"]
+            .as_str()
+            .expect("there is a password")
+    );
     let media = ("Content-Type", "application/x-www-form-urlencoded");
-    let opened = visitor.send("POST", path, &[media], form.as_bytes()).expect("the server responds");
-    assert_eq!((opened.status, opened.header("location")), (303, Some(path)));
+    let opened = visitor
+        .send("POST", path, &[media], form.as_bytes())
+        .expect("the server responds");
+    assert_eq!(
+        (opened.status, opened.header("location")),
+        (303, Some(path))
+    );
     let cookie = opened.header("set-cookie").expect("there is a cookie");
     assert!(cookie.contains(&format!("; Path={path};")), "{cookie}");
 
     env.json(&["project", "add", "music"], 60);
     let created = env.json(&["invite", "create", "music"], 60);
     let link = created["link"].as_str().expect("there is a link");
-    assert!(link.starts_with("https://drive.example/drive/invite/"), "{link}");
+    assert!(
+        link.starts_with("https://drive.example/drive/invite/"),
+        "{link}"
+    );
     assert!(server.stop().success());
 }
 
@@ -170,17 +236,27 @@ fn link_password_cookie_is_secure_over_https() {
     let created = env.json(&["share", "create", "home/photos", "--password"], 60);
     let link = created["link"].as_str().expect("there is a link");
     let path = &link[link.find("/s/").expect("the link has a path")..];
-    let form = format!("password={}", created["generated_password"].as_str().expect("there is a password"));
+    let form = format!(
+        "password={}",
+        created["generated_password"]
+            .as_str()
+            .expect("there is a password")
+    );
     for (scheme, is_secure) in [("https", true), ("http", false)] {
         let headers = [
             ("Content-Type", "application/x-www-form-urlencoded"),
             ("X-Forwarded-For", "198.51.100.7"),
             ("X-Forwarded-Proto", scheme),
         ];
-        let opened = Client::anonymous(server.address()).send("POST", path, &headers, form.as_bytes());
+        let opened =
+            Client::anonymous(server.address()).send("POST", path, &headers, form.as_bytes());
         let opened = opened.expect("the server responds");
         let cookie = opened.header("set-cookie").expect("there is a cookie");
-        assert_eq!(cookie.ends_with("; Secure"), is_secure, "{scheme}: {cookie}");
+        assert_eq!(
+            cookie.ends_with("; Secure"),
+            is_secure,
+            "{scheme}: {cookie}"
+        );
     }
     assert!(server.stop().success());
 }
@@ -191,7 +267,10 @@ fn device_logs_in_under_a_path_prefix() {
     let server = env.start();
     let url = format!("http://{}/drive", server.address());
     let login = &["login", &url, "--user", "admin", "--password-stdin"];
-    process::start(&mut env.command(login)).feed(PASSWORD.as_bytes()).finish(60).ok();
+    process::start(&mut env.command(login))
+        .feed(PASSWORD.as_bytes())
+        .finish(60)
+        .ok();
     let projects = env.json(&["project", "list", "--server", &url], 60);
     assert_eq!(projects[0]["name"], "home");
     assert!(server.stop().success());
@@ -200,7 +279,10 @@ fn device_logs_in_under_a_path_prefix() {
 #[test]
 fn invalid_network_is_named_in_the_error() {
     let env = TestEnv::new();
-    let rejected = env.run(&["up", "--no-mount", "--trusted-proxy", "proxy.example"], 60);
+    let rejected = env.run(
+        &["up", "--no-mount", "--trusted-proxy", "proxy.example"],
+        60,
+    );
     assert_eq!(rejected.code(), 2, "{rejected}");
     assert!(rejected.stderr.contains("proxy.example"), "{rejected}");
     let env = TestEnv::new().with_config("trusted-proxy = [\"10.0.0.0/40\"]\n");

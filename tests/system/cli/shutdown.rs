@@ -24,8 +24,13 @@ fn wait_until_not_listening(server: &Server) {
 
 /// Reads a response, which must be successful.
 fn read_success(stream: &mut BufReader<TcpStream>) -> Result<(), String> {
-    let response = http::read_response(stream, false).map_err(|error| format!("no response: {error}"))?;
-    if response.is_success() { Ok(()) } else { Err(format!("{} {}", response.status, response.text())) }
+    let response =
+        http::read_response(stream, false).map_err(|error| format!("no response: {error}"))?;
+    if response.is_success() {
+        Ok(())
+    } else {
+        Err(format!("{} {}", response.status, response.text()))
+    }
 }
 
 /// Starts an upload, signals the server to stop, and sends the rest once the server no longer accepts
@@ -45,7 +50,10 @@ fn upload_during_shutdown(
          Content-Length: {length}\r\n\r\n"
     );
     let (first, rest) = body.split_at(length / 2);
-    stream.get_mut().write_all(&[head.as_bytes(), first].concat()).expect("the data is sent");
+    stream
+        .get_mut()
+        .write_all(&[head.as_bytes(), first].concat())
+        .expect("the data is sent");
     signal(server.id(), signal_number);
     wait_until_not_listening(server);
     // Ignore write errors: if the server has closed the connection, reading the response fails too.
@@ -60,10 +68,14 @@ fn open_connections_get_a_response_during_shutdown() {
         let server = env.start();
         // Open two connections: the server has accepted one before the signal, and the other may still be in
         // the kernel's accept queue.
-        let mut streams = [(); 2].map(|()| http::connect(server.address()).expect("the client connects"));
+        let mut streams =
+            [(); 2].map(|()| http::connect(server.address()).expect("the client connects"));
         signal(server.id(), libc::SIGTERM);
         wait_until_not_listening(&server);
-        let head = format!("GET /healthz HTTP/1.1\r\nHost: {}\r\n\r\n", server.address());
+        let head = format!(
+            "GET /healthz HTTP/1.1\r\nHost: {}\r\n\r\n",
+            server.address()
+        );
         for stream in &mut streams {
             // Ignore write errors: if the server has closed the connection, reading the response fails too.
             let _ = stream.get_mut().write_all(head.as_bytes());
@@ -73,7 +85,10 @@ fn open_connections_get_a_response_during_shutdown() {
     });
     assert!(server.wait().success());
     drop(streams);
-    assert!(!env.log().contains("requests aborted"), "the server waited for idle connections");
+    assert!(
+        !env.log().contains("requests aborted"),
+        "the server waited for idle connections"
+    );
 }
 
 #[test]
@@ -81,7 +96,9 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
     if let Some(why) = missing_requirement(true, &["fusermount3"]) {
         return skip(&why);
     }
-    let env = TestEnv::new().with_mount(300).with_args(&["--log", "larder_store=info"]);
+    let env = TestEnv::new()
+        .with_mount(300)
+        .with_args(&["--log", "larder_store=info"]);
     let body: Vec<u8> = (0..2_000_000u32).flat_map(u32::to_le_bytes).collect();
     for (round, signal_number) in [libc::SIGTERM, libc::SIGINT].into_iter().enumerate() {
         let uploaded = format!("/dav/home/uploaded{round}");
@@ -89,9 +106,10 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
         let log_offset = retry_if_too_slow(GRACE_PERIOD, || {
             let server = env.start();
             let log_offset = env.log().len();
-            let mut file =
-                std::fs::File::create(env.mount_point().join(&written)).expect("created in the mount");
-            file.write_all(&body[..300_000]).expect("written and not synced");
+            let mut file = std::fs::File::create(env.mount_point().join(&written))
+                .expect("created in the mount");
+            file.write_all(&body[..300_000])
+                .expect("written and not synced");
             upload_during_shutdown(&server, signal_number, &uploaded, &body)?;
             assert!(server.wait().success());
             Ok(log_offset)
@@ -99,12 +117,25 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
 
         let server = env.start();
         let log = env.log();
-        let replayed: Vec<&str> =
-            log[log_offset..].lines().filter(|line| line.contains("log replayed")).collect();
-        assert!(replayed.len() == 1 && replayed[0].contains("batches=0"), "{replayed:?}");
+        let replayed: Vec<&str> = log[log_offset..]
+            .lines()
+            .filter(|line| line.contains("log replayed"))
+            .collect();
+        assert!(
+            replayed.len() == 1 && replayed[0].contains("batches=0"),
+            "{replayed:?}"
+        );
         let mut client = server.client();
-        assert!(client.ok("GET", &uploaded, &[], b"").body == body, "{uploaded}");
-        assert!(client.ok("GET", &format!("/dav/home/{written}"), &[], b"").body == body[..300_000]);
+        assert!(
+            client.ok("GET", &uploaded, &[], b"").body == body,
+            "{uploaded}"
+        );
+        assert!(
+            client
+                .ok("GET", &format!("/dav/home/{written}"), &[], b"")
+                .body
+                == body[..300_000]
+        );
         assert!(server.stop().success());
     }
     env.assert_no_panic();
@@ -119,11 +150,17 @@ fn paused_download_does_not_delay_shutdown() {
     let host = server.address();
     let authorization = client.authorization();
     let mut player = TcpStream::connect(host).expect("the client connects");
-    write!(player, "GET /dav/home/video HTTP/1.1\r\nHost: {host}\r\nAuthorization: {authorization}\r\n\r\n")
-        .expect("the request is sent");
+    write!(
+        player,
+        "GET /dav/home/video HTTP/1.1\r\nHost: {host}\r\nAuthorization: {authorization}\r\n\r\n"
+    )
+    .expect("the request is sent");
     player.peek(&mut [0]).expect("the response begins");
     assert!(server.stop().success());
-    assert!(!env.log().contains("requests aborted"), "the server waited for the player");
+    assert!(
+        !env.log().contains("requests aborted"),
+        "the server waited for the player"
+    );
 }
 
 #[test]
@@ -134,12 +171,19 @@ fn second_ctrl_c_aborts_running_requests() {
     let env = TestEnv::new();
     let up = env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--json"]);
     let terminal = LineProcess::start(&mut on_terminal(&up));
-    let ready: serde_json::Value = serde_json::from_str(&terminal.line(60)).expect("the line is JSON");
+    let ready: serde_json::Value =
+        serde_json::from_str(&terminal.line(60)).expect("the line is JSON");
     let pid = ready["pid"].as_i64().expect("there is a process id") as i32;
-    let host = ready["app"].as_str().expect("there is a URL").trim_start_matches("http://");
+    let host = ready["app"]
+        .as_str()
+        .expect("there is a URL")
+        .trim_start_matches("http://");
     let mut stalled = TcpStream::connect(host).expect("the client connects");
-    write!(stalled, "PUT /dav/home/a HTTP/1.1\r\nHost: {host}\r\nContent-Length: 9\r\n\r\n")
-        .expect("the head is sent");
+    write!(
+        stalled,
+        "PUT /dav/home/a HTTP/1.1\r\nHost: {host}\r\nContent-Length: 9\r\n\r\n"
+    )
+    .expect("the head is sent");
     signal(pid, libc::SIGINT);
     assert!(terminal.line(60).contains("Press Ctrl-C again"));
     signal(pid, libc::SIGINT);

@@ -14,10 +14,27 @@ fn make_certificate(env: &TestEnv, name: &str) {
     let cert = cert.display().to_string();
     let key = key.display().to_string();
     let subject = format!("/CN={name}");
-    let arguments =
-        ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"];
-    let extra_args =
-        ["-subj", &subject, "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", &key, "-out", &cert];
+    let arguments = [
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-days",
+        "2",
+    ];
+    let extra_args = [
+        "-subj",
+        &subject,
+        "-addext",
+        "subjectAltName=IP:127.0.0.1",
+        "-keyout",
+        &key,
+        "-out",
+        &cert,
+    ];
     process::ok("openssl", &[&arguments[..], &extra_args[..]].concat(), 60);
 }
 
@@ -25,7 +42,10 @@ fn curl(env: &TestEnv, address: &str) -> ProcessOutput {
     let cert = env.path("cert.pem").display().to_string();
     let user = format!("admin:{PASSWORD}");
     let url = format!("https://{address}/dav/home/");
-    process::run(std::process::Command::new("curl").args(["-sSv", "--cacert", &cert, "-u", &user, &url]), 60)
+    process::run(
+        std::process::Command::new("curl").args(["-sSv", "--cacert", &cert, "-u", &user, &url]),
+        60,
+    )
 }
 
 #[test]
@@ -35,15 +55,30 @@ fn self_signed_server_is_trusted_by_its_fingerprint() {
     for _ in 0..2 {
         let server = env.start();
         let status = env.json(&["status"], 60);
-        fingerprints.push(status["fingerprint"].as_str().expect("there is a fingerprint").to_owned());
+        fingerprints.push(
+            status["fingerprint"]
+                .as_str()
+                .expect("there is a fingerprint")
+                .to_owned(),
+        );
         assert!(
             status["certificate_expires"].is_null(),
             "the certificate effectively never expires: {status}"
         );
         let url = format!("https://{}", server.address());
         let log_in = |fingerprint: &str| {
-            let login = ["login", &url, "--user", "admin", "--password-stdin", "--fingerprint", fingerprint];
-            process::start(&mut env.command(&login)).feed(PASSWORD.as_bytes()).finish(60)
+            let login = [
+                "login",
+                &url,
+                "--user",
+                "admin",
+                "--password-stdin",
+                "--fingerprint",
+                fingerprint,
+            ];
+            process::start(&mut env.command(&login))
+                .feed(PASSWORD.as_bytes())
+                .finish(60)
         };
         let distrusted = log_in(&"00".repeat(32));
         assert!(
@@ -59,10 +94,14 @@ fn self_signed_server_is_trusted_by_its_fingerprint() {
         env.json(&["project", "list", "--server", &url], 60);
         let file = env.path("letter.txt");
         std::fs::write(&file, "x").expect("the file is written");
-        env.run(&["copy", &file.display().to_string(), "home"], 60).ok();
+        env.run(&["copy", &file.display().to_string(), "home"], 60)
+            .ok();
         assert!(server.stop().success());
     }
-    assert_eq!(fingerprints[0], fingerprints[1], "the certificate is generated only once");
+    assert_eq!(
+        fingerprints[0], fingerprints[1],
+        "the certificate is generated only once"
+    );
 }
 
 #[test]
@@ -71,10 +110,17 @@ fn plain_http_on_the_tls_port_is_redirected() {
     let server = env.start();
     let address = server.address();
     let mut stream = TcpStream::connect(address).expect("the client connects");
-    write!(stream, "GET /p/home?a=b HTTP/1.1\r\nHost: {address}\r\n\r\n").expect("the request is sent");
+    write!(
+        stream,
+        "GET /p/home?a=b HTTP/1.1\r\nHost: {address}\r\n\r\n"
+    )
+    .expect("the request is sent");
     let response = std::io::read_to_string(stream).expect("the response is read");
     assert!(response.starts_with("HTTP/1.1 307"), "{response}");
-    assert!(response.contains(&format!("location: https://{address}/p/home?a=b\r\n")), "{response}");
+    assert!(
+        response.contains(&format!("location: https://{address}/p/home?a=b\r\n")),
+        "{response}"
+    );
     let login = env.run(&["login", &format!("http://{address}")], 60);
     assert!(login.stderr.contains("does not use plain HTTP"), "{login}");
     assert!(server.stop().success());
@@ -82,14 +128,25 @@ fn plain_http_on_the_tls_port_is_redirected() {
 
 #[test]
 fn login_is_not_downgraded_from_https_to_http() {
-    let env = TestEnv::new().on_port(free_port()).with_args(&["--tls-self-signed"]);
+    let env = TestEnv::new()
+        .on_port(free_port())
+        .with_args(&["--tls-self-signed"]);
     let server = env.start();
     let address = server.address();
     let status = env.json(&["status"], 60);
-    let fingerprint = status["fingerprint"].as_str().expect("there is a fingerprint").to_owned();
+    let fingerprint = status["fingerprint"]
+        .as_str()
+        .expect("there is a fingerprint")
+        .to_owned();
     let log_in = |address: &str, extra_args: &[&str]| {
-        let login = [&["login", address, "--user", "admin", "--password-stdin"][..], extra_args].concat();
-        process::start(&mut env.command(&login)).feed(PASSWORD.as_bytes()).finish(60)
+        let login = [
+            &["login", address, "--user", "admin", "--password-stdin"][..],
+            extra_args,
+        ]
+        .concat();
+        process::start(&mut env.command(&login))
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
     };
     log_in(&address.to_string(), &["--fingerprint", &fingerprint]).ok();
     assert!(server.stop().success());
@@ -98,7 +155,10 @@ fn login_is_not_downgraded_from_https_to_http() {
     let other = TestEnv::new().on_port(address.port());
     let server = other.start();
     let rejected = log_in(&address.to_string(), &[]);
-    assert!(rejected.code() == 2 && rejected.stderr.contains("https://"), "{rejected}");
+    assert!(
+        rejected.code() == 2 && rejected.stderr.contains("https://"),
+        "{rejected}"
+    );
     log_in(&format!("http://{address}"), &[]).ok();
     server.stop();
 }
@@ -119,32 +179,56 @@ fn certificate_is_used_and_renewed_without_a_restart() {
 
     let url = format!("https://{address}");
     let log_in = |extra_args: &[&str]| {
-        let login = [&["login", &url, "--user", "admin", "--password-stdin"][..], extra_args].concat();
-        process::start(&mut env.command(&login)).feed(PASSWORD.as_bytes()).finish(60)
+        let login = [
+            &["login", &url, "--user", "admin", "--password-stdin"][..],
+            extra_args,
+        ]
+        .concat();
+        process::start(&mut env.command(&login))
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
     };
     let distrusted = log_in(&[]);
     assert!(
-        distrusted.code() == 1 && distrusted.stderr.contains("larder login --fingerprint sha256:"),
+        distrusted.code() == 1
+            && distrusted
+                .stderr
+                .contains("larder login --fingerprint sha256:"),
         "{distrusted}"
     );
     log_in(&["--ca", &cert]).ok();
-    assert_eq!(env.json(&["access", "list"], 30).as_array().map(Vec::len), Some(1));
+    assert_eq!(
+        env.json(&["access", "list"], 30).as_array().map(Vec::len),
+        Some(1)
+    );
 
     make_certificate(&env, "second");
-    assert_ne!(curl(&env, &address).code(), 0, "the first certificate is still in use");
+    assert_ne!(
+        curl(&env, &address).code(),
+        0,
+        "the first certificate is still in use"
+    );
     signal(server.id(), libc::SIGHUP);
     let is_reloaded = || curl(&env, &address).code() == 0;
-    assert!(eventually(is_reloaded), "the certificate was not reloaded:\n{}", env.log());
+    assert!(
+        eventually(is_reloaded),
+        "the certificate was not reloaded:\n{}",
+        env.log()
+    );
     let login = &mut on_terminal(&env.command(&["login", &url]));
     let changed = process::start(login).feed(b"y\n").finish(60);
     assert!(
-        changed.stdout.contains("--fingerprint") && !changed.stdout.contains("Trust this certificate?"),
+        changed.stdout.contains("--fingerprint")
+            && !changed.stdout.contains("Trust this certificate?"),
         "{changed}"
     );
 
     std::fs::write(&cert, "nonsense").expect("the file is written");
     signal(server.id(), libc::SIGHUP);
     make_certificate(&env, "third");
-    assert!(server.is_alive(), "a bad certificate does not stop the server");
+    assert!(
+        server.is_alive(),
+        "a bad certificate does not stop the server"
+    );
     assert!(server.stop().success());
 }

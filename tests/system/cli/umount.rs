@@ -39,9 +39,20 @@ struct IsolatedMount<'a> {
 impl<'a> IsolatedMount<'a> {
     fn start(env: &'a TestEnv, point: &Path) -> IsolatedMount<'a> {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-ec", WITH_FUSECTL, "sh"]);
-        let process =
-            LineProcess::start(wrapped(&mut command, env.command(&["mount"])).arg(env.data_dir()).arg(point));
+        command.args([
+            "--mount",
+            "--propagation",
+            "private",
+            "sh",
+            "-ec",
+            WITH_FUSECTL,
+            "sh",
+        ]);
+        let process = LineProcess::start(
+            wrapped(&mut command, env.command(&["mount"]))
+                .arg(env.data_dir())
+                .arg(point),
+        );
         while !process.line(TIMEOUT_S).starts_with("Ready") {}
         IsolatedMount { env, process }
     }
@@ -71,7 +82,8 @@ impl<'a> IsolatedMount<'a> {
         during_unmount: &UnmountAction,
     ) -> Result<(), String> {
         let mut file = File::create(self.path(point).join(name)).expect("the file is created");
-        file.write_all(b"first ").expect("written and not committed");
+        file.write_all(b"first ")
+            .expect("written and not committed");
         let umount = self.start_umount(unmounted_at);
         let table = format!("/proc/{}/mountinfo", self.process.id());
         let mount_entry = format!(" {} ", point.display());
@@ -84,10 +96,14 @@ impl<'a> IsolatedMount<'a> {
         if umount.exits_within(EARLY_EXIT_WINDOW) {
             return Err("umount returned before the file was closed".to_owned());
         }
-        file.write_all(b"last").map_err(|error| format!("the file is not writable: {error}"))?;
+        file.write_all(b"last")
+            .map_err(|error| format!("the file is not writable: {error}"))?;
         // SAFETY: the descriptor is ours and is not used any more.
         if unsafe { libc::close(file.into_raw_fd()) } != 0 {
-            return Err(format!("the file is not closed: {}", std::io::Error::last_os_error()));
+            return Err(format!(
+                "the file is not closed: {}",
+                std::io::Error::last_os_error()
+            ));
         }
         umount.finish(TIMEOUT_S).ok();
         assert!(self.process.exit_status().success());
@@ -145,7 +161,8 @@ fn unmounting_waits_for_open_writers() {
             )
         });
         let remounted = IsolatedMount::start(&env, &point);
-        let text = std::fs::read_to_string(remounted.path(&point).join(name)).expect("the file is read");
+        let text =
+            std::fs::read_to_string(remounted.path(&point).join(name)).expect("the file is read");
         assert_eq!(text, "first last", "round {round}");
         remounted.start_umount(&point).finish(TIMEOUT_S).ok();
         assert!(remounted.process.exit_status().success());
@@ -178,7 +195,11 @@ fn commands_succeed_during_shutdown() {
         std::fs::write(point.join("file"), format!("{round}")).expect("the file is written");
         // Unlike `larder umount`, this does not wait for the process to exit. Commands must either reach the
         // process or open the drive after the process has closed it, and never fail in between.
-        process::ok("fusermount3", &["-u", &point.display().to_string()], TIMEOUT_S);
+        process::ok(
+            "fusermount3",
+            &["-u", &point.display().to_string()],
+            TIMEOUT_S,
+        );
         let deadline = Instant::now() + EXIT_TIMEOUT;
         while env.json(&["status"], TIMEOUT_S)["running"] == true {
             assert!(Instant::now() < deadline, "the process is still running");
@@ -195,7 +216,8 @@ fn unmounted_drive_can_be_deleted_immediately() {
     for _ in 0..5 {
         process::run(&mut mount_command(&env, &point), TIMEOUT_S).ok();
         std::fs::write(point.join("file"), vec![1; 1 << 20]).expect("the file is written");
-        env.run(&["umount", &point.display().to_string()], TIMEOUT_S).ok();
+        env.run(&["umount", &point.display().to_string()], TIMEOUT_S)
+            .ok();
         let lock = File::open(env.data_dir().join("lock")).expect("the lock file opens");
         lock.try_lock().expect("no process has the drive open");
         std::fs::remove_dir_all(env.data_dir()).expect("the drive is deleted");
@@ -210,29 +232,50 @@ fn unmounting_does_not_wait_for_a_copy_in_a_container() {
     let (env, point, _watchdog) = setup_with_watchdog("point");
     process::run(&mut mount_command(&env, &point), TIMEOUT_S).ok();
     let mut container = Command::new("unshare");
-    container.args(["--mount", "--propagation", "private", "sh", "-c", "echo copied; exec sleep 600"]);
+    container.args([
+        "--mount",
+        "--propagation",
+        "private",
+        "sh",
+        "-c",
+        "echo copied; exec sleep 600",
+    ]);
     let container = LineProcess::start(&mut container);
     assert_eq!(container.line(TIMEOUT_S), "copied");
     let started = Instant::now();
-    env.run(&["umount", &point.display().to_string()], TIMEOUT_S).ok();
-    assert!(started.elapsed() < CONTAINER_UNMOUNT_LIMIT, "{:?}", started.elapsed());
+    env.run(&["umount", &point.display().to_string()], TIMEOUT_S)
+        .ok();
+    assert!(
+        started.elapsed() < CONTAINER_UNMOUNT_LIMIT,
+        "{:?}",
+        started.elapsed()
+    );
     process::signal(container.id(), libc::SIGKILL);
 }
 
 #[test]
 fn one_drive_can_be_mounted_several_times_concurrently() {
-    let privilege = (!is_root()).then(|| "only root can mount a drive at several places".to_owned());
+    let privilege =
+        (!is_root()).then(|| "only root can mount a drive at several places".to_owned());
     if let Some(why) = missing_requirement(true, &["fusermount3"]).or(privilege) {
         return skip(&why);
     }
     let (env, folder, _watchdog) = setup_with_watchdog("points");
     let points: Vec<PathBuf> = (0..3).map(|n| folder.join(n.to_string())).collect();
-    points.iter().for_each(|point| std::fs::create_dir(point).expect("the mount point is created"));
+    points
+        .iter()
+        .for_each(|point| std::fs::create_dir(point).expect("the mount point is created"));
     for round in 0..3 {
-        let started: Vec<_> =
-            points.iter().map(|point| process::start(&mut mount_command(&env, point))).collect();
-        started.into_iter().for_each(|mount| drop(mount.finish(TIMEOUT_S).ok()));
-        points.iter().for_each(|point| assert!(is_mounted(point), "round {round}: {}", point.display()));
+        let started: Vec<_> = points
+            .iter()
+            .map(|point| process::start(&mut mount_command(&env, point)))
+            .collect();
+        started
+            .into_iter()
+            .for_each(|mount| drop(mount.finish(TIMEOUT_S).ok()));
+        points
+            .iter()
+            .for_each(|point| assert!(is_mounted(point), "round {round}: {}", point.display()));
         super::background::stop_daemon(&env);
     }
 }

@@ -7,7 +7,10 @@ use std::io::{BufRead, Read, Write};
 
 fn status(server: &Server, user: &str, password: &str, method: &str) -> u16 {
     let mut client = Client::new(server.address(), user, password);
-    client.send(method, "/dav/home/x", &[], b"x").expect("the server responds").status
+    client
+        .send(method, "/dav/home/x", &[], b"x")
+        .expect("the server responds")
+        .status
 }
 
 #[test]
@@ -15,35 +18,66 @@ fn users_can_be_managed_while_the_server_runs() {
     let env = TestEnv::new();
     let server = env.start();
     let added = env.json(&["user", "add", "ann"], 60);
-    let password = added["password"].as_str().expect("there is a password").to_string();
+    let password = added["password"]
+        .as_str()
+        .expect("there is a password")
+        .to_string();
     assert_eq!(status(&server, "ann", &password, "PUT"), 201);
 
-    let viewer =
-        process::start(&mut env.command(&["user", "add", "vic", "--role", "viewer", "--password-stdin"]));
+    let viewer = process::start(&mut env.command(&[
+        "user",
+        "add",
+        "vic",
+        "--role",
+        "viewer",
+        "--password-stdin",
+    ]));
     viewer.feed(b"only looking\n").finish(60).ok();
     assert_eq!(status(&server, "vic", "only looking", "GET"), 200);
     assert_eq!(status(&server, "vic", "only looking", "PUT"), 403);
     assert_eq!(status(&server, "vic", "only looking", "DELETE"), 403);
 
     let list = env.json(&["user", "list"], 60);
-    let names: Vec<&str> =
-        list.as_array().expect("there is a list").iter().filter_map(|u| u["name"].as_str()).collect();
+    let names: Vec<&str> = list
+        .as_array()
+        .expect("there is a list")
+        .iter()
+        .filter_map(|u| u["name"].as_str())
+        .collect();
     assert_eq!(names, ["admin", "ann", "vic"]);
 
     let changed = env.json(&["user", "password", "ann"], 60);
-    assert_eq!(status(&server, "ann", &password, "GET"), 401, "the old password still works");
     assert_eq!(
-        status(&server, "ann", changed["password"].as_str().expect("there is a password"), "GET"),
+        status(&server, "ann", &password, "GET"),
+        401,
+        "the old password still works"
+    );
+    assert_eq!(
+        status(
+            &server,
+            "ann",
+            changed["password"].as_str().expect("there is a password"),
+            "GET"
+        ),
         200
     );
 
     env.run(&["user", "remove", "ann"], 60).ok();
     assert_eq!(
-        status(&server, "ann", changed["password"].as_str().expect("there is a password"), "GET"),
+        status(
+            &server,
+            "ann",
+            changed["password"].as_str().expect("there is a password"),
+            "GET"
+        ),
         401
     );
     assert_eq!(env.run(&["user", "remove", "ann"], 60).code(), 1);
-    assert_eq!(env.run(&["user", "remove", "admin"], 60).code(), 1, "the last owner was removed");
+    assert_eq!(
+        env.run(&["user", "remove", "admin"], 60).code(),
+        1,
+        "the last owner was removed"
+    );
     assert_eq!(env.run(&["user", "add", "a/b"], 60).code(), 2);
     assert_eq!(env.run(&["user", "add", "vic"], 60).code(), 1);
     assert!(server.stop().success());
@@ -51,7 +85,9 @@ fn users_can_be_managed_while_the_server_runs() {
     // Passwords are stored only as argon2 hashes.
     let mut stored = Vec::new();
     for entry in std::fs::read_dir(env.path("data/segments")).expect("the folder is listed") {
-        stored.extend(std::fs::read(entry.expect("the entry is read").path()).expect("the segment is read"));
+        stored.extend(
+            std::fs::read(entry.expect("the entry is read").path()).expect("the segment is read"),
+        );
     }
     let has = |text: &[u8]| stored.windows(text.len()).any(|window| window == text);
     assert!(!has(b"only looking") && !has(password.as_bytes()));
@@ -60,8 +96,13 @@ fn users_can_be_managed_while_the_server_runs() {
 /// Registers a device of `user`, and returns a client with its token.
 fn device(server: &Server, user: &str, password: &str) -> Client {
     let mut client = Client::new(server.address(), user, password);
-    let registered = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
-    Client::bearer(server.address(), registered["token"].as_str().expect("there is a token"))
+    let registered = client
+        .ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#)
+        .json();
+    Client::bearer(
+        server.address(),
+        registered["token"].as_str().expect("there is a token"),
+    )
 }
 
 #[test]
@@ -69,12 +110,22 @@ fn password_change_reports_devices_and_can_revoke_them() {
     let env = TestEnv::new();
     let server = env.start();
     let added = env.json(&["user", "add", "ann"], 60);
-    let mut device = device(&server, "ann", added["password"].as_str().expect("there is a password"));
-    let mut device_status =
-        || device.send("GET", "/api/v1/projects/home", &[], b"").expect("the server responds").status;
+    let mut device = device(
+        &server,
+        "ann",
+        added["password"].as_str().expect("there is a password"),
+    );
+    let mut device_status = || {
+        device
+            .send("GET", "/api/v1/projects/home", &[], b"")
+            .expect("the server responds")
+            .status
+    };
     let changed = env.run(&["user", "password", "ann"], 60).ok();
     assert!(
-        changed.stdout.contains("1 device or app password belonging to ann can still log in"),
+        changed
+            .stdout
+            .contains("1 device or app password belonging to ann can still log in"),
         "{changed}"
     );
     assert!(changed.stdout.contains("--revoke-devices"), "{changed}");
@@ -91,21 +142,46 @@ fn users_can_change_their_own_passwords() {
     let added = env.json(&["user", "add", "vic", "--role", "viewer"], 60);
     let first = added["password"].as_str().expect("there is a password");
     let mut device = device(&server, "vic", first);
-    let mut device_status =
-        || device.send("GET", "/api/v1/projects/home", &[], b"").expect("the server responds").status;
+    let mut device_status = || {
+        device
+            .send("GET", "/api/v1/projects/home", &[], b"")
+            .expect("the server responds")
+            .status
+    };
     let set = |password: &str, body: &str| {
         let mut client = Client::new(server.address(), "vic", password);
-        client.send("PUT", "/api/me/password", &[JSON], body.as_bytes()).expect("the server responds")
+        client
+            .send("PUT", "/api/me/password", &[JSON], body.as_bytes())
+            .expect("the server responds")
     };
     assert_eq!(set(first, r#"{"password":"short"}"#).status, 400);
     let changed = set(first, r#"{"password":"my own password"}"#);
-    assert_eq!((changed.status, &changed.json()["devices"]), (200, &1.into()));
-    assert_eq!(set(first, r#"{"password":"another password"}"#).status, 401, "the old password still works");
-    assert_eq!(status(&server, "vic", "my own password", "PUT"), 403, "a viewer can write");
+    assert_eq!(
+        (changed.status, &changed.json()["devices"]),
+        (200, &1.into())
+    );
+    assert_eq!(
+        set(first, r#"{"password":"another password"}"#).status,
+        401,
+        "the old password still works"
+    );
+    assert_eq!(
+        status(&server, "vic", "my own password", "PUT"),
+        403,
+        "a viewer can write"
+    );
     assert_eq!(device_status(), 200);
-    assert_eq!(set("my own password", r#"{"password":"the last one","revoke_devices":true}"#).status, 200);
+    assert_eq!(
+        set(
+            "my own password",
+            r#"{"password":"the last one","revoke_devices":true}"#
+        )
+        .status,
+        200
+    );
     assert_eq!(device_status(), 401);
-    let is_limited = |n: u32| set(&format!("guess {n}"), r#"{"password":"a thief's choice"}"#).status == 429;
+    let is_limited =
+        |n: u32| set(&format!("guess {n}"), r#"{"password":"a thief's choice"}"#).status == 429;
     assert!((0..20).any(is_limited), "passwords can be guessed");
     assert!(server.stop().success());
 }
@@ -121,10 +197,16 @@ fn device_can_change_its_users_password() {
         running.feed(passwords.as_bytes()).finish(60)
     };
     let rejected = change("wrong\nmy own password\n");
-    assert!(rejected.code() == 1 && rejected.stderr.contains("rejected user admin"), "{rejected}");
+    assert!(
+        rejected.code() == 1 && rejected.stderr.contains("rejected user admin"),
+        "{rejected}"
+    );
     assert_eq!(change("one line\n").code(), 2);
     let changed = change(&format!("{PASSWORD}\nmy own password\n")).ok();
-    assert!(changed.stdout.contains("can still log in") && changed.stdout.contains("\ndevice "), "{changed}");
+    assert!(
+        changed.stdout.contains("can still log in") && changed.stdout.contains("\ndevice "),
+        "{changed}"
+    );
     assert_eq!(status(&server, "admin", "my own password", "PUT"), 201);
     assert_eq!(status(&server, "admin", PASSWORD, "GET"), 401);
     assert!(server.stop().success());
@@ -135,7 +217,11 @@ fn upload_of_a_removed_user_is_not_published() {
     let env = TestEnv::new();
     let server = env.start();
     let added = env.json(&["user", "add", "ann"], 60);
-    let ann = Client::new(server.address(), "ann", added["password"].as_str().expect("there is a password"));
+    let ann = Client::new(
+        server.address(),
+        "ann",
+        added["password"].as_str().expect("there is a password"),
+    );
     let mut stream = http::connect(server.address()).expect("the client connects");
     let head = format!(
         "PUT /dav/home/late HTTP/1.1\r\nHost: {}\r\nAuthorization: {}\r\nContent-Length: 8\r\n\
@@ -143,13 +229,24 @@ fn upload_of_a_removed_user_is_not_published() {
         server.address(),
         ann.authorization()
     );
-    stream.get_mut().write_all(head.as_bytes()).expect("the data is sent");
+    stream
+        .get_mut()
+        .write_all(head.as_bytes())
+        .expect("the data is sent");
     // The server requests the body once it has authenticated the sender.
     let mut interim_response = String::new();
     while !interim_response.ends_with("\r\n\r\n") {
-        assert_ne!(stream.read_line(&mut interim_response).expect("the server responds"), 0);
+        assert_ne!(
+            stream
+                .read_line(&mut interim_response)
+                .expect("the server responds"),
+            0
+        );
     }
-    stream.get_mut().write_all(b"half").expect("the data is sent");
+    stream
+        .get_mut()
+        .write_all(b"half")
+        .expect("the data is sent");
     env.run(&["user", "remove", "ann"], 60).ok();
     // The server rejects the rest, or has already closed the connection.
     let _ = stream.get_mut().write_all(b"rest");
@@ -158,7 +255,11 @@ fn upload_of_a_removed_user_is_not_published() {
     }
     assert_eq!(status(&server, "admin", PASSWORD, "GET"), 404);
     assert_eq!(
-        server.client().send("GET", "/dav/home/late", &[], b"").expect("the server responds").status,
+        server
+            .client()
+            .send("GET", "/dav/home/late", &[], b"")
+            .expect("the server responds")
+            .status,
         404
     );
     assert!(server.stop().success());
@@ -169,17 +270,24 @@ fn pending_requests_of_a_removed_user_change_nothing() {
     let env = TestEnv::new();
     let server = env.start();
     let add = || {
-        env.json(&["user", "add", "ann"], 60)["password"].as_str().expect("there is a password").to_owned()
+        env.json(&["user", "add", "ann"], 60)["password"]
+            .as_str()
+            .expect("there is a password")
+            .to_owned()
     };
     let ann = Client::new(server.address(), "ann", &add());
-    let lock =
-        "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
-    let update = "<propertyupdate xmlns='DAV:'><set><prop><p xmlns='u'>x</p></prop></set></propertyupdate>";
+    let lock = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
+    let update =
+        "<propertyupdate xmlns='DAV:'><set><prop><p xmlns='u'>x</p></prop></set></propertyupdate>";
     let requests = [
         ("LOCK /dav/home/", "application/xml", lock),
         ("PROPPATCH /dav/home/", "application/xml", update),
         ("MKCOL /dav/home/late", "application/xml", ""),
-        ("POST /api/devices", "application/json", r#"{"name":"laptop"}"#),
+        (
+            "POST /api/devices",
+            "application/json",
+            r#"{"name":"laptop"}"#,
+        ),
     ];
     let started = requests.map(|(line, media_type, body)| {
         let mut stream = http::connect(server.address()).expect("the client connects");
@@ -204,13 +312,25 @@ fn pending_requests_of_a_removed_user_change_nothing() {
         // The server rejects the request, or has already closed the connection.
         let _ = stream.get_mut().write_all(format!("{body}\n").as_bytes());
         if let Ok(response) = http::read_response(&mut stream, false) {
-            assert!(matches!(response.status, 400 | 403 | 415), "{line}: {}", response.status);
+            assert!(
+                matches!(response.status, 400 | 403 | 415),
+                "{line}: {}",
+                response.status
+            );
         }
     }
-    server.client().ok("PUT", "/dav/home/free", &[], b"no lock is in the way");
+    server
+        .client()
+        .ok("PUT", "/dav/home/free", &[], b"no lock is in the way");
     assert_eq!(env.json(&["access", "list"], 60), serde_json::json!([]));
-    let listed = server.client().ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"").text();
-    assert!(!listed.contains("late") && !listed.contains("<p"), "{listed}");
+    let listed = server
+        .client()
+        .ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"")
+        .text();
+    assert!(
+        !listed.contains("late") && !listed.contains("<p"),
+        "{listed}"
+    );
     assert!(server.stop().success());
 }
 
@@ -219,22 +339,36 @@ fn download_of_a_removed_device_is_aborted() {
     const BYTES: usize = 64 << 20;
     let env = TestEnv::new();
     let server = env.start();
-    server.client().ok("PUT", "/dav/home/long", &[], &vec![7; BYTES]);
+    server
+        .client()
+        .ok("PUT", "/dav/home/long", &[], &vec![7; BYTES]);
     let added = env.json(&["user", "add", "ann"], 60);
-    let device = device(&server, "ann", added["password"].as_str().expect("there is a password"));
+    let device = device(
+        &server,
+        "ann",
+        added["password"].as_str().expect("there is a password"),
+    );
     let mut stream = http::connect(server.address()).expect("the client connects");
     let head = format!(
         "GET /dav/home/long HTTP/1.1\r\nHost: {}\r\nAuthorization: {}\r\n\r\n",
         server.address(),
         device.authorization()
     );
-    stream.get_mut().write_all(head.as_bytes()).expect("the data is sent");
+    stream
+        .get_mut()
+        .write_all(head.as_bytes())
+        .expect("the data is sent");
     let mut started = vec![0; 1 << 20];
-    stream.read_exact(&mut started).expect("the download started");
+    stream
+        .read_exact(&mut started)
+        .expect("the download started");
     env.run(&["user", "remove", "ann"], 60).ok();
     let mut rest = Vec::new();
     let _ = stream.read_to_end(&mut rest);
-    assert!(started.len() + rest.len() < BYTES, "the download was not aborted");
+    assert!(
+        started.len() + rest.len() < BYTES,
+        "the download was not aborted"
+    );
     assert!(server.stop().success());
 }
 
@@ -249,7 +383,10 @@ fn share_list_covers_all_projects_that_the_user_can_edit() {
         env.run(&["share", "create", project], 60).ok();
     }
     let listed = env.run(&["share", "list"], 60).ok();
-    assert!(listed.stdout.contains(" home/ ") && listed.stdout.contains(" trip/ "), "{listed}");
+    assert!(
+        listed.stdout.contains(" home/ ") && listed.stdout.contains(" trip/ "),
+        "{listed}"
+    );
     server.stop();
     env.assert_no_panic();
 }

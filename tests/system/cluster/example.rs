@@ -15,7 +15,9 @@ const PORTS: u16 = 5;
 
 #[test]
 fn two_server_example_survives_losing_its_primary() {
-    let no_database = postgres::bin_dir().is_none().then(|| "PostgreSQL is not installed".to_owned());
+    let no_database = postgres::bin_dir()
+        .is_none()
+        .then(|| "PostgreSQL is not installed".to_owned());
     if let Some(reason) = missing_requirement(false, &["curl", "setsid"]).or(no_database) {
         return skip(&reason);
     }
@@ -25,11 +27,24 @@ fn two_server_example_survives_losing_its_primary() {
         .expect("the iterator is infinite");
     let bin_dir = Path::new(binary()).parent().expect("the path has a parent");
     let home = tempfile::tempdir().expect("the temporary folder is created");
-    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/two-servers.sh"));
-    command.arg(port.to_string()).env("LARDER_ADMIN_PASSWORD", PASSWORD).env("HOME", home.path());
-    command.env("PATH", format!("{}:{}", bin_dir.display(), setting("PATH").unwrap_or_default()));
+    let mut command =
+        Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/two-servers.sh"));
+    command
+        .arg(port.to_string())
+        .env("LARDER_ADMIN_PASSWORD", PASSWORD)
+        .env("HOME", home.path());
+    command.env(
+        "PATH",
+        format!(
+            "{}:{}",
+            bin_dir.display(),
+            setting("PATH").unwrap_or_default()
+        ),
+    );
     if let Some(bucket) = &bucket {
-        command.env("LARDER_BACKUP", bucket.url("example")).envs(Bucket::ENV);
+        command
+            .env("LARDER_BACKUP", bucket.url("example"))
+            .envs(Bucket::ENV);
     }
     let script = LineProcess::start(&mut command);
     let mut lines = Vec::new();
@@ -41,11 +56,19 @@ fn two_server_example_survives_losing_its_primary() {
         );
         let mut client = client(([127, 0, 0, 1], port).into());
         assert!(send_with_retry(&mut client, "PUT /dav/home/letter", &[], b"dear").is_success());
-        signal(value(&lines, "Primary:").parse().expect("it is a process id"), libc::SIGKILL);
+        signal(
+            value(&lines, "Primary:")
+                .parse()
+                .expect("it is a process id"),
+            libc::SIGKILL,
+        );
         // Wait for the old primary to exit, or the response could still come from it.
         let primary = Path::new("/proc").join(value(&lines, "Primary:"));
         assert!(crate::support::eventually(|| !primary.exists()));
-        assert_eq!(send_with_retry(&mut client, "GET /dav/home/letter", &[], b"").text(), "dear");
+        assert_eq!(
+            send_with_retry(&mut client, "GET /dav/home/letter", &[], b"").text(),
+            "dear"
+        );
     }));
     signal(script.id(), libc::SIGTERM);
     let status = script.exit_status();
@@ -63,5 +86,7 @@ fn two_server_example_survives_losing_its_primary() {
 #[track_caller]
 fn value<'a>(lines: &'a [String], name: &str) -> &'a str {
     let value = lines.iter().find_map(|line| line.strip_prefix(name));
-    value.unwrap_or_else(|| panic!("no {name} in {lines:#?}")).trim()
+    value
+        .unwrap_or_else(|| panic!("no {name} in {lines:#?}"))
+        .trim()
 }

@@ -92,7 +92,10 @@ impl PrimaryFault {
     /// Makes the primary fail. Returns the time until the other server acknowledges a write.
     pub fn inject(self, world: &mut Cluster, run: &Run, registers: &Registers) -> Duration {
         let primary = world.wait_for_primary();
-        let databases = world.databases.each_ref().map(|database| database.address().port());
+        let databases = world
+            .databases
+            .each_ref()
+            .map(|database| database.address().port());
         let mut successor = registers.client("the successor", world.machines[1 - primary].address);
         let machine = &mut world.machines[primary];
         // Open a connection and authenticate now, so that this client's request is among the first that the
@@ -109,7 +112,8 @@ impl PrimaryFault {
             Self::Killed => machine.server = None,
             Self::Lost | Self::LostBeforeBackup => {
                 machine.server = None;
-                std::fs::remove_dir_all(machine.env.data_dir()).expect("the data directory is removed");
+                std::fs::remove_dir_all(machine.env.data_dir())
+                    .expect("the data directory is removed");
             }
             Self::Stopped => drop(machine.server.take().expect("the server is running").stop()),
             Self::Paused => signal(id, libc::SIGSTOP),
@@ -137,19 +141,28 @@ impl PrimaryFault {
 impl BackendFault {
     /// Makes a backend fail for `duration_ms`.
     pub fn inject(self, world: &mut Cluster, run: &Run, duration_ms: u64) {
-        let Cluster { machines, databases, bucket, .. } = world;
-        let ports = databases.each_ref().map(|database| database.address().port());
+        let Cluster {
+            machines,
+            databases,
+            bucket,
+            ..
+        } = world;
+        let ports = databases
+            .each_ref()
+            .map(|database| database.address().port());
         let [primary, standby] = databases;
         match self {
             Self::DatabaseKilled | Self::DatabaseReplaced => primary.kill(),
             Self::DatabasePaused => primary.pause(),
-            Self::DatabasePartitioned => machines.iter().for_each(|machine| machine.block_ports(&ports)),
+            Self::DatabasePartitioned => machines
+                .iter()
+                .for_each(|machine| machine.block_ports(&ports)),
             Self::DatabaseStandbyPaused => standby.pause(),
             Self::BucketKilled => bucket.kill(),
             Self::BucketPaused => bucket.pause(),
-            Self::BucketPartitioned => {
-                machines.iter().for_each(|machine| machine.block_ports(&[bucket.address().port()]))
-            }
+            Self::BucketPartitioned => machines
+                .iter()
+                .for_each(|machine| machine.block_ports(&[bucket.address().port()])),
         }
         run.sleep_while_running(duration_ms);
         match self {

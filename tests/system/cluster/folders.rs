@@ -3,7 +3,9 @@
 //! copies.
 
 use super::archive::{self, Archive};
-use super::run::{DEADLINE, Run, Size, client, content, content_number, eventually, send_with_retry};
+use super::run::{
+    DEADLINE, Run, Size, client, content, content_number, eventually, send_with_retry,
+};
 use crate::server::nextcloud::sync_command;
 use crate::support::disk::text;
 use crate::support::http::Client;
@@ -48,17 +50,36 @@ impl Folder {
     pub fn start_all(address: SocketAddr, timeout_secs: u64) -> [Folder; 4] {
         let names = ["device-a", "device-b", "sync", "nextcloud"];
         for name in names {
-            send_with_retry(&mut client(address), &format!("MKCOL /dav/home/{name}"), &[], b"");
+            send_with_retry(
+                &mut client(address),
+                &format!("MKCOL /dav/home/{name}"),
+                &[],
+                b"",
+            );
         }
         names.map(|name| {
             let is_mounted = name.starts_with("device");
-            let env = if is_mounted { TestEnv::new().with_mount(timeout_secs) } else { TestEnv::new() };
-            let login = ["login", &format!("http://{address}"), "--user", "admin", "--password-stdin"];
+            let env = if is_mounted {
+                TestEnv::new().with_mount(timeout_secs)
+            } else {
+                TestEnv::new()
+            };
+            let login = [
+                "login",
+                &format!("http://{address}"),
+                "--user",
+                "admin",
+                "--password-stdin",
+            ];
             eventually("a login", || {
                 let login = process::start(&mut env.command(&login)).feed(PASSWORD.as_bytes());
                 (login.finish(DEADLINE.as_secs()).code() == 0).then_some(())
             });
-            let local = if is_mounted { env.mount_point().join(name) } else { env.path("synced") };
+            let local = if is_mounted {
+                env.mount_point().join(name)
+            } else {
+                env.path("synced")
+            };
             let frontend = match name {
                 "sync" => Frontend::Sync,
                 "nextcloud" => Frontend::Nextcloud,
@@ -66,7 +87,10 @@ impl Folder {
             };
             // After its first listing and its first change, a device can write while offline.
             eventually("the first change", || {
-                fs::create_dir_all(&local).and_then(|()| fs::read_dir(&local)).ok()?.for_each(drop);
+                fs::create_dir_all(&local)
+                    .and_then(|()| fs::read_dir(&local))
+                    .ok()?
+                    .for_each(drop);
                 fs::write(local.join("0"), content(0)).ok()
             });
             Folder {
@@ -93,7 +117,8 @@ impl Folder {
                 _ => 1 + random.below(3),
             };
             for _ in 0..change_count {
-                self.change(run, &mut random).unwrap_or_else(|e| panic!("{}: {e}", self.name));
+                self.change(run, &mut random)
+                    .unwrap_or_else(|e| panic!("{}: {e}", self.name));
             }
             if !is_mounted {
                 is_synced = self.sync();
@@ -123,7 +148,11 @@ impl Folder {
             self.files.insert(other, number);
             return Ok(());
         }
-        let number = run.new_content(if random.one_in(15) { Size::Medium } else { Size::Small });
+        let number = run.new_content(if random.one_in(15) {
+            Size::Medium
+        } else {
+            Size::Small
+        });
         self.files.insert(name, number);
         fs::write(path, content(number))
     }
@@ -138,47 +167,83 @@ impl Folder {
             }
             Frontend::Sync => self.env.command(&["sync", text(&self.local), &remote]),
             Frontend::Nextcloud => {
-                let base = sync_command("nextcloudcmd", &self.env, self.address, ["admin", PASSWORD]);
+                let base =
+                    sync_command("nextcloudcmd", &self.env, self.address, ["admin", PASSWORD]);
                 let mut command = std::process::Command::new(base.get_program());
-                command.envs(base.get_envs().filter_map(|(name, value)| Some((name, value?))));
+                command.envs(
+                    base.get_envs()
+                        .filter_map(|(name, value)| Some((name, value?))),
+                );
                 // Cap nextcloudcmd's retry delay for a failed file, which otherwise grows fivefold with each
                 // failure.
                 command.env("OWNCLOUD_BLACKLIST_TIME_MAX", "25");
-                command.args(["--path", &format!("/{remote}")]).args(base.get_args());
+                command
+                    .args(["--path", &format!("/{remote}")])
+                    .args(base.get_args());
                 command
             }
         };
         let output = process::run(&mut command, 60);
-        fs::write(self.env.path("larder.log"), format!("{}{output}\n", self.env.log()))
-            .expect("the log is written");
+        fs::write(
+            self.env.path("larder.log"),
+            format!("{}{output}\n", self.env.log()),
+        )
+        .expect("the log is written");
         output.code() == 0
     }
 
     /// Waits until the writer has nothing left to send, and checks that it still has the files that it wrote.
     pub fn drain(&self) {
-        eventually(&format!("{} sends its changes", self.name), || self.sync().then_some(()));
-        assert_eq!(files_in(&self.local), Some(self.files.clone()), "local files of {}", self.name);
+        eventually(&format!("{} sends its changes", self.name), || {
+            self.sync().then_some(())
+        });
+        assert_eq!(
+            files_in(&self.local),
+            Some(self.files.clone()),
+            "local files of {}",
+            self.name
+        );
     }
 
     /// Checks that a server has the same files.
     pub fn check(&self, client: &mut Client) {
         let folder = format!("/dav/home/{}/", self.name);
-        let listed = send_with_retry(client, &format!("PROPFIND {folder}"), &[("Depth", "1")], b"").text();
+        let listed = send_with_retry(
+            client,
+            &format!("PROPFIND {folder}"),
+            &[("Depth", "1")],
+            b"",
+        )
+        .text();
         let start = format!("href>{folder}");
-        let names = listed.split(&start).skip(1).filter_map(|rest| rest.split('<').next());
+        let names = listed
+            .split(&start)
+            .skip(1)
+            .filter_map(|rest| rest.split('<').next());
         let files = names.filter(|name| !name.is_empty()).map(|name| {
             let path = format!("{folder}{name}");
             (
                 name.to_owned(),
-                content_number(&send_with_retry(client, &format!("GET {path}"), &[], b"").body, &path),
+                content_number(
+                    &send_with_retry(client, &format!("GET {path}"), &[], b"").body,
+                    &path,
+                ),
             )
         });
-        assert_eq!(files.collect::<Files>(), self.files, "{} on the server", self.name);
+        assert_eq!(
+            files.collect::<Files>(),
+            self.files,
+            "{} on the server",
+            self.name
+        );
     }
 
     /// If this is a device, waits until it shows the files of all `folders`.
     pub fn wait_for_all_folders(&self, folders: &[Folder]) {
-        for folder in folders.iter().filter(|_| matches!(self.frontend, Frontend::Mount(_))) {
+        for folder in folders
+            .iter()
+            .filter(|_| matches!(self.frontend, Frontend::Mount(_)))
+        {
             let visible = || files_in(&self.env.mount_point().join(folder.name));
             eventually(&format!("{} shows {}", self.name, folder.name), || {
                 visible().filter(|f| *f == folder.files)
@@ -198,10 +263,13 @@ impl Folder {
 /// Returns the files in a folder, except the state files of sync clients. Returns `None` if a file changes
 /// concurrently.
 fn files_in(folder: &Path) -> Option<Files> {
-    let files = names(folder).into_iter().filter(|name| !name.starts_with('.')).map(|name| {
-        let bytes = fs::read(folder.join(&name)).ok()?;
-        let number = u64::from_le_bytes(*bytes.first_chunk()?);
-        (bytes == content(number)).then_some((name, number))
-    });
+    let files = names(folder)
+        .into_iter()
+        .filter(|name| !name.starts_with('.'))
+        .map(|name| {
+            let bytes = fs::read(folder.join(&name)).ok()?;
+            let number = u64::from_le_bytes(*bytes.first_chunk()?);
+            (bytes == content(number)).then_some((name, number))
+        });
     files.collect()
 }

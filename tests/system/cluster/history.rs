@@ -62,23 +62,40 @@ struct State {
 /// The last calls of the longest valid order, and the pending calls that cannot follow them.
 pub fn check(calls: &[Call]) -> Result<(), Vec<Call>> {
     // A write with an unknown outcome can be ignored if no call observed its value.
-    let needed: HashSet<u64> = calls.iter().filter_map(|call| call.effect.value_before()).collect();
+    let needed: HashSet<u64> = calls
+        .iter()
+        .filter_map(|call| call.effect.value_before())
+        .collect();
     let mut calls = calls.to_vec();
     calls.retain(|call| call.end_us.is_some() || needed.contains(&call.effect.value_after()));
     calls.sort_by_key(|call| call.start_us);
 
-    let mut furthest = State { next: 0, candidates: Vec::new(), value: EMPTY };
+    let mut furthest = State {
+        next: 0,
+        candidates: Vec::new(),
+        value: EMPTY,
+    };
     let mut pending = vec![furthest.clone()];
     let mut visited = HashSet::new();
     while let Some(mut state) = pending.pop() {
         state.add_candidates(&calls);
-        if state.candidates.iter().all(|index| calls[*index].end_us.is_none()) {
+        if state
+            .candidates
+            .iter()
+            .all(|index| calls[*index].end_us.is_none())
+        {
             return Ok(());
         }
         for position in 0..state.candidates.len() {
             let effect = calls[state.candidates[position]].effect;
-            if effect.value_before().is_none_or(|needed| needed == state.value) {
-                let mut after = State { value: effect.value_after(), ..state.clone() };
+            if effect
+                .value_before()
+                .is_none_or(|needed| needed == state.value)
+            {
+                let mut after = State {
+                    value: effect.value_after(),
+                    ..state.clone()
+                };
                 after.candidates.remove(position);
                 if visited.insert(after.clone()) {
                     pending.push(after);
@@ -90,8 +107,15 @@ pub fn check(calls: &[Call]) -> Result<(), Vec<Call>> {
         }
     }
     let recent = furthest.next.saturating_sub(furthest.candidates.len() + 8)..furthest.next;
-    let earlier = furthest.candidates.iter().copied().filter(|index| *index < recent.start);
-    Err(earlier.chain(recent.clone()).map(|index| calls[index]).collect())
+    let earlier = furthest
+        .candidates
+        .iter()
+        .copied()
+        .filter(|index| *index < recent.start);
+    Err(earlier
+        .chain(recent.clone())
+        .map(|index| calls[index])
+        .collect())
 }
 
 impl State {
@@ -99,7 +123,10 @@ impl State {
     /// `candidates` has ended.
     fn add_candidates(&mut self, calls: &[Call]) {
         while let Some(call) = calls.get(self.next) {
-            let mut ends = self.candidates.iter().filter_map(|index| calls[*index].end_us);
+            let mut ends = self
+                .candidates
+                .iter()
+                .filter_map(|index| calls[*index].end_us);
             if ends.any(|end_us| end_us < call.start_us) {
                 return;
             }
@@ -139,11 +166,33 @@ mod tests {
             ("a lost write", &[first, (Read(EMPTY), 3, 4)]),
             ("a stale read", &[first, (Write(2), 3, 4), (Read(1), 5, 6)]),
             ("a value that no call wrote", &[first, (Read(7), 3, 4)]),
-            ("a read of the future", &[(Read(1), 1, 2), (Write(1), 3, NEVER)]),
-            ("shown, then lost", &[first, (Write(2), 3, NEVER), (Read(2), 4, 5), (Read(1), 6, 7)]),
+            (
+                "a read of the future",
+                &[(Read(1), 1, 2), (Write(1), 3, NEVER)],
+            ),
+            (
+                "shown, then lost",
+                &[
+                    first,
+                    (Write(2), 3, NEVER),
+                    (Read(2), 4, 5),
+                    (Read(1), 6, 7),
+                ],
+            ),
             ("two winners", &[first, swaps[0], swaps[1]]),
-            ("a condition that was not met", &[first, (Write(4), 2, 2), (Read(4), 3, 3), (swaps[0].0, 4, 5)]),
-            ("applied twice", &[(Write(1), 1, NEVER), (Read(1), 2, 3), (Write(2), 4, 5), (Read(1), 6, 7)]),
+            (
+                "a condition that was not met",
+                &[first, (Write(4), 2, 2), (Read(4), 3, 3), (swaps[0].0, 4, 5)],
+            ),
+            (
+                "applied twice",
+                &[
+                    (Write(1), 1, NEVER),
+                    (Read(1), 2, 3),
+                    (Write(2), 4, 5),
+                    (Read(1), 6, 7),
+                ],
+            ),
         ];
         for (name, calls) in anomalies {
             assert!(check(&history(calls)).is_err(), "{name}");
@@ -154,15 +203,22 @@ mod tests {
     fn write_with_unknown_outcome_may_apply_late_or_never() {
         let unknown = [(Write(1), 1, NEVER), (Write(2), 2, 3), (Read(2), 4, 5)];
         for last in [Read(1), Read(2), Swap { old: 1, new: 3 }] {
-            assert_eq!(check(&history(&[&unknown[..], &[(last, 6, 7)]].concat())), Ok(()));
+            assert_eq!(
+                check(&history(&[&unknown[..], &[(last, 6, 7)]].concat())),
+                Ok(())
+            );
         }
     }
 
     /// Tries all orders of all calls that may have taken effect.
     fn is_linearizable_brute_force(calls: &[Call], value: u64) -> bool {
         let can_be_first = |index: usize| {
-            let Call { effect, start_us, .. } = calls[index];
-            calls.iter().all(|other| other.end_us.is_none_or(|end_us| end_us >= start_us))
+            let Call {
+                effect, start_us, ..
+            } = calls[index];
+            calls
+                .iter()
+                .all(|other| other.end_us.is_none_or(|end_us| end_us >= start_us))
                 && effect.value_before().is_none_or(|needed| needed == value)
                 && is_linearizable_brute_force(
                     &[&calls[..index], &calls[index + 1..]].concat(),
@@ -184,14 +240,29 @@ mod tests {
                 let effect = *random.choose(&[Read(old), Write(new), Swap { old, new }]);
                 let start_us = new + random.below(4);
                 let is_unknown = effect != Read(old) && random.one_in(3);
-                calls.push((effect, start_us, if is_unknown { NEVER } else { start_us + random.below(5) }));
+                calls.push((
+                    effect,
+                    start_us,
+                    if is_unknown {
+                        NEVER
+                    } else {
+                        start_us + random.below(5)
+                    },
+                ));
                 written.push(effect.value_after());
             }
             let calls = history(&calls);
             let is_accepted = check(&calls).is_ok();
-            assert_eq!(is_accepted, is_linearizable_brute_force(&calls, EMPTY), "{calls:#?}");
+            assert_eq!(
+                is_accepted,
+                is_linearizable_brute_force(&calls, EMPTY),
+                "{calls:#?}"
+            );
             accepted += u32::from(is_accepted);
         }
-        assert!((500..4500).contains(&accepted), "{accepted} histories are accepted");
+        assert!(
+            (500..4500).contains(&accepted),
+            "{accepted} histories are accepted"
+        );
     }
 }

@@ -30,11 +30,18 @@ pub struct Recorder<'a> {
 
 impl<'a> Registers<'a> {
     pub fn new(run: &'a Run) -> Self {
-        Registers { run, calls: Default::default() }
+        Registers {
+            run,
+            calls: Default::default(),
+        }
     }
 
     pub fn client(&self, name: &'static str, address: SocketAddr) -> Recorder<'_> {
-        Recorder { registers: self, name, client: client(address) }
+        Recorder {
+            registers: self,
+            name,
+            client: client(address),
+        }
     }
 
     /// Checks the history of each file, and returns how many calls of each kind were checked.
@@ -47,7 +54,11 @@ impl<'a> Registers<'a> {
             let calls = calls.lock();
             if let Err(calls) = history::check(&calls) {
                 let lines: Vec<String> = calls.iter().map(|call| format!("{call:?}")).collect();
-                return Err(format!("{} is not linearizable:\n{}", path(file), lines.join("\n")));
+                return Err(format!(
+                    "{} is not linearizable:\n{}",
+                    path(file),
+                    lines.join("\n")
+                ));
             }
             for call in calls.iter() {
                 counts[match call.effect {
@@ -59,16 +70,26 @@ impl<'a> Registers<'a> {
             }
         }
         let [reads, writes, swaps, unknown] = counts;
-        Ok(format!("{reads} reads, {writes} writes, {swaps} conditional writes, {unknown} unknown outcomes"))
+        Ok(format!(
+            "{reads} reads, {writes} writes, {swaps} conditional writes, {unknown} unknown outcomes"
+        ))
     }
 }
 
 impl Recorder<'_> {
     /// Makes random calls until the run is over.
     pub fn work(&mut self, mut random: Random) {
-        while self.registers.run.sleep_while_running(random.below(MAX_PAUSE_MS)) {
+        while self
+            .registers
+            .run
+            .sleep_while_running(random.below(MAX_PAUSE_MS))
+        {
             let file = random.below(FILES as u64) as usize;
-            let size = if random.one_in(20) { Size::Medium } else { Size::Small };
+            let size = if random.one_in(20) {
+                Size::Medium
+            } else {
+                Size::Small
+            };
             if random.one_in(4) {
                 self.write(file, size, None);
             } else if let Some((value, Some(etag))) = self.read(file, || ())
@@ -89,7 +110,9 @@ impl Recorder<'_> {
     /// Reads each file, retrying until the read succeeds.
     pub fn read_all(&mut self) {
         for file in 0..FILES {
-            eventually(&format!("a read through {}", self.name), || self.read(file, || ()));
+            eventually(&format!("a read through {}", self.name), || {
+                self.read(file, || ())
+            });
         }
     }
 
@@ -101,14 +124,26 @@ impl Recorder<'_> {
     }
 
     /// Returns the value of a file and its entity tag.
-    fn read(&mut self, file: usize, while_in_flight: impl FnOnce()) -> Option<(u64, Option<String>)> {
+    fn read(
+        &mut self,
+        file: usize,
+        while_in_flight: impl FnOnce(),
+    ) -> Option<(u64, Option<String>)> {
         let path = path(file);
         let start_us = self.now_us();
-        let response = non_transient(self.client.send_once("GET", &path, &[], b"", while_in_flight))?;
+        let response =
+            non_transient(
+                self.client
+                    .send_once("GET", &path, &[], b"", while_in_flight),
+            )?;
         let value = match response.status {
             200 => content_number(&response.body, &path),
             404 => EMPTY,
-            status => panic!("GET {path} through {}: {status} {}", self.name, response.text()),
+            status => panic!(
+                "GET {path} through {}: {status} {}",
+                self.name,
+                response.text()
+            ),
         };
         self.record(file, Effect::Read(value), start_us, true);
         Some((value, response.header("etag").map(str::to_owned)))
@@ -121,14 +156,24 @@ impl Recorder<'_> {
         let new = self.registers.run.new_content(size);
         let condition = old.map(|(_, etag)| ("If-Match", etag));
         let start_us = self.now_us();
-        let response =
-            non_transient(self.client.send_once("PUT", &path, condition.as_slice(), &content(new), || ()));
+        let response = non_transient(self.client.send_once(
+            "PUT",
+            &path,
+            condition.as_slice(),
+            &content(new),
+            || (),
+        ));
         match &response {
             // The write was rejected, so it is not recorded. If a client ever reads this value, the checker
             // finds no call that wrote it.
             Some(response) if response.status == 412 && old.is_some() => return false,
             Some(response) => {
-                assert!(response.is_success(), "PUT {path}: {} {}", response.status, response.text())
+                assert!(
+                    response.is_success(),
+                    "PUT {path}: {} {}",
+                    response.status,
+                    response.text()
+                )
             }
             None => (),
         }
@@ -138,8 +183,12 @@ impl Recorder<'_> {
     }
 
     fn record(&self, file: usize, effect: Effect, start_us: u64, is_outcome_known: bool) {
-        let call =
-            Call { client: self.name, effect, start_us, end_us: is_outcome_known.then(|| self.now_us()) };
+        let call = Call {
+            client: self.name,
+            effect,
+            start_us,
+            end_us: is_outcome_known.then(|| self.now_us()),
+        };
         self.registers.calls[file].lock().push(call);
     }
 
@@ -163,13 +212,17 @@ fn detects_an_unfenced_old_primary() {
     let mut old_primary = registers.client("former", first.address());
     old_primary.write_with_retry();
     signal(first.id(), libc::SIGSTOP);
-    let [from, to] = envs.each_ref().map(|env| env.data_dir().display().to_string());
+    let [from, to] = envs
+        .each_ref()
+        .map(|env| env.data_dir().display().to_string());
     crate::support::process::ok("cp", &["-a", &from, &to], 60);
     let second = envs[1].start();
     let mut successor = registers.client("successor", second.address());
     successor.read_all();
     successor.write_with_retry();
-    registers.check().expect("there has been only one primary at a time so far");
+    registers
+        .check()
+        .expect("there has been only one primary at a time so far");
 
     old_primary.probe(|| signal(first.id(), libc::SIGCONT));
     let report = registers.check().expect_err("two servers responded");

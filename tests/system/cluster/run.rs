@@ -41,7 +41,12 @@ pub struct Run {
 impl Run {
     pub fn new() -> Run {
         let next_content = AtomicU64::new(1);
-        Run { started: Instant::now(), next_content, is_over: Mutex::new(false), stopped: Condvar::new() }
+        Run {
+            started: Instant::now(),
+            next_content,
+            is_over: Mutex::new(false),
+            stopped: Condvar::new(),
+        }
     }
 
     pub fn elapsed(&self) -> Duration {
@@ -57,7 +62,11 @@ impl Run {
     /// is over.
     pub fn sleep_while_running(&self, pause_ms: u64) -> bool {
         let mut is_over = self.is_over.lock();
-        self.stopped.wait_while_for(&mut is_over, |is_over| !*is_over, Duration::from_millis(pause_ms));
+        self.stopped.wait_while_for(
+            &mut is_over,
+            |is_over| !*is_over,
+            Duration::from_millis(pause_ms),
+        );
         !*is_over
     }
 
@@ -82,7 +91,12 @@ pub fn content(number: u64) -> Vec<u8> {
 pub fn content_number(bytes: &[u8], path: &str) -> u64 {
     let number = bytes.first_chunk().map(|start| u64::from_le_bytes(*start));
     let intact = number.filter(|number| bytes == content(*number));
-    intact.unwrap_or_else(|| panic!("{path} has {} bytes that no client has written", bytes.len()))
+    intact.unwrap_or_else(|| {
+        panic!(
+            "{path} has {} bytes that no client has written",
+            bytes.len()
+        )
+    })
 }
 
 /// Returns a client that logs in as `admin`.
@@ -92,7 +106,9 @@ pub fn client(address: SocketAddr) -> Client {
 
 /// Returns the response, or `None` for a transient failure: a connection error, a 5xx or a 429.
 pub fn non_transient(response: std::io::Result<TestResponse>) -> Option<TestResponse> {
-    response.ok().filter(|response| response.status < 500 && response.status != 429)
+    response
+        .ok()
+        .filter(|response| response.status < 500 && response.status != 429)
 }
 
 /// Retries a request until it gets a definite response.
@@ -103,8 +119,12 @@ pub fn send_with_retry(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> TestResponse {
-    let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-    eventually(line, || non_transient(client.send(method, path, headers, body)))
+    let (method, path) = line
+        .split_once(' ')
+        .expect("the line has a method and a path");
+    eventually(line, || {
+        non_transient(client.send(method, path, headers, body))
+    })
 }
 
 /// Retries `attempt` until it returns `Some`. Panics after [`DEADLINE`].
@@ -116,7 +136,10 @@ pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(started.elapsed() < DEADLINE, "timed out after {DEADLINE:?}: {what}");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "timed out after {DEADLINE:?}: {what}"
+        );
         let _ = never.recv_timeout(POLL_INTERVAL);
     }
 }

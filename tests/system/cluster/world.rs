@@ -57,8 +57,10 @@ impl Cluster {
         let bucket = Bucket::start();
         let key = blake3::hash(&random.bytes(32)).to_string();
         let ports = [&primary, &standby].map(|database| database.address().port());
-        let database_url =
-            format!("postgres://larder@127.0.0.1:{},127.0.0.1:{}/postgres", ports[0], ports[1]);
+        let database_url = format!(
+            "postgres://larder@127.0.0.1:{},127.0.0.1:{}/postgres",
+            ports[0], ports[1]
+        );
         let machines = namespaces.map(|(name, namespace)| {
             for backend in [primary.address(), standby.address(), bucket.address()] {
                 Proxy::with_listener(namespace.listen(backend.port()), backend);
@@ -68,9 +70,19 @@ impl Cluster {
             let env = env
                 .with_args(&["--backup", &bucket.url(PREFIX), "--cluster", &database_url])
                 .with_args(&EAGER_BACKUP);
-            Machine { name, address, server: Some(env.spawn()), env }
+            Machine {
+                name,
+                address,
+                server: Some(env.spawn()),
+                env,
+            }
         });
-        Some(Cluster { machines, databases: [primary, standby], bucket, key })
+        Some(Cluster {
+            machines,
+            databases: [primary, standby],
+            bucket,
+            key,
+        })
     }
 
     /// Waits until a server reports that it is healthy, and returns its index. Panics if either server has
@@ -79,16 +91,27 @@ impl Cluster {
     pub fn wait_for_primary(&self) -> usize {
         eventually("a primary", || {
             for machine in &self.machines {
-                assert!(machine.server.as_ref().is_some_and(Server::is_alive), "{} has exited", machine.name);
+                assert!(
+                    machine.server.as_ref().is_some_and(Server::is_alive),
+                    "{} has exited",
+                    machine.name
+                );
             }
-            self.machines.iter().position(|machine| is_healthy(machine.address))
+            self.machines
+                .iter()
+                .position(|machine| is_healthy(machine.address))
         })
     }
 
     /// Returns a test environment for a server that has only the bucket and the key. It is a view, because a
     /// restore must not take over the backup of a cluster.
     pub fn empty_machine(&self) -> TestEnv {
-        env_with_key(&self.key).with_args(&["--restore-from", &self.bucket.url(PREFIX), "--at", "0s"])
+        env_with_key(&self.key).with_args(&[
+            "--restore-from",
+            &self.bucket.url(PREFIX),
+            "--at",
+            "0s",
+        ])
     }
 }
 
@@ -102,7 +125,9 @@ impl Machine {
     pub fn block_ports(&self, ports: &[u16]) {
         let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         let ports = ports.join(", ");
-        self.filter(&format!("tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop;"));
+        self.filter(&format!(
+            "tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop;"
+        ));
     }
 
     /// Drops all packets.
@@ -143,7 +168,10 @@ pub fn balance(run: &Run, balancer: &Proxy, servers: [SocketAddr; 2]) {
 }
 
 fn is_healthy(server: SocketAddr) -> bool {
-    let response = Client::anonymous(server).with_timeout(HEALTH_TIMEOUT).send("GET", "/healthz", &[], b"");
+    let response =
+        Client::anonymous(server)
+            .with_timeout(HEALTH_TIMEOUT)
+            .send("GET", "/healthz", &[], b"");
     response.is_ok_and(|response| response.status == 200)
 }
 
@@ -154,5 +182,7 @@ fn env_with_key(key: &str) -> TestEnv {
     fs::write(&file, key).expect("the key is written");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("the mode is changed");
     let env = env.with_args(&["--backup-key", text(&file)]);
-    Bucket::ENV.iter().fold(env, |env, (name, value)| env.with_env_var(name, value))
+    Bucket::ENV
+        .iter()
+        .fold(env, |env, (name, value)| env.with_env_var(name, value))
 }

@@ -20,7 +20,9 @@ const MIB_BYTES: u64 = 1 << 20;
 #[track_caller]
 fn limit(world: &RemoteWorld, arguments: &[&str]) -> Value {
     let mount = world.device.mount_point().display().to_string();
-    world.device.json(&[&["limit", &mount], arguments].concat(), 60)
+    world
+        .device
+        .json(&[&["limit", &mount], arguments].concat(), 60)
 }
 
 /// Runs `larder COMMAND PATH …`.
@@ -28,7 +30,9 @@ fn limit(world: &RemoteWorld, arguments: &[&str]) -> Value {
 fn run_json(world: &RemoteWorld, command: &str, name: &str, arguments: &[&str]) -> Value {
     let path = world.file(name).display().to_string();
     let command: Vec<&str> = command.split(' ').collect();
-    world.device.json(&[&command[..], &[path.as_str()], arguments].concat(), 60)
+    world
+        .device
+        .json(&[&command[..], &[path.as_str()], arguments].concat(), 60)
 }
 
 /// Uploads files with new content, and returns their names.
@@ -36,8 +40,12 @@ fn new_files(world: &RemoteWorld, round: &Cell<u32>, count: usize, bytes: u64) -
     round.set(round.get() + 1);
     let name = |i| format!("{}-{i}", round.get());
     let names: Vec<String> = (0..count).map(name).collect();
-    names.iter().for_each(|name| world.put(name, &world.random_bytes(bytes)));
-    assert!(eventually(|| names.iter().all(|name| fs::metadata(world.file(name)).is_ok())));
+    names
+        .iter()
+        .for_each(|name| world.put(name, &world.random_bytes(bytes)));
+    assert!(eventually(|| names
+        .iter()
+        .all(|name| fs::metadata(world.file(name)).is_ok())));
     names
 }
 
@@ -50,14 +58,22 @@ fn read_concurrently(world: &RemoteWorld, names: &[String]) -> Vec<Transfer> {
             barrier.wait();
             Transfer::measure(|| fs::read(file).expect("the file is read").len())
         };
-        let threads: Vec<_> = files.iter().map(|file| scope.spawn(move || read(file))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
+        let threads: Vec<_> = files
+            .iter()
+            .map(|file| scope.spawn(move || read(file)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("no panic"))
+            .collect()
     })
 }
 
 #[test]
 fn readers_share_the_device_limit() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let device = world.mount();
     let round = Cell::new(0);
     limit(&world, &["--down", "5MiB/s"]);
@@ -67,24 +83,36 @@ fn readers_share_the_device_limit() {
     });
     // A limit set on the server applies regardless of the device's own limits.
     limit(&world, &["--down", "off"]);
-    let id =
-        world.server_env.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
-    world.server_env.run(&["limit", "--device", &id, "--down", "4MiB/s"], 60).ok();
+    let id = world.server_env.json(&["access", "list"], 30)[0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
+    world
+        .server_env
+        .run(&["limit", "--device", &id, "--down", "4MiB/s"], 60)
+        .ok();
     // The transfer is long enough that the initial burst of 0.1 s is negligible.
     assert_rate_limited(4.0 * MIB, || {
         read_concurrently(&world, &new_files(&world, &round, 1, 24 * MIB_BYTES))
     });
-    world.server_env.run(&["limit", "--device", &id, "--down", "off"], 60).ok();
+    world
+        .server_env
+        .run(&["limit", "--device", &id, "--down", "off"], 60)
+        .ok();
     // The rate must be clearly above the previous limit. A busy machine may need several attempts.
-    let is_unlimited =
-        || read_concurrently(&world, &new_files(&world, &round, 1, 12 * MIB_BYTES))[0].rate() > 6.0 * MIB;
+    let is_unlimited = || {
+        read_concurrently(&world, &new_files(&world, &round, 1, 12 * MIB_BYTES))[0].rate()
+            > 6.0 * MIB
+    };
     assert!(eventually(is_unlimited), "the limit still applies");
     world.shut_down(device);
 }
 
 #[test]
 fn device_uploads_respect_the_limit() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let device = world.mount();
     let round = Cell::new(0);
     limit(&world, &["--up", "3MiB/s"]);
@@ -92,7 +120,8 @@ fn device_uploads_respect_the_limit() {
         round.set(round.get() + 1);
         let bytes = world.random_bytes(12 * MIB_BYTES);
         vec![Transfer::measure(|| {
-            fs::write(world.file(&format!("new-{}", round.get())), &bytes).expect("the file is written");
+            fs::write(world.file(&format!("new-{}", round.get())), &bytes)
+                .expect("the file is written");
             run_json(&world, "push", "", &["--wait"]);
             bytes.len()
         })]
@@ -102,7 +131,9 @@ fn device_uploads_respect_the_limit() {
 
 #[test]
 fn fetch_has_its_own_limit_and_reads_take_priority() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let big = world.random_bytes(24 * MIB_BYTES);
     let other = world.random_bytes(16 * MIB_BYTES);
     world.put("big", &big);
@@ -110,7 +141,12 @@ fn fetch_has_its_own_limit_and_reads_take_priority() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big", "other"]);
     let state = || run_json(&world, "status", "big", &[])["fetches"][0].clone();
-    let done_mib = || state()["done_bytes"].as_f64().expect("the value is a number") / MIB;
+    let done_mib = || {
+        state()["done_bytes"]
+            .as_f64()
+            .expect("the value is a number")
+            / MIB
+    };
     run_json(&world, "fetch", "big", &["--limit", "1MiB/s"]);
     assert_eq!(state()["limit_bytes_per_s"], MIB_BYTES);
     assert!(eventually(|| done_mib() > 0.0));
@@ -118,7 +154,11 @@ fn fetch_has_its_own_limit_and_reads_take_priority() {
     let before = done_mib();
     assert!(world.read("other").expect("the file is read") == other);
     // At the fetch's rate limit, this read would take 16 s.
-    assert_within(requested_at.elapsed(), Duration::from_secs(8), "a read during a slow fetch");
+    assert_within(
+        requested_at.elapsed(),
+        Duration::from_secs(8),
+        "a read during a slow fetch",
+    );
     assert!(eventually(|| done_mib() - before > 6.0), "{}", state());
     // A chunk counts only once it is complete, so some of these chunks may have started earlier.
     let transferred = done_mib() - before;
@@ -131,14 +171,20 @@ fn fetch_has_its_own_limit_and_reads_take_priority() {
     let started = Instant::now();
     run_json(&world, "fetch", "big", &[]);
     assert!(eventually(|| state()["state"] == "done"), "{}", state());
-    assert_within(started.elapsed(), Duration::from_secs(8), "the rest of the fetch, some 17 MiB");
+    assert_within(
+        started.elapsed(),
+        Duration::from_secs(8),
+        "the rest of the fetch, some 17 MiB",
+    );
     assert!(world.read("big").expect("the file is read") == big);
     world.shut_down(device);
 }
 
 #[test]
 fn a_new_limit_applies_within_a_tenth_of_a_second() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let device = world.mount();
     let round = Cell::new(0);
     let mut delays = Vec::new();
@@ -148,39 +194,65 @@ fn a_new_limit_applies_within_a_tenth_of_a_second() {
         let big = &new_files(&world, &round, 1, 32 * MIB_BYTES)[0];
         run_json(&world, "fetch", big, &[]);
         let bytes_at_start = world.proxy.bytes_to_devices();
-        assert!(eventually(|| world.proxy.bytes_to_devices() > bytes_at_start));
+        assert!(eventually(
+            || world.proxy.bytes_to_devices() > bytes_at_start
+        ));
         // Measure before the command, because much of the file may arrive before the command exits.
         let before = world.proxy.bytes_to_devices();
         limit(&world, &["--down", "off"]);
         // A busy machine slows down all traffic, so compare the first 4 MiB with the next 4 MiB.
         let [first, next] = [4, 8].map(|mib| {
             let started = Instant::now();
-            assert!(eventually(|| world.proxy.bytes_to_devices() - before > mib * MIB_BYTES));
+            assert!(eventually(
+                || world.proxy.bytes_to_devices() - before > mib * MIB_BYTES
+            ));
             started.elapsed()
         });
         delays.push(first.saturating_sub(3 * next));
         // Canceling may fail, because all of the file may have arrived by now.
-        let cancelled = world.device.run(&["admin", "cancel", &world.file(big).display().to_string()], 60);
-        let is_stopped = cancelled.code() == 0 || cancelled.stderr.contains("nothing is being fetched");
+        let cancelled = world.device.run(
+            &["admin", "cancel", &world.file(big).display().to_string()],
+            60,
+        );
+        let is_stopped =
+            cancelled.code() == 0 || cancelled.stderr.contains("nothing is being fetched");
         assert!(is_stopped, "{cancelled}");
     }
     let fastest = delays.into_iter().min().expect("there are measurements");
     assert_within(fastest, Duration::from_millis(100), "lifting a limit");
     assert_eq!(limit(&world, &[])["down"], "off");
-    let rejected =
-        world.device.run(&["limit", &world.device.mount_point().display().to_string(), "--up", "2 MiBs"], 30);
+    let rejected = world.device.run(
+        &[
+            "limit",
+            &world.device.mount_point().display().to_string(),
+            "--up",
+            "2 MiBs",
+        ],
+        30,
+    );
     assert_eq!(rejected.code(), 2, "{rejected}");
     assert!(rejected.stderr.contains("at character 3"), "{rejected}");
     // Time windows and timetables in rclone's syntax survive a restart.
-    limit(&world, &["--down", "2MiB/s", "--window", "mon-fri 08:00-18:00"]);
+    limit(
+        &world,
+        &["--down", "2MiB/s", "--window", "mon-fri 08:00-18:00"],
+    );
     let up = "08:00,512k 19:00,10M:1M 23:00,off";
     let set = limit(&world, &["--up", up]);
-    assert_eq!((&set["down"], &set["up"]), (&"2MiB/s mon-fri 08:00-18:00".into(), &up.into()), "{set}");
+    assert_eq!(
+        (&set["down"], &set["up"]),
+        (&"2MiB/s mon-fri 08:00-18:00".into(), &up.into()),
+        "{set}"
+    );
     device.stop();
     let device = world.mount();
     // Compare only the settings, because the effective rate depends on the time of day.
     let kept = limit(&world, &[]);
-    assert_eq!((&kept["down"], &kept["up"]), (&set["down"], &set["up"]), "{kept}");
+    assert_eq!(
+        (&kept["down"], &kept["up"]),
+        (&set["down"], &set["up"]),
+        "{kept}"
+    );
     world.shut_down(device);
 }
 
@@ -208,7 +280,9 @@ fn time_to_fail_waiting_read(world: &RemoteWorld) -> Duration {
 
 #[test]
 fn an_offline_device_sends_no_request() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let cached = world.random_bytes(3 * MIB_BYTES);
     let uncached = world.random_bytes(30 * MIB_BYTES);
     world.put("here", &cached);
@@ -219,24 +293,49 @@ fn an_offline_device_sends_no_request() {
         time_to_fail_waiting_read(&world)
     });
     let requests = world.proxy.requests();
-    assert_fastest_within(Duration::from_millis(500), "a read without the server", || {
-        let started = Instant::now();
-        assert_eq!(errno(world.read("elsewhere")), Some(Errno::TIMEDOUT.raw_os_error()));
-        started.elapsed()
-    });
+    assert_fastest_within(
+        Duration::from_millis(500),
+        "a read without the server",
+        || {
+            let started = Instant::now();
+            assert_eq!(
+                errno(world.read("elsewhere")),
+                Some(Errno::TIMEDOUT.raw_os_error())
+            );
+            started.elapsed()
+        },
+    );
     run_json(&world, "fetch", "elsewhere", &[]);
     fs::write(world.file("written"), b"later").expect("the file is written");
     assert!(world.read("here").expect("the file is read") == cached);
-    let rejected = world
-        .device
-        .run(&["push", &world.file("written").display().to_string(), "--wait", "--timeout", "1"], 30);
-    assert!(rejected.stderr.contains("larder limit --online"), "{rejected}");
+    let rejected = world.device.run(
+        &[
+            "push",
+            &world.file("written").display().to_string(),
+            "--wait",
+            "--timeout",
+            "1",
+        ],
+        30,
+    );
+    assert!(
+        rejected.stderr.contains("larder limit --online"),
+        "{rejected}"
+    );
     device.stop();
     let device = world.mount();
-    assert_eq!(limit(&world, &[])["link"], "offline", "offline mode survives a restart");
+    assert_eq!(
+        limit(&world, &[])["link"],
+        "offline",
+        "offline mode survives a restart"
+    );
     assert_eq!(world.read("written").expect("the file is read"), b"later");
     assert!(errno(world.read("elsewhere")).is_some());
-    assert_eq!(world.proxy.requests(), requests, "a request was sent while offline");
+    assert_eq!(
+        world.proxy.requests(),
+        requests,
+        "a request was sent while offline"
+    );
     // Without a path, the command applies to all mounts of the device.
     world.device.run(&["limit", "--online"], 30).ok();
     assert!(eventually(|| world
@@ -250,7 +349,9 @@ fn an_offline_device_sends_no_request() {
 
 #[test]
 fn a_metered_device_fetches_only_what_is_read() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else {
+        return;
+    };
     let big = world.random_bytes(30 * MIB_BYTES);
     let read = world.random_bytes(2 * MIB_BYTES);
     world.put("big", &big);
@@ -263,19 +364,28 @@ fn a_metered_device_fetches_only_what_is_read() {
     fs::write(world.file("written"), vec![7; 1 << 20]).expect("the file is written");
     assert!(world.read("read").expect("the file is read") == read);
     world.put("news", b"arrive");
-    assert!(eventually(|| world.read("news").is_ok_and(|bytes| bytes == b"arrive")));
+    assert!(eventually(|| world
+        .read("news")
+        .is_ok_and(|bytes| bytes == b"arrive")));
     let push_status = || run_json(&world, "push", "", &[]);
     assert!(
-        eventually(|| push_status()["error"].as_str().is_some_and(|reason| reason.contains("metered"))),
+        eventually(|| push_status()["error"]
+            .as_str()
+            .is_some_and(|reason| reason.contains("metered"))),
         "{}",
         push_status()
     );
     let transferred = world.proxy.bytes_to_devices() - before;
     assert!(transferred < 4 * MIB_BYTES, "{transferred} bytes");
-    assert_eq!(run_json(&world, "status", "big", &[])["fetches"][0]["state"], "paused");
+    assert_eq!(
+        run_json(&world, "status", "big", &[])["fetches"][0]["state"],
+        "paused"
+    );
     limit(&world, &["--online"]);
     run_json(&world, "push", "", &["--wait"]);
-    assert!(eventually(|| run_json(&world, "status", "big", &[])["fetches"][0]["state"] == "done"));
+    assert!(eventually(
+        || run_json(&world, "status", "big", &[])["fetches"][0]["state"] == "done"
+    ));
     assert!(world.read("big").expect("the file is read") == big);
     world.shut_down(device);
 }

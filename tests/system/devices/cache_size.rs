@@ -27,7 +27,10 @@ const ARGUMENTS: [&str; 4] = ["--cache-size", "64MiB", "--cache-mib", "8"];
 
 /// Returns the disk space that a folder takes, in bytes.
 fn disk_usage(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().map_while(Result::ok);
+    let entries = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .map_while(Result::ok);
     let entry_usage = |path: &Path| match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => disk_usage(path),
         // A file that is deleted during the count takes no space.
@@ -41,19 +44,28 @@ fn log_is_within_limit(world: &RemoteWorld) -> bool {
 }
 
 fn state(world: &RemoteWorld, name: &str) -> String {
-    let status = world.device.json(&["status", &world.file(name).display().to_string()], 30);
-    status["state"].as_str().expect("the status has a state").to_owned()
+    let status = world
+        .device
+        .json(&["status", &world.file(name).display().to_string()], 30);
+    status["state"]
+        .as_str()
+        .expect("the status has a state")
+        .to_owned()
 }
 
 /// Uploads files of 20 MiB to the server.
 fn put_files(world: &RemoteWorld, count: u64) -> Vec<(String, Vec<u8>)> {
     let files = (0..count).map(|i| (format!("{i:02}"), world.random_bytes(20 * MIB)));
-    files.inspect(|(name, body)| world.put(name, body)).collect()
+    files
+        .inspect(|(name, body)| world.put(name, body))
+        .collect()
 }
 
 #[test]
 fn only_the_least_recently_used_files_are_evicted() {
-    let Some(world) = RemoteWorld::with_mount_args(&ARGUMENTS) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&ARGUMENTS) else {
+        return;
+    };
     let files = put_files(&world, 15);
     let device = world.mount();
     let is_within_limit =
@@ -65,7 +77,8 @@ fn only_the_least_recently_used_files_are_evicted() {
         let file = File::open(world.file(name)).expect("the file opens");
         let mut buffer = vec![0; 2 * MIB as usize];
         for (i, expected) in body.chunks(buffer.len()).enumerate() {
-            file.read_exact_at(&mut buffer, i as u64 * 2 * MIB).expect("the data is read");
+            file.read_exact_at(&mut buffer, i as u64 * 2 * MIB)
+                .expect("the data is read");
             assert!(buffer == expected, "{name}");
             peak = peak.max(disk_usage(&world.device.data_dir()));
             peak_log = peak_log.max(disk_usage(&world.device.data_dir().join("segments")));
@@ -75,17 +88,24 @@ fn only_the_least_recently_used_files_are_evicted() {
     }
     println!("at most {peak} bytes, {peak_log} of them in the log");
     let slack = if was_busy { BUSY_SLACK } else { SLACK };
-    assert!(is_within_limit(peak, peak_log, slack), "{peak} bytes, {peak_log} of them in the log");
+    assert!(
+        is_within_limit(peak, peak_log, slack),
+        "{peak} bytes, {peak_log} of them in the log"
+    );
     assert!(eventually(|| log_is_within_limit(&world)));
     for (name, expected) in [("00", "Online-only"), ("14", "Available on this device")] {
         assert_eq!(state(&world, name), expected, "{name}");
     }
     let before = world.proxy.bytes_to_devices();
     let last = File::open(world.file("14")).expect("the file opens");
-    rustix::fs::fadvise(&last, 0, None, rustix::fs::Advice::DontNeed).expect("the hint was accepted");
+    rustix::fs::fadvise(&last, 0, None, rustix::fs::Advice::DontNeed)
+        .expect("the hint was accepted");
     assert!(world.read("14").expect("the file is read") == files[14].1);
     let refetched = world.proxy.bytes_to_devices() - before;
-    assert!(refetched < MIB / 16, "{refetched} bytes fetched for cached files");
+    assert!(
+        refetched < MIB / 16,
+        "{refetched} bytes fetched for cached files"
+    );
     assert!(
         world.read("00").expect("the file is read") == files[0].1,
         "the evicted file is not fetched again"
@@ -95,7 +115,9 @@ fn only_the_least_recently_used_files_are_evicted() {
 
 #[test]
 fn unsent_changes_are_never_evicted() {
-    let Some(world) = RemoteWorld::with_mount_args(&[&ARGUMENTS[..], &SHORT_READ_DEADLINE].concat()) else {
+    let Some(world) =
+        RemoteWorld::with_mount_args(&[&ARGUMENTS[..], &SHORT_READ_DEADLINE].concat())
+    else {
         return;
     };
     let files = put_files(&world, 3);
@@ -105,11 +127,16 @@ fn unsent_changes_are_never_evicted() {
         assert!(world.read_with_retry(name) == *body);
     }
     world.proxy.redirect(None);
-    let written: Vec<_> = (0..5).map(|i| (format!("new {i}"), world.random_bytes(20 * MIB))).collect();
+    let written: Vec<_> = (0..5)
+        .map(|i| (format!("new {i}"), world.random_bytes(20 * MIB)))
+        .collect();
     for (name, body) in &written {
         fs::write(world.file(name), body).expect("the file is written");
     }
-    assert!(eventually(|| state(&world, "00") == "Online-only"), "the file was not evicted");
+    assert!(
+        eventually(|| state(&world, "00") == "Online-only"),
+        "the file was not evicted"
+    );
     let _ = world.read("02");
     for (name, _) in &written {
         assert_eq!(state(&world, name), "Available on this device", "{name}");
@@ -121,33 +148,54 @@ fn unsent_changes_are_never_evicted() {
         let path = format!("/dav/home/{}", name.replace(' ', "%20"));
         assert!(client.ok("GET", &path, &[], b"").body == *body, "{name}");
     }
-    assert!(eventually(|| log_is_within_limit(&world)), "sent changes are not evicted");
+    assert!(
+        eventually(|| log_is_within_limit(&world)),
+        "sent changes are not evicted"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn an_open_file_stays_readable_during_eviction() {
-    let Some(world) = RemoteWorld::with_mount_args(&ARGUMENTS) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&ARGUMENTS) else {
+        return;
+    };
     let big = world.random_bytes(100 * MIB);
     world.put("big", &big);
     let files = put_files(&world, 5);
     let device = world.mount();
     let open_file = File::open(world.file("big")).expect("the file opens");
-    let others: Vec<_> = files.iter().map(|(name, body)| (world.file(name), body)).collect();
+    let others: Vec<_> = files
+        .iter()
+        .map(|(name, body)| (world.file(name), body))
+        .collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for (file, body) in others.iter().chain(&others) {
-                assert!(fs::read(file).expect("the file is read") == **body, "{}", file.display());
+                assert!(
+                    fs::read(file).expect("the file is read") == **body,
+                    "{}",
+                    file.display()
+                );
             }
         });
         // Alternate between both ends of the file, so that evicted data is needed again.
         let mut buffer = vec![0; MIB as usize];
         for step in 0..200 {
-            let offset = if step % 2 == 0 { step / 2 } else { 99 - step / 2 } * MIB;
+            let offset = if step % 2 == 0 {
+                step / 2
+            } else {
+                99 - step / 2
+            } * MIB;
             rustix::fs::fadvise(&open_file, 0, None, rustix::fs::Advice::DontNeed)
                 .expect("the hint was accepted");
-            open_file.read_exact_at(&mut buffer, offset).expect("the data is read");
-            assert!(buffer == big[offset as usize..(offset + MIB) as usize], "{offset}");
+            open_file
+                .read_exact_at(&mut buffer, offset)
+                .expect("the data is read");
+            assert!(
+                buffer == big[offset as usize..(offset + MIB) as usize],
+                "{offset}"
+            );
         }
     });
     assert!(eventually(|| log_is_within_limit(&world)));

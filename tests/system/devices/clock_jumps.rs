@@ -18,7 +18,10 @@ const JUMPS_S: [i64; 5] = [-DAY_S, 400 * DAY_S, -3 * 365 * DAY_S, 10 * 365 * DAY
 fn mtime_offset_s(world: &RemoteWorld, name: &str) -> i64 {
     use std::os::unix::fs::MetadataExt;
     let now = fs::metadata("/proc/self").expect("the file exists").mtime();
-    fs::metadata(world.file(name)).expect("the file exists").mtime() - now
+    fs::metadata(world.file(name))
+        .expect("the file exists")
+        .mtime()
+        - now
 }
 
 #[test]
@@ -26,8 +29,11 @@ fn clock_jumps_do_not_delay_fetches_or_pushes() {
     if let Some(reason) = missing_requirement(true, &["cc"]) {
         return skip(&reason);
     }
-    let Some(mut world) = RemoteWorld::new() else { return };
-    let (clock, device) = MachineClock::install(std::mem::replace(&mut world.device, TestEnv::new()));
+    let Some(mut world) = RemoteWorld::new() else {
+        return;
+    };
+    let (clock, device) =
+        MachineClock::install(std::mem::replace(&mut world.device, TestEnv::new()));
     world.device = device;
     let device = world.mount();
     let mut written = Vec::new();
@@ -40,7 +46,9 @@ fn clock_jumps_do_not_delay_fetches_or_pushes() {
             eventually(|| names(&world.device.mount_point()).contains(&name)),
             "{name} did not appear before the jump by {jump} s"
         );
-        world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + 4 * MIB));
+        world
+            .proxy
+            .pause_at(Some(world.proxy.bytes_to_devices() + 4 * MIB));
         let path = world.file(&name).display().to_string();
         world.device.run(&["fetch", &path], 30).ok();
         assert!(eventually(|| world.proxy.is_paused()));
@@ -50,19 +58,36 @@ fn clock_jumps_do_not_delay_fetches_or_pushes() {
         world.proxy.pause_at(None);
         let state = || world.device.json(&["status", &path], 30)["fetches"][0]["state"].clone();
         assert!(eventually(|| state() == "done"), "{jump} s: {}", state());
-        assert!(world.read(&name).expect("the file is read") == big, "{name}");
+        assert!(
+            world.read(&name).expect("the file is read") == big,
+            "{name}"
+        );
         fs::write(world.file("now"), format!("{jump}")).expect("the file is written");
         let drift = mtime_offset_s(&world, "now") - jump;
-        assert!(drift.abs() < 600, "the device's clock did not jump by {jump} s: off by {drift} s");
-        world.device.run(&["push", &path, "--wait", "--timeout", "60"], 90).ok();
+        assert!(
+            drift.abs() < 600,
+            "the device's clock did not jump by {jump} s: off by {drift} s"
+        );
+        world
+            .device
+            .run(&["push", &path, "--wait", "--timeout", "60"], 90)
+            .ok();
         written.push((local_name, local_content));
         for (name, body) in &written {
-            let sent = world.server().client().ok("GET", &format!("/dav/home/{name}"), &[], b"").body;
+            let sent = world
+                .server()
+                .client()
+                .ok("GET", &format!("/dav/home/{name}"), &[], b"")
+                .body;
             assert!(sent == *body, "{name} after {jump} s");
         }
         // Changes by others still arrive at once.
         world.put("theirs", format!("{jump}").as_bytes());
-        let is_received = || world.read("theirs").is_ok_and(|body| body == format!("{jump}").as_bytes());
+        let is_received = || {
+            world
+                .read("theirs")
+                .is_ok_and(|body| body == format!("{jump}").as_bytes())
+        };
         assert!(eventually(is_received), "after {jump} s");
     }
     world.shut_down(device);
@@ -140,7 +165,9 @@ fn clock_jumps_do_not_purge_history() {
     server.client().ok("PUT", "/dav/home/new", &[], b"x");
     assert!(warned(&env));
     assert!(
-        env.json(&["admin", "gc"], 60)["clock_ahead_s"].as_i64().is_some_and(|ahead| ahead > 399 * DAY_S)
+        env.json(&["admin", "gc"], 60)["clock_ahead_s"]
+            .as_i64()
+            .is_some_and(|ahead| ahead > 399 * DAY_S)
     );
     assert_eq!(history_counts(&env), (2, 2));
     assert!(server.stop().success());

@@ -8,7 +8,9 @@ use std::path::PathBuf;
 
 /// Returns a log in which every line mentions `sensor`.
 fn log(sensor: &str, lines: usize) -> Vec<u8> {
-    let line = |number| format!("{number} the sensor in the {sensor} reports nothing unusual\n").into_bytes();
+    let line = |number| {
+        format!("{number} the sensor in the {sensor} reports nothing unusual\n").into_bytes()
+    };
     (0..lines).flat_map(line).collect()
 }
 
@@ -28,16 +30,24 @@ fn assert_traffic_below(world: &World, max_bytes: usize, transfer: impl FnOnce()
     let before = total();
     transfer();
     let bytes = total() - before;
-    assert!(bytes < max_bytes as u64, "{bytes} bytes, expected less than {max_bytes}");
+    assert!(
+        bytes < max_bytes as u64,
+        "{bytes} bytes, expected less than {max_bytes}"
+    );
 }
 
 #[test]
 fn mounts_compress_in_both_directions() {
     let Some(world) = World::new() else { return };
     let [down, up] = ["cellar", "attic"].map(|sensor| log(sensor, 60_000));
-    world.server().client().ok("PUT", "/dav/home/down", &[], &down);
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/down", &[], &down);
     let device = world.device();
-    assert_traffic_below(&world, down.len() / 20, || assert!(device.read("down") == down));
+    assert_traffic_below(&world, down.len() / 20, || {
+        assert!(device.read("down") == down)
+    });
     assert_traffic_below(&world, up.len() / 20, || {
         device.write("up", &up);
         device.push();
@@ -57,7 +67,8 @@ fn folder_sync_compresses_small_files_in_both_directions() {
     for (env, folder) in &devices {
         // The files have 380 kB. Most of the remaining traffic is their metadata.
         assert_traffic_below(&world, 190_000, || {
-            env.run(&["sync", &folder.display().to_string(), "home/logs"], 60).ok();
+            env.run(&["sync", &folder.display().to_string(), "home/logs"], 60)
+                .ok();
         });
     }
     for name in &names {
@@ -74,8 +85,15 @@ fn host_devices_compress_published_files() {
     assert_traffic_below(&world, content.len() / 20, || {
         let _process = publish(&host, &folder);
         // A new file is published only once it has stopped changing.
-        let head = || world.server().client().send("HEAD", "/dav/home/shared/log", &[], b"");
-        assert!(eventually(|| head().is_ok_and(|response| response.is_success())));
+        let head = || {
+            world
+                .server()
+                .client()
+                .send("HEAD", "/dav/home/shared/log", &[], b"")
+        };
+        assert!(eventually(
+            || head().is_ok_and(|response| response.is_success())
+        ));
         assert!(world.get("shared/log") == content);
     });
 }

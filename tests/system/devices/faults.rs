@@ -46,31 +46,46 @@ fn fake_server(respond: fn(&mut dyn Write) -> std::io::Result<()>) -> (SocketAdd
 }
 
 fn status(world: &RemoteWorld, name: &str) -> Value {
-    world.device.json(&["status", &world.file(name).display().to_string()], 30)
+    world
+        .device
+        .json(&["status", &world.file(name).display().to_string()], 30)
 }
 
 #[track_caller]
 fn assert_read_times_out(world: &RemoteWorld, name: &str) {
     let started = Instant::now();
-    assert_eq!(errno(world.read(name)), Some(Errno::TIMEDOUT.raw_os_error()));
+    assert_eq!(
+        errno(world.read(name)),
+        Some(Errno::TIMEDOUT.raw_os_error())
+    );
     assert_within(started.elapsed(), Duration::from_secs(15), "a read");
 }
 
 #[test]
 fn device_respects_retry_after() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        return;
+    };
     let big = world.random_bytes(8 * MIB);
     world.put("big", &big);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big"]);
     let (busy, requests) = fake_server(|peer| {
         let body = r#"{"kind":"unavailable","detail":"too many requests"}"#;
-        let head = "HTTP/1.1 429 Slower\r\nRetry-After: 2\r\nContent-Type: application/problem+json";
-        write!(peer, "{head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
+        let head =
+            "HTTP/1.1 429 Slower\r\nRetry-After: 2\r\nContent-Type: application/problem+json";
+        write!(
+            peer,
+            "{head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+            body.len()
+        )
     });
     let busy_since = Instant::now();
     world.proxy.redirect(Some(busy));
-    world.device.run(&["fetch", &world.file("big").display().to_string()], 30).ok();
+    world
+        .device
+        .run(&["fetch", &world.file("big").display().to_string()], 30)
+        .ok();
     assert_read_times_out(&world, "big");
     // Reads, fetches and the change feed each retry after two seconds.
     let requests = requests.load(Ordering::Relaxed);
@@ -80,84 +95,138 @@ fn device_respects_retry_after() {
         "{requests} requests, but at most {max_requests} are allowed"
     );
     world.proxy.redirect(Some(world.server().address()));
-    assert!(eventually(|| status(&world, "big")["fetches"][0]["state"] == "done"));
+    assert!(eventually(
+        || status(&world, "big")["fetches"][0]["state"] == "done"
+    ));
     assert!(world.read("big").expect("the file is read") == big);
     world.shut_down(device);
 }
 
 #[test]
 fn device_works_while_its_user_is_rate_limited() {
-    let Some(world) = RemoteWorld::with_server_args(&["--requests-per-user", "100"]) else { return };
-    let files: Vec<_> = (0..60).map(|n| (format!("{n}"), world.random_bytes(5000))).collect();
-    files.iter().for_each(|(name, content)| world.put(name, content));
-    let delayed = || world.server().client().metric("larder_requests_delayed_total");
+    let Some(world) = RemoteWorld::with_server_args(&["--requests-per-user", "100"]) else {
+        return;
+    };
+    let files: Vec<_> = (0..60)
+        .map(|n| (format!("{n}"), world.random_bytes(5000)))
+        .collect();
+    files
+        .iter()
+        .for_each(|(name, content)| world.put(name, content));
+    let delayed = || {
+        world
+            .server()
+            .client()
+            .metric("larder_requests_delayed_total")
+    };
     // Use up the burst of 1,000 requests. Then keep exceeding the rate limit until the server stops.
     for _ in 0..SCRIPTS {
         let mut script = world.server().client();
         let mut send = move || script.send("PROPFIND", "/dav/home/", &[("Depth", "0")], b"");
-        (0..1000 / SCRIPTS).for_each(|_| assert!(send().expect("the server responds").is_success()));
+        (0..1000 / SCRIPTS)
+            .for_each(|_| assert!(send().expect("the server responds").is_success()));
         std::thread::spawn(move || while send().is_ok() {});
     }
-    assert!(eventually(|| delayed() > 0), "the user does not reach the limit");
+    assert!(
+        eventually(|| delayed() > 0),
+        "the user does not reach the limit"
+    );
     let device = world.mount();
     let before = delayed();
     assert_eq!(names(&world.device.mount_point()).len(), files.len());
     for (name, content) in &files {
-        assert!(world.read(name).expect("the file is read") == *content, "{name}");
+        assert!(
+            world.read(name).expect("the file is read") == *content,
+            "{name}"
+        );
     }
     fs::write(world.file("new"), b"from the device").expect("the file is written");
-    let sent = || world.server().client().send("GET", "/dav/home/new", &[], b"");
+    let sent = || {
+        world
+            .server()
+            .client()
+            .send("GET", "/dav/home/new", &[], b"")
+    };
     assert!(
         eventually(|| sent().is_ok_and(|response| response.body == b"from the device")),
         "{}",
         world.device.log()
     );
     // If the machine stalls, the user may briefly drop below the limit.
-    assert!(eventually(|| delayed() > before), "the user no longer reaches the limit");
+    assert!(
+        eventually(|| delayed() > before),
+        "the user no longer reaches the limit"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn first_mount_accepts_changes_once_it_is_granted_ids() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("old", b"from the server");
     world.proxy.drop_requests_to(Some("/ranges"));
     let device = world.mount();
-    assert_eq!(world.read("old").expect("the file is read"), b"from the server");
+    assert_eq!(
+        world.read("old").expect("the file is read"),
+        b"from the server"
+    );
     for name in ["old", "new"] {
         let rejected = errno(fs::write(world.file(name), b"too early"));
         assert_eq!(rejected, Some(Errno::TIMEDOUT.raw_os_error()), "{name}");
     }
     // The device reports the reason, and does not consider the server unreachable.
     let status = || world.device.json(&["status"], 30);
-    assert!(eventually(|| status()["write_error"].is_string()), "{}", status());
+    assert!(
+        eventually(|| status()["write_error"].is_string()),
+        "{}",
+        status()
+    );
     assert_eq!(status()["limits"]["server_error"], Value::Null);
-    assert!(!world.device.log().contains("mount request failed"), "{}", world.device.log());
+    assert!(
+        !world.device.log().contains("mount request failed"),
+        "{}",
+        world.device.log()
+    );
     world.put("later", b"from the server");
-    assert!(eventually(|| names(&world.device.mount_point()) == ["later", "old"]), "{}", world.device.log());
+    assert!(
+        eventually(|| names(&world.device.mount_point()) == ["later", "old"]),
+        "{}",
+        world.device.log()
+    );
     world.proxy.drop_requests_to(None);
     let write = || fs::write(world.file("new"), b"from the device").is_ok();
     assert!(eventually(write), "{}", world.device.log());
-    let sent = || world.server().client().send("GET", "/dav/home/new", &[], b"");
+    let sent = || {
+        world
+            .server()
+            .client()
+            .send("GET", "/dav/home/new", &[], b"")
+    };
     assert!(
         eventually(|| sent().is_ok_and(|response| response.body == b"from the device")),
         "{}",
         world.device.log()
     );
-    assert_eq!(world.read("old").expect("the file is read"), b"from the server");
+    assert_eq!(
+        world.read("old").expect("the file is read"),
+        b"from the server"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn slow_drip_server_delays_reads_only_until_the_deadline() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        return;
+    };
     let big = world.random_bytes(8 * MIB);
     world.put("big", &big);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big"]);
     let (dripping, _) = fake_server(|peer| {
-        let head =
-            "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: 8000000\r\n\r\n";
+        let head = "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: 8000000\r\n\r\n";
         peer.write_all(head.as_bytes())?;
         // Announce the length of a chunk, which then never arrives completely.
         peer.write_all(&65_536_u32.to_le_bytes())?;
@@ -182,28 +251,43 @@ fn slow_drip_server_delays_reads_only_until_the_deadline() {
 
 #[test]
 fn revoked_token_suggests_a_login_and_loses_nothing() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let big = world.random_bytes(24 * MIB);
     world.put("big", &big);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big"]);
     let file = world.file("big").display().to_string();
     // Slow enough that the fetch is still running when the token is revoked.
-    world.device.run(&["fetch", &file, "--limit", "1MiB/s"], 30).ok();
+    world
+        .device
+        .run(&["fetch", &file, "--limit", "1MiB/s"], 30)
+        .ok();
     assert!(eventually(|| status(&world, "big")["local_bytes"]
         .as_u64()
         .is_some_and(|local_bytes| local_bytes > 0)));
-    let id =
-        world.server_env.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.server_env.json(&["access", "list"], 30)[0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
     world.server_env.run(&["access", "remove", &id], 30).ok();
     let fetch = || status(&world, "big")["fetches"][0].clone();
     assert!(eventually(|| fetch()["state"] == "failed"), "{}", fetch());
-    assert!(fetch()["reason"].as_str().is_some_and(|reason| reason.contains("larder login")), "{}", fetch());
+    assert!(
+        fetch()["reason"]
+            .as_str()
+            .is_some_and(|reason| reason.contains("larder login")),
+        "{}",
+        fetch()
+    );
     assert_eq!(errno(world.read("big")), Some(Errno::ACCESS.raw_os_error()));
     fs::write(world.file("written"), b"kept").expect("the file is written");
     let error = || world.device.json(&["push", &file], 30)["error"].clone();
     assert!(
-        eventually(|| error().as_str().is_some_and(|reason| reason.contains("larder login"))),
+        eventually(|| error()
+            .as_str()
+            .is_some_and(|reason| reason.contains("larder login"))),
         "{}",
         error()
     );
@@ -211,22 +295,46 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
     world.device.log_in(world.proxy.address());
     let device = world.mount();
     assert!(world.read("big").expect("the file is read") == big);
-    let sent = || world.server().client().send("GET", "/dav/home/written", &[], b"");
-    assert!(eventually(|| sent().is_ok_and(|response| response.body == b"kept")));
+    let sent = || {
+        world
+            .server()
+            .client()
+            .send("GET", "/dav/home/written", &[], b"")
+    };
+    assert!(eventually(
+        || sent().is_ok_and(|response| response.body == b"kept")
+    ));
     world.shut_down(device);
 }
 
 #[test]
 fn suspended_device_resumes_after_the_server_disconnects() {
-    let Some(world) = RemoteWorld::with_server_args(&["--client-timeout", "4"]) else { return };
+    let Some(world) = RemoteWorld::with_server_args(&["--client-timeout", "4"]) else {
+        return;
+    };
     let big = world.random_bytes(24 * MIB);
     let other = world.random_bytes(24 * MIB);
     world.put("big", &big);
     world.put("other", &other);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big", "other"]);
-    world.device.run(&["fetch", &world.file("other").display().to_string(), "--limit", "4MiB/s"], 30).ok();
-    let local_bytes = || status(&world, "other")["local_bytes"].as_u64().unwrap_or_default();
+    world
+        .device
+        .run(
+            &[
+                "fetch",
+                &world.file("other").display().to_string(),
+                "--limit",
+                "4MiB/s",
+            ],
+            30,
+        )
+        .ok();
+    let local_bytes = || {
+        status(&world, "other")["local_bytes"]
+            .as_u64()
+            .unwrap_or_default()
+    };
     assert!(eventually(|| local_bytes() > 0));
     std::thread::scope(|scope| {
         let file = world.file("big");
@@ -243,21 +351,52 @@ fn suspended_device_resumes_after_the_server_disconnects() {
             Err(error) => assert_eq!(error.raw_os_error(), Some(Errno::TIMEDOUT.raw_os_error())),
         }
     });
-    assert!(eventually(|| world.read("big").is_ok_and(|bytes| bytes == big)));
-    assert!(eventually(|| local_bytes() == 24 * MIB), "{}", status(&world, "other"));
+    assert!(eventually(|| world
+        .read("big")
+        .is_ok_and(|bytes| bytes == big)));
+    assert!(
+        eventually(|| local_bytes() == 24 * MIB),
+        "{}",
+        status(&world, "other")
+    );
     assert!(world.read("other").expect("the file is read") == other);
     fs::write(world.file("written"), b"after").expect("the file is written");
-    let sent = || world.server().client().send("GET", "/dav/home/written", &[], b"");
-    assert!(eventually(|| sent().is_ok_and(|response| response.body == b"after")));
+    let sent = || {
+        world
+            .server()
+            .client()
+            .send("GET", "/dav/home/written", &[], b"")
+    };
+    assert!(eventually(
+        || sent().is_ok_and(|response| response.body == b"after")
+    ));
     world.shut_down(device);
 }
 
 fn make_certificate(cert: &Path, key: &Path) {
     let cert = cert.display().to_string();
     let key = key.display().to_string();
-    let arguments =
-        ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"];
-    let more = ["-subj", "/CN=x", "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", &key, "-out", &cert];
+    let arguments = [
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-days",
+        "2",
+    ];
+    let more = [
+        "-subj",
+        "/CN=x",
+        "-addext",
+        "subjectAltName=IP:127.0.0.1",
+        "-keyout",
+        &key,
+        "-out",
+        &cert,
+    ];
     process::ok("openssl", &[&arguments[..], &more[..]].concat(), 60);
 }
 
@@ -277,15 +416,28 @@ fn new_certificate_is_rejected_until_the_next_login() {
     let url = format!("https://{}", proxy.address());
     let device = TestEnv::new().with_mount(500);
     let log_in = || {
-        let login = ["login", &url, "--user", "admin", "--password-stdin", "--ca", &files[0]];
-        process::start(&mut device.command(&login)).feed(PASSWORD.as_bytes()).finish(60).ok();
+        let login = [
+            "login",
+            &url,
+            "--user",
+            "admin",
+            "--password-stdin",
+            "--ca",
+            &files[0],
+        ];
+        process::start(&mut device.command(&login))
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
+            .ok();
     };
     log_in();
     let running = device.mount_project(&format!("{url}/home"));
     let running = running.unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
     let file = device.mount_point().join("made");
     fs::write(&file, b"content").expect("the file is written");
-    device.run(&["push", &file.display().to_string(), "--wait"], 60).ok();
+    device
+        .run(&["push", &file.display().to_string(), "--wait"], 60)
+        .ok();
     // With a new certificate, this looks like a different server. The device must not send anything to it.
     make_certificate(&cert, &key);
     signal(server.id(), libc::SIGHUP);
@@ -299,7 +451,9 @@ fn new_certificate_is_rejected_until_the_next_login() {
     assert!(eventually(is_rejected), "{}", error());
     // A new login takes effect in the running mount.
     log_in();
-    device.run(&["push", &file.display().to_string(), "--wait"], 60).ok();
+    device
+        .run(&["push", &file.display().to_string(), "--wait"], 60)
+        .ok();
     running.stop();
     server.stop();
 }

@@ -24,13 +24,18 @@ const MIN_READ_WAIT: Duration = Duration::from_secs(4);
 #[track_caller]
 fn run_json(world: &RemoteWorld, arguments: &[&str], name: &str) -> Value {
     let path = world.file(name).display().to_string();
-    world.device.json(&[&arguments[..1], &[&path], &arguments[1..]].concat(), 60)
+    world
+        .device
+        .json(&[&arguments[..1], &[&path], &arguments[1..]].concat(), 60)
 }
 
 /// Returns the fetches at and below a name, as `status` lists them.
 fn fetches(world: &RemoteWorld, name: &str) -> Vec<Value> {
     let status = run_json(world, &["status"], name);
-    status["fetches"].as_array().expect("there is a list").clone()
+    status["fetches"]
+        .as_array()
+        .expect("there is a list")
+        .clone()
 }
 
 fn fetch(world: &RemoteWorld, name: &str) -> Value {
@@ -38,12 +43,20 @@ fn fetch(world: &RemoteWorld, name: &str) -> Value {
 }
 
 fn state(world: &RemoteWorld, name: &str) -> String {
-    fetch(world, name)["state"].as_str().unwrap_or("none").to_owned()
+    fetch(world, name)["state"]
+        .as_str()
+        .unwrap_or("none")
+        .to_owned()
 }
 
 #[track_caller]
 fn wait_for_state(world: &RemoteWorld, name: &str, wanted: &str) {
-    assert!(eventually(|| state(world, name) == wanted), "{}\n{}", fetch(world, name), world.device.log());
+    assert!(
+        eventually(|| state(world, name) == wanted),
+        "{}\n{}",
+        fetch(world, name),
+        world.device.log()
+    );
 }
 
 /// Starts a device that fetches `big`, a file of this size, and stalls the traffic halfway.
@@ -51,11 +64,24 @@ fn fetch_halfway(world: &RemoteWorld, bytes: u64) -> (Vec<u8>, Server) {
     let big = world.random_bytes(bytes);
     world.put("big", &big);
     let device = world.mount();
-    assert!(names(&world.device.mount_point()).contains(&"big".to_owned()), "the file is not listed");
-    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + bytes / 2));
+    assert!(
+        names(&world.device.mount_point()).contains(&"big".to_owned()),
+        "the file is not listed"
+    );
+    world
+        .proxy
+        .pause_at(Some(world.proxy.bytes_to_devices() + bytes / 2));
     let queued = run_json(world, &["fetch"], "big");
-    assert_eq!((&queued["files"], &queued["missing_bytes"]), (&1.into(), &bytes.into()), "{queued}");
-    assert!(eventually(|| world.proxy.is_paused()), "{}", fetch(world, "big"));
+    assert_eq!(
+        (&queued["files"], &queued["missing_bytes"]),
+        (&1.into(), &bytes.into()),
+        "{queued}"
+    );
+    assert!(
+        eventually(|| world.proxy.is_paused()),
+        "{}",
+        fetch(world, "big")
+    );
     (big, device)
 }
 
@@ -63,18 +89,29 @@ fn fetch_halfway(world: &RemoteWorld, bytes: u64) -> (Vec<u8>, Server) {
 #[track_caller]
 fn assert_cached(world: &RemoteWorld, name: &str, bytes: &[u8]) {
     let before = world.proxy.bytes_to_devices();
-    assert!(world.read(name).expect("the file is read") == bytes, "{name} has the wrong content");
+    assert!(
+        world.read(name).expect("the file is read") == bytes,
+        "{name} has the wrong content"
+    );
     let transferred = world.proxy.bytes_to_devices() - before;
-    assert!(transferred < 64 << 10, "{transferred} bytes fetched for a cached file");
+    assert!(
+        transferred < 64 << 10,
+        "{transferred} bytes fetched for a cached file"
+    );
 }
 
 #[test]
 fn paused_fetch_transfers_nothing() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let (big, device) = fetch_halfway(&world, 64 * MIB);
     let closed = world.proxy.closed_connections();
     assert_eq!(run_json(&world, &["pause"], "big")["files"], 1);
-    assert!(eventually(|| world.proxy.closed_connections() > closed), "the running request was not closed");
+    assert!(
+        eventually(|| world.proxy.closed_connections() > closed),
+        "the running request was not closed"
+    );
     world.proxy.pause_at(None);
     let before = world.wait_until_idle();
     let (_sender, never) = mpsc::channel::<()>();
@@ -83,11 +120,15 @@ fn paused_fetch_transfers_nothing() {
     assert!(transferred < 8 << 10, "{transferred} bytes while paused");
     let paused = fetch(&world, "big");
     let percent = paused["percent"].as_u64().expect("the value is a number");
-    assert!(paused["state"] == "paused" && (10..60).contains(&percent), "{paused}");
+    assert!(
+        paused["state"] == "paused" && (10..60).contains(&percent),
+        "{paused}"
+    );
     // A program can still read the file.
     let mut last = vec![0; 1000];
     let file = fs::File::open(world.file("big")).expect("the file opens");
-    std::os::unix::fs::FileExt::read_exact_at(&file, &mut last, 64 * MIB - 1000).expect("the data is read");
+    std::os::unix::fs::FileExt::read_exact_at(&file, &mut last, 64 * MIB - 1000)
+        .expect("the data is read");
     assert!(last == big[big.len() - 1000..]);
     assert_eq!(state(&world, "big"), "paused");
 
@@ -95,24 +136,37 @@ fn paused_fetch_transfers_nothing() {
     wait_for_state(&world, "big", "done");
     assert_cached(&world, "big", &big);
     let transferred = world.proxy.bytes_to_devices();
-    assert!(transferred < 64 * MIB + SLACK_BYTES, "{transferred} bytes for 64 MiB");
+    assert!(
+        transferred < 64 * MIB + SLACK_BYTES,
+        "{transferred} bytes for 64 MiB"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn canceled_fetch_is_completed_by_the_next_one() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let (big, device) = fetch_halfway(&world, 64 * MIB);
     assert_eq!(
-        world.device.json(&["admin", "cancel", &world.file("big").display().to_string()], 60)["files"],
+        world.device.json(
+            &["admin", "cancel", &world.file("big").display().to_string()],
+            60
+        )["files"],
         1
     );
     world.proxy.pause_at(None);
     let before = world.wait_until_idle();
     assert_eq!(state(&world, "big"), "cancelled");
     let second_fetch = run_json(&world, &["fetch"], "big");
-    let missing_bytes = second_fetch["missing_bytes"].as_u64().expect("the value is a number");
-    assert!((16 * MIB..56 * MIB).contains(&missing_bytes), "{second_fetch}");
+    let missing_bytes = second_fetch["missing_bytes"]
+        .as_u64()
+        .expect("the value is a number");
+    assert!(
+        (16 * MIB..56 * MIB).contains(&missing_bytes),
+        "{second_fetch}"
+    );
     wait_for_state(&world, "big", "done");
     let transferred = world.proxy.bytes_to_devices() - before;
     assert!(
@@ -121,16 +175,25 @@ fn canceled_fetch_is_completed_by_the_next_one() {
     );
     assert_cached(&world, "big", &big);
     let third_fetch = run_json(&world, &["fetch"], "big");
-    assert_eq!((&third_fetch["files"], &third_fetch["local_files"]), (&0.into(), &1.into()));
+    assert_eq!(
+        (&third_fetch["files"], &third_fetch["local_files"]),
+        (&0.into(), &1.into())
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn fetch_survives_a_device_crash() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("later", &world.random_bytes(4 * MIB));
     let (big, device) = fetch_halfway(&world, 64 * MIB);
-    run_json(&world, &["fetch", "--priority", "2", "--ttl", "3h"], "later");
+    run_json(
+        &world,
+        &["fetch", "--priority", "2", "--ttl", "3h"],
+        "later",
+    );
     run_json(&world, &["pause"], "later");
     world.device.run(&["pause", "--up"], 30).ok();
     device.kill();
@@ -139,11 +202,23 @@ fn fetch_survives_a_device_crash() {
     let device = world.mount();
     wait_for_state(&world, "big", "done");
     let transferred = world.proxy.bytes_to_devices() - before;
-    assert!(transferred < 56 * MIB, "{transferred} bytes for half of 64 MiB");
+    assert!(
+        transferred < 56 * MIB,
+        "{transferred} bytes for half of 64 MiB"
+    );
     assert_cached(&world, "big", &big);
     let later = fetch(&world, "later");
-    let shown = (&later["state"], &later["priority"], &later["ttl_s"], &later["done_bytes"]);
-    assert_eq!(shown, (&"paused".into(), &2.into(), &10_800.0.into(), &0.into()), "{later}");
+    let shown = (
+        &later["state"],
+        &later["priority"],
+        &later["ttl_s"],
+        &later["done_bytes"],
+    );
+    assert_eq!(
+        shown,
+        (&"paused".into(), &2.into(), &10_800.0.into(), &0.into()),
+        "{later}"
+    );
     let paused = &run_json(&world, &["status"], "")["paused"];
     assert_eq!(
         (&paused["up"], &paused["down"], &paused["all"]),
@@ -158,7 +233,9 @@ fn fetch_survives_a_device_crash() {
 /// 1-10 | Complete |"
 #[test]
 fn higher_priorities_come_first() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let folders = ["low", "middle", "high"];
     for folder in folders {
         world.send("MKCOL", folder, &[]);
@@ -167,13 +244,30 @@ fn higher_priorities_come_first() {
     let device = world.mount();
     world.device.run(&["pause", "--down"], 30).ok();
     for (folder, priority) in folders.iter().zip(["1", "5", "10"]) {
-        assert_eq!(run_json(&world, &["fetch", "--priority", priority], folder)["files"], 40);
+        assert_eq!(
+            run_json(&world, &["fetch", "--priority", priority], folder)["files"],
+            40
+        );
         assert_eq!(state(&world, folder), "paused", "the fetch is not paused");
     }
     let order = fetches(&world, "");
-    let top_folder = |index: usize| order[index]["path"].as_str().expect("there is a path").split('/').nth(1);
-    assert_eq!((top_folder(0), top_folder(40), top_folder(80)), (Some("high"), Some("middle"), Some("low")));
-    let done = |folder: &str| fetches(&world, folder).iter().filter(|file| file["state"] == "done").count();
+    let top_folder = |index: usize| {
+        order[index]["path"]
+            .as_str()
+            .expect("there is a path")
+            .split('/')
+            .nth(1)
+    };
+    assert_eq!(
+        (top_folder(0), top_folder(40), top_folder(80)),
+        (Some("high"), Some("middle"), Some("low"))
+    );
+    let done = |folder: &str| {
+        fetches(&world, folder)
+            .iter()
+            .filter(|file| file["state"] == "done")
+            .count()
+    };
     // The counts are ranges, because each file is one request and up to eight requests run at the same time,
     // so files do not finish in exactly the order in which they start. At most 60 files fit in 15 MiB, and
     // each of up to seven stalled high-priority requests leaves its share to a file of middle priority.
@@ -189,13 +283,17 @@ fn higher_priorities_come_first() {
         );
     }
     world.proxy.pause_at(None);
-    assert!(eventually(|| folders.iter().all(|folder| done(folder) == 40)));
+    assert!(eventually(|| folders
+        .iter()
+        .all(|folder| done(folder) == 40)));
     world.shut_down(device);
 }
 
 #[test]
 fn reads_take_priority_over_fetches() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.send("MKCOL", "folder", &[]);
     (0..32).for_each(|i| world.put(&format!("folder/{i:02}"), &world.random_bytes(4 * MIB)));
     let wanted = world.random_bytes(MIB);
@@ -203,35 +301,50 @@ fn reads_take_priority_over_fetches() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["folder", "wanted"]);
     world.proxy.pause_at(Some(8 * MIB));
-    assert_eq!(run_json(&world, &["fetch", "--priority", "10"], "folder")["files"], 32);
+    assert_eq!(
+        run_json(&world, &["fetch", "--priority", "10"], "folder")["files"],
+        32
+    );
     assert!(eventually(|| world.proxy.is_paused()));
     world.wait_until_idle();
     let requests = world.proxy.requests();
     let path = world.file("wanted");
     let reader = std::thread::spawn(move || fs::read(path));
-    assert!(eventually(|| world.proxy.requests() > requests), "the read waits for the fetches");
+    assert!(
+        eventually(|| world.proxy.requests() > requests),
+        "the read waits for the fetches"
+    );
     // Only data already in flight may arrive before the read completes. Release traffic in small steps, at 5
     // MiB/s, so that a busy server has time to respond.
     let released_at = Cell::new(Instant::now());
     let is_read = || {
         if released_at.get().elapsed() > Duration::from_millis(50) {
-            world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + MIB / 4));
+            world
+                .proxy
+                .pause_at(Some(world.proxy.bytes_to_devices() + MIB / 4));
             released_at.set(Instant::now());
         }
         reader.is_finished()
     };
     assert!(eventually(is_read), "the read did not finish");
     assert!(reader.join().expect("no panic").expect("the file is read") == wanted);
-    let left = fetches(&world, "folder").iter().filter(|file| file["state"] != "done").count();
+    let left = fetches(&world, "folder")
+        .iter()
+        .filter(|file| file["state"] != "done")
+        .count();
     assert!(left >= 16, "{left} of 32 files are left");
     world.proxy.pause_at(None);
-    assert!(eventually(|| fetches(&world, "folder").iter().all(|file| file["state"] == "done")));
+    assert!(eventually(|| fetches(&world, "folder")
+        .iter()
+        .all(|file| file["state"] == "done")));
     world.shut_down(device);
 }
 
 #[test]
 fn status_reports_all_fields_of_a_fetch() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let (_, device) = fetch_halfway(&world, 16 * MIB);
     let status = run_json(&world, &["status"], "big");
     assert!(
@@ -239,8 +352,12 @@ fn status_reports_all_fields_of_a_fetch() {
         "{status}"
     );
     let file = &status["fetches"][0];
-    let fields: Vec<&str> =
-        file.as_object().expect("there is an object").keys().map(String::as_str).collect();
+    let fields: Vec<&str> = file
+        .as_object()
+        .expect("there is an object")
+        .keys()
+        .map(String::as_str)
+        .collect();
     assert_eq!(
         fields,
         [
@@ -275,26 +392,42 @@ fn status_reports_all_fields_of_a_fetch() {
         (&"/big".into(), &(16 * MIB).into(), &1.into())
     );
     assert!(
-        file["state"] == "active" && file["total_chunks"].as_u64().is_some_and(|chunks| chunks > 16),
+        file["state"] == "active"
+            && file["total_chunks"]
+                .as_u64()
+                .is_some_and(|chunks| chunks > 16),
         "{file}"
     );
     let path = world.file("big").display().to_string();
     let shown = world.device.run(&["status", &path], 30).ok().stdout;
-    let words = ["Fetching  1 file, ", "State   Done", "\nactive  ", "  /big\n"];
+    let words = [
+        "Fetching  1 file, ",
+        "State   Done",
+        "\nactive  ",
+        "  /big\n",
+    ];
     assert!(words.iter().all(|word| shown.contains(word)), "{shown}");
     world.proxy.pause_at(None);
     wait_for_state(&world, "big", "done");
     let file = fetch(&world, "big");
-    assert_eq!((&file["percent"], &file["done_bytes"]), (&100.into(), &(16 * MIB).into()));
+    assert_eq!(
+        (&file["percent"], &file["done_bytes"]),
+        (&100.into(), &(16 * MIB).into())
+    );
     assert_eq!(file["done_chunks"], file["total_chunks"]);
     let shown = world.device.run(&["status", &path], 30).ok().stdout;
-    assert!(shown.contains("Available on this device\n") && !shown.contains("Fetching"), "{shown}");
+    assert!(
+        shown.contains("Available on this device\n") && !shown.contains("Fetching"),
+        "{shown}"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn corrupt_chunks_are_counted_and_refetched() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let file = world.random_bytes(3 * MIB);
     world.put("file", &file);
     let device = world.mount();
@@ -311,7 +444,9 @@ fn corrupt_chunks_are_counted_and_refetched() {
 
 #[test]
 fn stalled_fetch_fails_after_its_ttl() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("file", &world.random_bytes(MIB));
     world.put("paused", &world.random_bytes(MIB));
     let device = world.mount();
@@ -320,9 +455,17 @@ fn stalled_fetch_fails_after_its_ttl() {
     run_json(&world, &["fetch", "--ttl", "1s"], "file");
     run_json(&world, &["fetch", "--ttl", "1500ms"], "paused");
     // On a busy machine, the TTL may have expired already.
-    let paused = world.device.run(&["pause", &world.file("paused").display().to_string()], 60);
-    assert!(paused.code() == 0 || paused.stderr.contains("nothing is being fetched"), "{paused}");
-    for (name, why) in [("file", "no progress for 1 s"), ("paused", "no progress for 1.5 s")] {
+    let paused = world
+        .device
+        .run(&["pause", &world.file("paused").display().to_string()], 60);
+    assert!(
+        paused.code() == 0 || paused.stderr.contains("nothing is being fetched"),
+        "{paused}"
+    );
+    for (name, why) in [
+        ("file", "no progress for 1 s"),
+        ("paused", "no progress for 1.5 s"),
+    ] {
         wait_for_state(&world, name, "failed");
         assert_eq!(fetch(&world, name)["reason"], why);
     }
@@ -332,9 +475,9 @@ fn stalled_fetch_fails_after_its_ttl() {
 
 #[test]
 fn reads_of_paused_files_can_be_set_to_wait() {
-    let Some(world) =
-        RemoteWorld::with_mount_args(&[&["--paused-reads", "wait"][..], &SHORT_READ_DEADLINE].concat())
-    else {
+    let Some(world) = RemoteWorld::with_mount_args(
+        &[&["--paused-reads", "wait"][..], &SHORT_READ_DEADLINE].concat(),
+    ) else {
         return;
     };
     let file = world.random_bytes(MIB);
@@ -345,7 +488,10 @@ fn reads_of_paused_files_can_be_set_to_wait() {
     assert_eq!(names(&world.device.mount_point()), ["file", "other"]);
     world.device.run(&["pause", "--all"], 30).ok();
     let started = Instant::now();
-    assert_eq!(errno(world.read("file")), Some(Errno::TIMEDOUT.raw_os_error()));
+    assert_eq!(
+        errno(world.read("file")),
+        Some(Errno::TIMEDOUT.raw_os_error())
+    );
     assert!(started.elapsed() > MIN_READ_WAIT, "{:?}", started.elapsed());
     run_json(&world, &["fetch"], "file");
     run_json(&world, &["pause"], "file");
@@ -368,7 +514,9 @@ fn reads_of_paused_files_can_be_set_to_wait() {
 
 #[test]
 fn fetch_resumes_after_each_of_ten_server_crashes() {
-    let Some(mut world) = RemoteWorld::new() else { return };
+    let Some(mut world) = RemoteWorld::new() else {
+        return;
+    };
     // Large enough that the server sends more between two crashes than each crash loses.
     let bytes = 440 * MIB;
     let big = world.random_bytes(bytes);
@@ -379,7 +527,12 @@ fn fetch_resumes_after_each_of_ten_server_crashes() {
         if crash == 1 {
             run_json(&world, &["fetch"], "big");
         }
-        assert!(eventually(|| world.proxy.is_paused()), "{}\n{}", fetch(&world, "big"), world.device.log());
+        assert!(
+            eventually(|| world.proxy.is_paused()),
+            "{}\n{}",
+            fetch(&world, "big"),
+            world.device.log()
+        );
         world.crash_and_restart_server();
     }
     world.proxy.pause_at(None);
@@ -390,25 +543,39 @@ fn fetch_resumes_after_each_of_ten_server_crashes() {
 
 #[test]
 fn invalid_arguments_are_rejected_with_the_reason() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("file", b"x");
     let device = world.mount();
     let path = world.file("file").display().to_string();
     for (arguments, message) in [
-        (&["fetch", &path, "--ttl", "1h3x"][..], "\"x\" at character 4 is not a unit of time"),
+        (
+            &["fetch", &path, "--ttl", "1h3x"][..],
+            "\"x\" at character 4 is not a unit of time",
+        ),
         (&["fetch", &path, "--priority", "11"], "11 is not in 1..=10"),
-        (&["fetch", "/tmp"], "/tmp is not in a mount of a server's project"),
+        (
+            &["fetch", "/tmp"],
+            "/tmp is not in a mount of a server's project",
+        ),
         (&["admin", "cancel"], "give a path, or pass --all"),
         (&["pause", &path, "--all"], "cannot be used with"),
     ] {
         let output = world.device.run(arguments, 30);
-        assert!(output.code() == 2 && output.stderr.contains(message), "{output}");
+        assert!(
+            output.code() == 2 && output.stderr.contains(message),
+            "{output}"
+        );
     }
     let missing = world.file("missing").display().to_string();
     assert_eq!(world.device.run(&["fetch", &missing], 30).code(), 1);
     let output = world.device.run(&["admin", "cancel", &path], 30);
     assert!(
-        output.code() == 1 && output.stderr.contains("nothing is being fetched at this path"),
+        output.code() == 1
+            && output
+                .stderr
+                .contains("nothing is being fetched at this path"),
         "{output}"
     );
     world.shut_down(device);

@@ -28,9 +28,17 @@ impl Pair {
         let world = RemoteWorld::new()?;
         let serving = TestEnv::new().with_mount(TIMEOUT_S * 3);
         serving.log_in(world.server().address());
-        let mounts =
-            [world.mount(), serving.mount_home(world.server().address()).expect("the serving peer mounts")];
-        let pair = Self { world, serving, mounts };
+        let mounts = [
+            world.mount(),
+            serving
+                .mount_home(world.server().address())
+                .expect("the serving peer mounts"),
+        ];
+        let pair = Self {
+            world,
+            serving,
+            mounts,
+        };
         assert!(
             eventually(|| pair.peer(&pair.world.device)["address"].is_string()),
             "{}",
@@ -46,7 +54,9 @@ impl Pair {
         // filter is up to date. An outdated filter may give a false positive for one marker, but is unlikely
         // to for all three.
         let markers = [(); 3].map(|()| hex::encode(&self.world.random_bytes(16)));
-        let marked = markers.iter().map(|marker| (marker.as_str(), marker.as_bytes()));
+        let marked = markers
+            .iter()
+            .map(|marker| (marker.as_str(), marker.as_bytes()));
         for (name, body) in files.iter().copied().chain(marked) {
             self.world.put(name, body);
             self.wait_for_file(&self.serving, name, body.len());
@@ -59,32 +69,38 @@ impl Pair {
     }
 
     fn reconnect(&self) {
-        self.world.proxy.redirect(Some(self.world.server().address()));
+        self.world
+            .proxy
+            .redirect(Some(self.world.server().address()));
     }
 
     fn wait_for_file(&self, env: &TestEnv, name: &str, bytes: usize) {
-        assert!(eventually(
-            || fs::metadata(env.mount_point().join(name)).is_ok_and(|file| file.len() == bytes as u64)
-        ));
+        assert!(eventually(|| fs::metadata(env.mount_point().join(name))
+            .is_ok_and(|file| file.len() == bytes as u64)));
     }
 
     /// Returns the status that a device reports for its peer.
     fn peer(&self, device: &TestEnv) -> Value {
-        device.json(&["status", &device.mount_point().display().to_string()], TIMEOUT_S)["peers"]["devices"]
-            [0]
-        .clone()
+        device.json(
+            &["status", &device.mount_point().display().to_string()],
+            TIMEOUT_S,
+        )["peers"]["devices"][0]
+            .clone()
     }
 
     /// Returns one of the receiver's counters for the serving peer.
     fn counter(&self, name: &str) -> u64 {
-        self.peer(&self.world.device)[name].as_u64().expect("the value is a number")
+        self.peer(&self.world.device)[name]
+            .as_u64()
+            .expect("the value is a number")
     }
 
     /// Runs `larder COMMAND… FILE` on the receiver.
     fn run(&self, command: &[&str], name: &str) -> Value {
-        self.world
-            .device
-            .json(&[command, &[&self.world.file(name).display().to_string()]].concat(), TIMEOUT_S)
+        self.world.device.json(
+            &[command, &[&self.world.file(name).display().to_string()]].concat(),
+            TIMEOUT_S,
+        )
     }
 
     /// Returns the progress of a file's fetch. The plan calls this `get_file_download_progress()`.
@@ -107,7 +123,10 @@ impl Pair {
     #[track_caller]
     fn wait_until_complete(&self, name: &str, body: &[u8]) -> Value {
         let progress = self.wait_for_progress(name, |progress| progress["state"] == "done");
-        assert!(self.world.read(name).expect("the file is read") == body, "{name} has the wrong content");
+        assert!(
+            self.world.read(name).expect("the file is read") == body,
+            "{name} has the wrong content"
+        );
         progress
     }
 
@@ -143,7 +162,10 @@ fn requested_file_arrives_from_a_peer_in_rounds() {
         // request_file_sync(priority=10, ttl_ms=0): "0 = retry forever"
         pair.run(&["fetch", "--priority", "10", "--ttl", "0"], name);
         pair.wait_for_progress(name, |progress| progress["is_complete"] == true);
-        println!("{name}: {:.3} s, with two commands", started.elapsed().as_secs_f64());
+        println!(
+            "{name}: {:.3} s, with two commands",
+            started.elapsed().as_secs_f64()
+        );
         assert!(started.elapsed().as_secs() < limit_s);
         let progress = pair.wait_until_complete(name, &body);
         let expected = json!({
@@ -155,10 +177,17 @@ fn requested_file_arrives_from_a_peer_in_rounds() {
             .into_iter()
             .flatten()
             .for_each(|(field, value)| assert_eq!(&progress[field], value));
-        assert!(progress["size_human"].as_str().is_some_and(|size| size.starts_with(&mib.to_string())));
+        assert!(
+            progress["size_human"]
+                .as_str()
+                .is_some_and(|size| size.starts_with(&mib.to_string()))
+        );
         assert!(pair.counter("rounds") > before[0], "no filter was sent");
         let from_peer = pair.counter("received_bytes") - before[1];
-        assert!(from_peer >= mib * MIB * 9 / 10, "{from_peer} bytes from the peer");
+        assert!(
+            from_peer >= mib * MIB * 9 / 10,
+            "{from_peer} bytes from the peer"
+        );
     }
     pair.finish();
 }
@@ -170,14 +199,30 @@ fn start_fetch(pair: &Pair, percent: u64) -> Vec<u8> {
     pair.seed_peer(&[("film", &body)]);
     let started = Instant::now();
     pair.run(&["fetch", "--priority", "10", "--limit", "5MiB/s"], "film");
-    let progress = pair.wait_for_progress("film", |now| now["percentage_complete"].as_u64() >= Some(percent));
+    let progress = pair.wait_for_progress("film", |now| {
+        now["percentage_complete"].as_u64() >= Some(percent)
+    });
     let received = pair.counter("received_bytes");
     // The limiter's burst is less than 1 MiB. A busy machine can only make the transfer slower.
     let min_s = received.saturating_sub(MIB) as f64 / (5 * MIB) as f64;
-    assert!(started.elapsed().as_secs_f64() >= min_s, "{received} bytes in {:?}", started.elapsed());
-    let speed = progress["speed_bytes_per_sec"].as_u64().expect("the value is a number");
-    assert!(speed > 0 && progress["eta_seconds"].is_u64() && progress["is_complete"] == false, "{progress}");
-    assert!(progress["speed_human"].as_str().is_some_and(|speed| speed.ends_with("B/s")), "{progress}");
+    assert!(
+        started.elapsed().as_secs_f64() >= min_s,
+        "{received} bytes in {:?}",
+        started.elapsed()
+    );
+    let speed = progress["speed_bytes_per_sec"]
+        .as_u64()
+        .expect("the value is a number");
+    assert!(
+        speed > 0 && progress["eta_seconds"].is_u64() && progress["is_complete"] == false,
+        "{progress}"
+    );
+    assert!(
+        progress["speed_human"]
+            .as_str()
+            .is_some_and(|speed| speed.ends_with("B/s")),
+        "{progress}"
+    );
     assert!(pair.counter("rounds") > 0, "no filter was sent");
     body
 }
@@ -187,7 +232,11 @@ fn wait_until_idle(pair: &Pair) -> u64 {
     pair.world.wait_until_idle();
     let received = pair.counter("received_bytes");
     pair.world.wait_until_idle();
-    assert_eq!(pair.counter("received_bytes"), received, "slices still arrive");
+    assert_eq!(
+        pair.counter("received_bytes"),
+        received,
+        "slices still arrive"
+    );
     assert!(received < 32 * MIB, "the whole file has already arrived");
     received
 }
@@ -209,7 +258,10 @@ fn no_slices_arrive_while_a_focused_sync_is_paused() {
     // resume_file_sync()
     assert_eq!(pair.run(&["resume"], "film")["files"], 1);
     pair.wait_until_complete("film", &body);
-    assert!(pair.counter("received_bytes") < 34 * MIB, "slices were sent twice");
+    assert!(
+        pair.counter("received_bytes") < 34 * MIB,
+        "slices were sent twice"
+    );
     pair.finish();
 }
 
@@ -230,7 +282,10 @@ fn canceled_focused_sync_keeps_partial_data() {
     // A fetch that makes no progress fails after its TTL.
     pair.serving.run(&["pause", "--up"], TIMEOUT_S).ok();
     let second_fetch = pair.run(&["fetch", "--ttl", "1s"], "film");
-    assert!(second_fetch["missing_bytes"].as_u64() <= Some(33 * MIB - kept), "{second_fetch} after {kept}");
+    assert!(
+        second_fetch["missing_bytes"].as_u64() <= Some(33 * MIB - kept),
+        "{second_fetch} after {kept}"
+    );
     assert_eq!(
         pair.wait_for_progress("film", |progress| progress["state"] == "failed")["reason"],
         "no progress for 1 s"
@@ -238,7 +293,10 @@ fn canceled_focused_sync_keeps_partial_data() {
     pair.serving.run(&["resume", "--up"], TIMEOUT_S).ok();
     pair.run(&["fetch", "--priority", "10"], "film");
     pair.wait_until_complete("film", &body);
-    assert!(pair.counter("received_bytes") < 34 * MIB, "slices were sent twice");
+    assert!(
+        pair.counter("received_bytes") < 34 * MIB,
+        "slices were sent twice"
+    );
     pair.finish();
 }
 
@@ -248,16 +306,25 @@ fn read_does_not_wait_for_a_focused_sync() {
     let body = pair.world.random_bytes(32 * MIB);
     pair.seed_peer(&[("film", &body)]);
     pair.run(&["fetch", "--limit", "256KiB/s"], "film");
-    assert!(eventually(|| pair.counter("rounds") > 0 && pair.counter("received_bytes") > 4096));
+    assert!(eventually(
+        || pair.counter("rounds") > 0 && pair.counter("received_bytes") > 4096
+    ));
     let mut tail = [0; 4096];
     let film = fs::File::open(pair.world.file("film")).expect("the file opens");
-    film.read_exact_at(&mut tail, 32 * MIB - 4096).expect("the peer sends the end");
+    film.read_exact_at(&mut tail, 32 * MIB - 4096)
+        .expect("the peer sends the end");
     assert!(body.ends_with(&tail));
-    assert!(pair.counter("received_bytes") < 24 * MIB, "the read waited for earlier slices");
+    assert!(
+        pair.counter("received_bytes") < 24 * MIB,
+        "the read waited for earlier slices"
+    );
     drop(film);
     assert!(pair.world.read("film").is_ok_and(|read| read == body));
     pair.wait_until_complete("film", &body);
-    assert!(pair.counter("received_bytes") < 34 * MIB, "slices were sent twice");
+    assert!(
+        pair.counter("received_bytes") < 34 * MIB,
+        "slices were sent twice"
+    );
     pair.finish();
 }
 
@@ -268,28 +335,44 @@ fn the_last_percent_takes_three_round_trips() {
     // Read from the peer. If the device measured the local server now, it would later prefer the server as
     // the faster source.
     pair.seed_peer(&[("disk", &body)]);
-    assert!(eventually(|| pair.world.read("disk").is_ok_and(|read| read == body)));
+    assert!(eventually(|| pair
+        .world
+        .read("disk")
+        .is_ok_and(|read| read == body)));
     pair.reconnect();
     // Change one chunk in a hundred. Also change the length, which shows which version a device has.
-    (0..body.len()).step_by(32 << 20).skip(1).for_each(|at| body[at] ^= 1);
+    (0..body.len())
+        .step_by(32 << 20)
+        .skip(1)
+        .for_each(|at| body[at] ^= 1);
     body.push(0);
     pair.seed_peer(&[("disk", &body)]);
     pair.reconnect();
     let transferred_bytes = || {
-        let [to_receiver, to_serving] =
-            [&pair.serving, &pair.world.device].map(|device| pair.peer(device)["sent_bytes"].as_u64());
+        let [to_receiver, to_serving] = [&pair.serving, &pair.world.device]
+            .map(|device| pair.peer(device)["sent_bytes"].as_u64());
         to_receiver
             .zip(to_serving)
             .map(|(one, other)| one + other + pair.world.proxy.bytes_to_devices())
             .expect("both count")
     };
-    let before = [transferred_bytes(), pair.counter("requests"), pair.counter("received_bytes")];
+    let before = [
+        transferred_bytes(),
+        pair.counter("requests"),
+        pair.counter("received_bytes"),
+    ];
     pair.run(&["fetch"], "disk");
     // "priority INTEGER NOT NULL DEFAULT 1"
     assert_eq!(pair.wait_until_complete("disk", &body)["priority"], 1);
-    let [wire, requests] = [transferred_bytes() - before[0], pair.counter("requests") - before[1]];
+    let [wire, requests] = [
+        transferred_bytes() - before[0],
+        pair.counter("requests") - before[1],
+    ];
     let missing = missing_bytes(&body);
-    println!("{wire} bytes and {requests} requests for {missing} missing of {}", body.len());
+    println!(
+        "{wire} bytes and {requests} requests for {missing} missing of {}",
+        body.len()
+    );
     assert!(pair.counter("received_bytes") - before[2] >= missing && pair.counter("rounds") > 0);
     assert!(wire * 10 <= missing * 12 && requests <= 3);
     pair.finish();

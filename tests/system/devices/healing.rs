@@ -13,17 +13,27 @@ const TIMEOUT_S: u64 = 120;
 
 /// Returns true if a GET for `path` on the server returns `body`.
 fn is_served(world: &RemoteWorld, path: &str, body: &[u8]) -> bool {
-    let response = world.server().client().send("GET", &format!("/dav/home/{path}"), &[], b"");
+    let response = world
+        .server()
+        .client()
+        .send("GET", &format!("/dav/home/{path}"), &[], b"");
     response.is_ok_and(|response| response.is_success() && response.body == body)
 }
 
 fn warnings(world: &RemoteWorld) -> String {
-    world.server().client().ok("GET", "/api/server/status", &[], b"").json()["warnings"].to_string()
+    world
+        .server()
+        .client()
+        .ok("GET", "/api/server/status", &[], b"")
+        .json()["warnings"]
+        .to_string()
 }
 
 #[test]
 fn device_heals_damage_found_by_a_read_or_scrub() {
-    let Some(mut world) = RemoteWorld::new() else { return };
+    let Some(mut world) = RemoteWorld::new() else {
+        return;
+    };
     let names = ["read", "scrubbed", "nowhere"];
     let [read, scrubbed, uncached] = names.map(|name| {
         let body = world.random_bytes(2 * MIB);
@@ -33,11 +43,22 @@ fn device_heals_damage_found_by_a_read_or_scrub() {
     let device = world.mount();
     assert!(world.read("read").is_ok_and(|body| body == read));
     assert!(world.read("scrubbed").is_ok_and(|body| body == scrubbed));
-    [&read, &scrubbed, &uncached].into_iter().for_each(|body| flip_bit(&world.server_env, body));
+    [&read, &scrubbed, &uncached]
+        .into_iter()
+        .for_each(|body| flip_bit(&world.server_env, body));
     world.crash_and_restart_server();
 
-    assert!(eventually(|| is_served(&world, "read", &read)), "{}", world.server_env.log());
-    assert!(world.server_env.log().contains("recovered a lost chunk from a device"));
+    assert!(
+        eventually(|| is_served(&world, "read", &read)),
+        "{}",
+        world.server_env.log()
+    );
+    assert!(
+        world
+            .server_env
+            .log()
+            .contains("recovered a lost chunk from a device")
+    );
     assert!(!is_served(&world, "nowhere", &uncached));
     // The device's Bloom filter may predate the second read, so retry.
     let mut output = String::new();
@@ -45,10 +66,16 @@ fn device_heals_damage_found_by_a_read_or_scrub() {
         output = world.server_env.run(&["admin", "scrub"], TIMEOUT_S).stdout;
         output.contains("1 damaged chunk, from device caches")
     });
-    assert!(is_healed && output.contains("/nowhere") && output.contains("1 file damaged"), "{output}");
+    assert!(
+        is_healed && output.contains("/nowhere") && output.contains("1 file damaged"),
+        "{output}"
+    );
     assert!(warnings(&world).contains("amaged"));
     world.put("again", &uncached);
-    assert!(!warnings(&world).contains("amaged"), "nothing is damaged any more");
+    assert!(
+        !warnings(&world).contains("amaged"),
+        "nothing is damaged any more"
+    );
 
     device.stop();
     world.crash_and_restart_server();
@@ -59,7 +86,9 @@ fn device_heals_damage_found_by_a_read_or_scrub() {
 
 #[test]
 fn published_file_is_served_from_a_cache_when_its_host_is_offline() {
-    let Some(mut world) = RemoteWorld::new() else { return };
+    let Some(mut world) = RemoteWorld::new() else {
+        return;
+    };
     let host = TestEnv::new();
     host.log_in(world.server().address());
     let folder = host.path("footage");
@@ -72,17 +101,34 @@ fn published_file_is_served_from_a_cache_when_its_host_is_offline() {
     let mut command = host.command(&["publish", "--keep-at-server", "never"]);
     let publisher = LineProcess::start(command.arg(&folder).arg("home/shared"));
     let device = world.mount();
-    assert!(eventually(|| world.read("shared/film").is_ok_and(|body| body == film)));
+    assert!(eventually(|| world
+        .read("shared/film")
+        .is_ok_and(|body| body == film)));
     assert!(eventually(|| world.file("shared/unread").exists()));
     drop(publisher);
-    let unread = || world.server().client().send("GET", "/dav/home/shared/unread", &[], b"");
-    assert!(eventually(|| unread().is_ok_and(|response| response.status == 503)), "no device has it");
+    let unread = || {
+        world
+            .server()
+            .client()
+            .send("GET", "/dav/home/shared/unread", &[], b"")
+    };
+    assert!(
+        eventually(|| unread().is_ok_and(|response| response.status == 503)),
+        "no device has it"
+    );
 
     // Restart the server, which may still have the video cached in memory.
     world.crash_and_restart_server();
     let before = world.proxy.bytes_to_server();
-    assert!(eventually(|| is_served(&world, "shared/film", &film)), "{}", world.server_env.log());
-    assert!(world.proxy.bytes_to_server() - before >= 8 * MIB, "the device has not sent it");
+    assert!(
+        eventually(|| is_served(&world, "shared/film", &film)),
+        "{}",
+        world.server_env.log()
+    );
+    assert!(
+        world.proxy.bytes_to_server() - before >= 8 * MIB,
+        "the device has not sent it"
+    );
     device.stop();
     assert!(
         eventually(|| !is_served(&world, "shared/film", &film)),

@@ -31,7 +31,10 @@ fn snapshot(client: &mut Client, time: &str) -> Snapshot {
     let mut folders = vec![String::new()];
     while let Some(folder) = folders.pop() {
         let url = format!("/api/projects/home/entries?path={folder}&at={time}");
-        for entry in client.ok("GET", &url, &[], b"").json()["items"].as_array().expect("there is a list") {
+        for entry in client.ok("GET", &url, &[], b"").json()["items"]
+            .as_array()
+            .expect("there is a list")
+        {
             let path = entry["path"].as_str().expect("there is a path").to_owned();
             if entry["type"] == "folder" {
                 folders.push(path.clone());
@@ -52,7 +55,11 @@ fn mounted_tree(root: &Path) -> Option<Snapshot> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).ok()? {
             let path = entry.ok()?.path();
-            let content = if path.is_dir() { None } else { Some(fs::read(&path).ok()?) };
+            let content = if path.is_dir() {
+                None
+            } else {
+                Some(fs::read(&path).ok()?)
+            };
             tree.insert(path.strip_prefix(root).ok()?.to_str()?.to_owned(), content);
             folders.extend(path.is_dir().then_some(path));
         }
@@ -74,7 +81,14 @@ fn change(random: &mut Random, client: &mut Client, root: Option<&Path>, content
             _ => ("MOVE", ""),
         };
         let headers = [("Destination", &*format!("/dav/home/{to}"))];
-        client.send(method, &format!("/dav/home/{from}"), &headers, body.as_bytes()).expect("a response");
+        client
+            .send(
+                method,
+                &format!("/dav/home/{from}"),
+                &headers,
+                body.as_bytes(),
+            )
+            .expect("a response");
         return;
     };
     let (from, to) = (root.join(from), root.join(to));
@@ -88,14 +102,24 @@ fn change(random: &mut Random, client: &mut Client, root: Option<&Path>, content
 }
 
 fn post(client: &mut Client, endpoint: &str, body: Value) -> Value {
-    client.ok("POST", &format!("/api/projects/home/{endpoint}"), &[JSON], body.to_string().as_bytes()).json()
+    client
+        .ok(
+            "POST",
+            &format!("/api/projects/home/{endpoint}"),
+            &[JSON],
+            body.to_string().as_bytes(),
+        )
+        .json()
 }
 
 /// Waits until the server and `device` agree, and returns the time and the tree.
 fn settle(world: &World, device: &Device) -> (String, Snapshot) {
     device.push();
     let tree = mounted_tree(&world.server_env.mount_point()).expect("the tree is at rest");
-    assert!(eventually(|| mounted_tree(&device.env.mount_point()).as_ref() == Some(&tree)), "{tree:?}");
+    assert!(
+        eventually(|| mounted_tree(&device.env.mount_point()).as_ref() == Some(&tree)),
+        "{tree:?}"
+    );
     (now(), tree)
 }
 
@@ -120,20 +144,40 @@ fn the_past_is_exact_whichever_frontend_made_the_changes() {
         // The device's user makes several changes, which reach the server together and are undone.
         let (since, before) = moments.last().expect("there is a moment").clone();
         for step in 0..8 {
-            change(&mut random, &mut client, Some(&device_mount), &format!("{round}.{step} undone"));
+            change(
+                &mut random,
+                &mut client,
+                Some(&device_mount),
+                &format!("{round}.{step} undone"),
+            );
         }
         moments.push(settle(&world, &device));
-        let undone = post(&mut client, "undo", json!({ "by": "guest", "since": since }));
+        let undone = post(
+            &mut client,
+            "undo",
+            json!({ "by": "guest", "since": since }),
+        );
         moments.push(settle(&world, &device));
-        assert_eq!((&moments[moments.len() - 1].1, &undone["problems"]), (&before, &json!([])));
+        assert_eq!(
+            (&moments[moments.len() - 1].1, &undone["problems"]),
+            (&before, &json!([]))
+        );
 
         let (time, then) = random.choose(&moments).clone();
-        let restored = post(&mut client, "versions/restore", json!({ "path": "", "at": time }));
+        let restored = post(
+            &mut client,
+            "versions/restore",
+            json!({ "path": "", "at": time }),
+        );
         let (time, tree) = settle(&world, &device);
         for (path, content) in then {
             let problems = restored["problems"].as_array().expect("there is a list");
             let is_reported = problems.iter().any(|problem| problem["path"] == path);
-            assert_eq!(tree.get(&path) != Some(&content), is_reported, "{path}: {restored}");
+            assert_eq!(
+                tree.get(&path) != Some(&content),
+                is_reported,
+                "{path}: {restored}"
+            );
         }
         moments.push((time, tree));
     }
@@ -146,11 +190,18 @@ fn the_past_is_exact_whichever_frontend_made_the_changes() {
 #[test]
 fn a_device_uses_the_servers_history_unless_it_is_offline() {
     let Some(world) = World::new() else { return };
-    let put =
-        |name: &str, body: &[u8]| world.server().client().ok("PUT", &format!("/dav/home/{name}"), &[], body);
+    let put = |name: &str, body: &[u8]| {
+        world
+            .server()
+            .client()
+            .ok("PUT", &format!("/dav/home/{name}"), &[], body)
+    };
     put("doc", b"first");
     put("gone", b"deleted before the first mount");
-    world.server().client().ok("DELETE", "/dav/home/gone", &[], b"");
+    world
+        .server()
+        .client()
+        .ok("DELETE", "/dav/home/gone", &[], b"");
     let time = now();
     put("doc", b"second");
     let device = world.device();
@@ -160,25 +211,46 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
     assert_eq!(count(&["versions", &doc]), Some(3));
     assert_eq!(count(&["versions", &doc, "--local"]), Some(2));
 
-    assert_eq!(device.env.run(&["restore", &doc, "--at", &time], 60).ok().stdout, "Restored /doc\n");
+    assert_eq!(
+        device
+            .env
+            .run(&["restore", &doc, "--at", &time], 60)
+            .ok()
+            .stdout,
+        "Restored /doc\n"
+    );
     device.env.run(&["restore", &gone], 60).ok();
-    assert!(eventually(|| device.names() == ["doc", "gone"] && device.read("doc") == b"first"));
+    assert!(eventually(
+        || device.names() == ["doc", "gone"] && device.read("doc") == b"first"
+    ));
     let purge = || {
         let mut command = device.env.command(&["versions", "--purge", &doc]);
-        process::start(&mut command).feed(PASSWORD.as_bytes()).finish(60)
+        process::start(&mut command)
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
     };
     device.env.run(&["pause", "--up"], 60).ok();
     device.write("unsent", b"this could have been a rename");
-    assert_ne!(purge().code(), 0, "the server may know a different file by this path");
+    assert_ne!(
+        purge().code(),
+        0,
+        "the server may know a different file by this path"
+    );
     device.env.run(&["resume", "--up"], 60).ok();
-    assert_eq!(purge().ok().stdout, "Permanently removed 3 earlier versions\n");
+    assert_eq!(
+        purge().ok().stdout,
+        "Permanently removed 3 earlier versions\n"
+    );
     assert_eq!(count(&["versions", &doc]), Some(1));
 
     world.disconnect();
     assert_ne!(purge().code(), 0, "only the server can purge");
     device.write("doc", b"offline");
     let offline = device.env.run(&["restore", &doc], 60).ok();
-    assert!(offline.stderr.contains("using this device's own history"), "{offline}");
+    assert!(
+        offline.stderr.contains("using this device's own history"),
+        "{offline}"
+    );
     assert_eq!(device.read("doc"), b"first");
     world.reconnect();
     world.shut_down(vec![device]);
@@ -189,7 +261,9 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     if let Some(reason) = missing_requirement(true, &["cp", "diff"]) {
         return skip(&reason);
     }
-    let Some(world) = RemoteWorld::in_own_network() else { return };
+    let Some(world) = RemoteWorld::in_own_network() else {
+        return;
+    };
     let present = world.server_env.mount_point();
     let film = world.random_bytes(4 * MIB);
     world.put("film", &film);
@@ -199,7 +273,8 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     }
     let mode = fs::Permissions::from_mode(0o750);
     fs::set_permissions(present.join("docs/old/script"), mode).expect("the mode is set");
-    fs::hard_link(present.join("docs/letter"), present.join("docs/old/link")).expect("the file is linked");
+    fs::hard_link(present.join("docs/letter"), present.join("docs/old/link"))
+        .expect("the file is linked");
     symlink("old/script", present.join("docs/symlink")).expect("the symlink is created");
     let describe = |root: &Path| {
         snapshot_tree(&root.join("docs"), |stat| {
@@ -209,7 +284,14 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     };
     let then = describe(&present);
     let copy = world.device.path("copy");
-    process::run(Command::new("cp").arg("-a").arg(present.join("docs")).arg(&copy), 60).ok();
+    process::run(
+        Command::new("cp")
+            .arg("-a")
+            .arg(present.join("docs"))
+            .arg(&copy),
+        60,
+    )
+    .ok();
     let past = format!("home@{}", now());
 
     fs::write(present.join("docs/letter"), "encrypted").expect("the file is written");
@@ -218,27 +300,70 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     world.put("film", b"gone");
 
     let mut client = world.server().client();
-    let listing = client.ok("PROPFIND", &format!("/dav/{past}/"), &[("Depth", "1")], b"").text();
-    assert!(listing.contains("/docs/") && !listing.contains("moved"), "{listing}");
+    let listing = client
+        .ok("PROPFIND", &format!("/dav/{past}/"), &[("Depth", "1")], b"")
+        .text();
+    assert!(
+        listing.contains("/docs/") && !listing.contains("moved"),
+        "{listing}"
+    );
     let api = format!("/api/projects/{past}");
-    for url in [format!("/dav/{past}/docs/letter"), format!("{api}/files/docs/letter")] {
+    for url in [
+        format!("/dav/{past}/docs/letter"),
+        format!("{api}/files/docs/letter"),
+    ] {
         assert_eq!(client.ok("GET", &url, &[], b"").text(), "docs/letter");
     }
-    assert_eq!(client.ok("GET", &format!("{api}/entries?path=docs"), &[], b"").json()["total"], 3);
-    client.ok("COPY", &format!("/dav/{past}/docs/old"), &[("Destination", "/dav/home/back")], b"");
-    assert_eq!(client.ok("GET", "/dav/home/back/link", &[], b"").text(), "docs/letter");
+    assert_eq!(
+        client
+            .ok("GET", &format!("{api}/entries?path=docs"), &[], b"")
+            .json()["total"],
+        3
+    );
+    client.ok(
+        "COPY",
+        &format!("/dav/{past}/docs/old"),
+        &[("Destination", "/dav/home/back")],
+        b"",
+    );
+    assert_eq!(
+        client.ok("GET", "/dav/home/back/link", &[], b"").text(),
+        "docs/letter"
+    );
     let into_past = format!("/dav/{past}/new");
     for (method, url, status, text) in [
         ("PUT", &*into_past, 403, "the past is read-only"),
-        ("DELETE", &format!("/dav/{past}/film"), 403, "the past is read-only"),
+        (
+            "DELETE",
+            &format!("/dav/{past}/film"),
+            403,
+            "the past is read-only",
+        ),
         ("COPY", "/dav/home/film", 403, "the past is read-only"),
         ("POST", &format!("{api}/undo"), 403, "the past is read-only"),
         ("DELETE", &api, 403, "the past is read-only"),
-        ("GET", &format!("{api}/events"), 501, "not available in a view of the past"),
-        ("GET", "/dav/home@2001-01-01/film", 400, "does not reach back"),
-        ("GET", "/api/projects/home@2200-01-01/files/film", 400, "in the future"),
+        (
+            "GET",
+            &format!("{api}/events"),
+            501,
+            "not available in a view of the past",
+        ),
+        (
+            "GET",
+            "/dav/home@2001-01-01/film",
+            400,
+            "does not reach back",
+        ),
+        (
+            "GET",
+            "/api/projects/home@2200-01-01/files/film",
+            400,
+            "in the future",
+        ),
     ] {
-        let response = client.send(method, url, &[("Destination", &into_past)], b"").expect("a response");
+        let response = client
+            .send(method, url, &[("Destination", &into_past)], b"")
+            .expect("a response");
         let body = response.text();
         assert!(
             response.status == status && body.contains(text),
@@ -248,16 +373,44 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     }
 
     let root = world.device.mount_point();
-    let too_old = world.device.run(&["mount", "home@400d", &root.display().to_string()], 60);
-    assert!(too_old.code() != 0 && too_old.stderr.contains("does not reach back"), "{too_old}");
-    let device = world.device.mount_project(&past).unwrap_or_else(|e| panic!("{e}\n{}", world.device.log()));
-    process::run(Command::new("diff").arg("-r").arg(root.join("docs")).arg(&copy), 60).ok();
+    let too_old = world
+        .device
+        .run(&["mount", "home@400d", &root.display().to_string()], 60);
+    assert!(
+        too_old.code() != 0 && too_old.stderr.contains("does not reach back"),
+        "{too_old}"
+    );
+    let device = world
+        .device
+        .mount_project(&past)
+        .unwrap_or_else(|e| panic!("{e}\n{}", world.device.log()));
+    process::run(
+        Command::new("diff")
+            .arg("-r")
+            .arg(root.join("docs"))
+            .arg(&copy),
+        60,
+    )
+    .ok();
     assert_eq!(describe(&root), then);
     assert_eq!(errno(fs::write(root.join("film"), "")), Some(libc::EROFS));
-    let restore = world.device.run(&["restore", &root.join("film").display().to_string()], 60);
-    assert!(restore.code() != 0 && restore.stderr.contains("a mount of the past"), "{restore}");
-    assert_eq!(fs::metadata(root.join("film")).expect("the file is listed").len(), 4 * MIB);
-    assert!(world.wait_until_idle() < MIB, "only the files that were opened are fetched");
+    let restore = world
+        .device
+        .run(&["restore", &root.join("film").display().to_string()], 60);
+    assert!(
+        restore.code() != 0 && restore.stderr.contains("a mount of the past"),
+        "{restore}"
+    );
+    assert_eq!(
+        fs::metadata(root.join("film"))
+            .expect("the file is listed")
+            .len(),
+        4 * MIB
+    );
+    assert!(
+        world.wait_until_idle() < MIB,
+        "only the files that were opened are fetched"
+    );
     assert!(world.read("film").expect("the file is read") == film);
     world.shut_down(device);
 }

@@ -29,11 +29,9 @@ fn cat(world: &RemoteWorld, program: &str, file: &str) -> ProcessOutput {
     let program = cat_named(world, program);
     let out = world.device.path("out");
     run(
-        Command::new("sh").args(["-c", r#""$1" "$2" > "$3""#, "sh"]).args([
-            &program,
-            &world.file(file),
-            &out,
-        ]),
+        Command::new("sh")
+            .args(["-c", r#""$1" "$2" > "$3""#, "sh"])
+            .args([&program, &world.file(file), &out]),
         60,
     )
 }
@@ -47,22 +45,35 @@ fn causes(world: &RemoteWorld, name: &str) -> Vec<Value> {
 
 #[test]
 fn indexers_read_cached_files_and_fail_fast_for_others() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let uncached = world.random_bytes(8 * MIB);
     let cached = world.random_bytes(2 * MIB);
     world.put("far", &uncached);
     world.put("near", &cached);
     let device = world.mount();
-    assert!(world.read("near").expect("the file is read") == cached, "the file differs");
+    assert!(
+        world.read("near").expect("the file is read") == cached,
+        "the file differs"
+    );
     for name in ["updatedb", "tracker-miner-fs-3"] {
         let before = world.proxy.bytes_to_devices();
         let started = Instant::now();
         let rejected = cat(&world, name, "far");
-        assert!(rejected.code() == 1 && rejected.stderr.contains("Permission denied"), "{name}: {rejected}");
+        assert!(
+            rejected.code() == 1 && rejected.stderr.contains("Permission denied"),
+            "{name}: {rejected}"
+        );
         assert_within(started.elapsed(), Duration::from_secs(2), "the rejection");
         let moved = world.proxy.bytes_to_devices() - before;
         assert!(moved < 64 << 10, "{moved} bytes for {name}");
-        assert_eq!(fs::metadata(world.file("far")).expect("the file exists").len(), 8 * MIB);
+        assert_eq!(
+            fs::metadata(world.file("far"))
+                .expect("the file exists")
+                .len(),
+            8 * MIB
+        );
         cat(&world, name, "near").ok();
         assert!(fs::read(world.device.path("out")).expect("the file is read") == cached);
     }
@@ -73,18 +84,34 @@ fn indexers_read_cached_files_and_fail_fast_for_others() {
     cat(&world, "updatedb", "far").ok();
     let recorded_causes = causes(&world, "far");
     assert_eq!(
-        (recorded_causes.len(), &recorded_causes[0]["process"], &recorded_causes[0]["reason"]),
+        (
+            recorded_causes.len(),
+            &recorded_causes[0]["process"],
+            &recorded_causes[0]["reason"]
+        ),
         (1, &"reader".into(), &"read".into())
     );
-    let bytes = recorded_causes[0]["bytes"].as_u64().expect("the value is a number");
-    assert!((8 * MIB..8 * MIB + (64 << 10)).contains(&bytes), "{bytes} bytes, including manifest pages");
-    assert!(recorded_causes[0]["pid"].as_u64().is_some_and(|pid| pid > 1), "{recorded_causes:?}");
+    let bytes = recorded_causes[0]["bytes"]
+        .as_u64()
+        .expect("the value is a number");
+    assert!(
+        (8 * MIB..8 * MIB + (64 << 10)).contains(&bytes),
+        "{bytes} bytes, including manifest pages"
+    );
+    assert!(
+        recorded_causes[0]["pid"]
+            .as_u64()
+            .is_some_and(|pid| pid > 1),
+        "{recorded_causes:?}"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn indexer_list_is_configurable() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--indexers", "sweeper,other"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--indexers", "sweeper,other"]) else {
+        return;
+    };
     world.put("far", &world.random_bytes(MIB));
     let device = world.mount();
     let rejected = cat(&world, "sweeper", "far");
@@ -96,43 +123,86 @@ fn indexer_list_is_configurable() {
 
 #[test]
 fn xattrs_show_whether_and_why_a_file_is_pinned() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.send("MKCOL", "kept", &[]);
     world.put("kept/one", &world.random_bytes(MIB));
     world.put("other", b"x");
     let device = world.mount();
-    world.device.json(&["pin", &world.file("kept").display().to_string()], 30);
+    world
+        .device
+        .json(&["pin", &world.file("kept").display().to_string()], 30);
     let xattr = |file: &str, name: &str| {
         let mut value = vec![0; 256];
         let len = getxattr(world.file(file), name, &mut value[..]).expect(name);
         String::from_utf8_lossy(&value[..len]).into_owned()
     };
-    let pin_xattrs = |file: &str| (xattr(file, "user.larder.pinned"), xattr(file, "user.larder.why"));
-    assert_eq!(pin_xattrs("kept/one"), ("yes".into(), "rule 1: pin /kept".into()));
-    assert_eq!(pin_xattrs("other"), ("no".into(), "no rule: fetched on demand".into()));
-    let is_fetched = || causes(&world, "kept").first().is_some_and(|cause| cause["reason"] == "pinned");
-    assert!(support::eventually(is_fetched), "{:?}", causes(&world, "kept"));
+    let pin_xattrs = |file: &str| {
+        (
+            xattr(file, "user.larder.pinned"),
+            xattr(file, "user.larder.why"),
+        )
+    };
+    assert_eq!(
+        pin_xattrs("kept/one"),
+        ("yes".into(), "rule 1: pin /kept".into())
+    );
+    assert_eq!(
+        pin_xattrs("other"),
+        ("no".into(), "no rule: fetched on demand".into())
+    );
+    let is_fetched = || {
+        causes(&world, "kept")
+            .first()
+            .is_some_and(|cause| cause["reason"] == "pinned")
+    };
+    assert!(
+        support::eventually(is_fetched),
+        "{:?}",
+        causes(&world, "kept")
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn file_managers_get_thumbnails_without_a_download() {
-    if let Some(reason) = support::missing_requirement(true, &["gio", "gdk-pixbuf-thumbnailer", "ffmpeg"]) {
+    if let Some(reason) =
+        support::missing_requirement(true, &["gio", "gdk-pixbuf-thumbnailer", "ffmpeg"])
+    {
         return support::skip(&reason);
     }
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let scratch = world.device.path("photo.png");
     let noise = "color=size=1600x1200,noise=alls=100";
-    run(Command::new("ffmpeg").args(["-f", "lavfi", "-i", noise, "-frames", "1"]).arg(&scratch), 60).ok();
+    run(
+        Command::new("ffmpeg")
+            .args(["-f", "lavfi", "-i", noise, "-frames", "1"])
+            .arg(&scratch),
+        60,
+    )
+    .ok();
     let name = "Köln (1); a&b+c=50%,#'[x]~!$@:*.png";
-    world.put(&larder_core::percent::encoded(name), &fs::read(&scratch).expect("the photo is read"));
+    world.put(
+        &larder_core::percent::encoded(name),
+        &fs::read(&scratch).expect("the photo is read"),
+    );
     let device = world.mount();
     let before = world.proxy.bytes_to_devices();
-    run(Command::new("gdk-pixbuf-thumbnailer").arg(world.file(name)).arg(&scratch), 60);
+    run(
+        Command::new("gdk-pixbuf-thumbnailer")
+            .arg(world.file(name))
+            .arg(&scratch),
+        60,
+    );
 
     let cache = world.device.path("home/.cache");
     let mut gio = Command::new("gio");
-    gio.args(["info", "-a", "thumbnail::*"]).arg(world.file(name)).env("XDG_CACHE_HOME", &cache);
+    gio.args(["info", "-a", "thumbnail::*"])
+        .arg(world.file(name))
+        .env("XDG_CACHE_HOME", &cache);
     let info = run(&mut gio, 60).ok();
     assert!(info.stdout.contains("thumbnail::is-valid: TRUE"), "{info}");
     assert!(world.proxy.bytes_to_devices() - before < 128 << 10);
@@ -143,7 +213,12 @@ fn file_managers_get_thumbnails_without_a_download() {
     let record = failures.join(&support::remote::names(&cache.join("thumbnails/large"))[0]);
     fs::create_dir_all(failures).expect("the folder is created");
     fs::write(&record, "").expect("the record is written");
-    run(Command::new("gdk-pixbuf-thumbnailer").arg(world.file(name)).arg(&scratch), 60);
+    run(
+        Command::new("gdk-pixbuf-thumbnailer")
+            .arg(world.file(name))
+            .arg(&scratch),
+        60,
+    );
     assert!(support::eventually(|| !record.exists()));
     world.shut_down(device);
 }

@@ -13,8 +13,19 @@ fn a_deep_tree_is_synced_in_few_requests() {
         env.log_in(world.proxy.address());
         fs::create_dir_all(env.path(existing)).expect("the folders are created");
         let before = world.proxy.requests();
-        env.run(&["sync", &env.path("folder").display().to_string(), "home/tree"], 60).ok();
+        env.run(
+            &[
+                "sync",
+                &env.path("folder").display().to_string(),
+                "home/tree",
+            ],
+            60,
+        )
+        .ok();
         let requests = world.proxy.requests() - before;
-        assert!(env.path(&deepest).is_dir() && requests <= 20, "{requests} requests");
+        assert!(
+            env.path(&deepest).is_dir() && requests <= 20,
+            "{requests} requests"
+        );
     }
 }

@@ -25,13 +25,18 @@ type Files = BTreeMap<String, Vec<u8>>;
 /// Uploads files to the server.
 fn put_files(world: &RemoteWorld, prefix: &str, count: u64, bytes: u64) -> Files {
     let files = (0..count).map(|i| (format!("{prefix}{i:02}"), world.random_bytes(bytes)));
-    files.inspect(|(name, body)| world.put(name, body)).collect()
+    files
+        .inspect(|(name, body)| world.put(name, body))
+        .collect()
 }
 
 #[track_caller]
 fn assert_contents(world: &RemoteWorld, files: &Files) {
     for (name, body) in files {
-        assert!(world.read_with_retry(name) == *body, "{name} has the wrong content");
+        assert!(
+            world.read_with_retry(name) == *body,
+            "{name} has the wrong content"
+        );
     }
 }
 
@@ -49,7 +54,11 @@ fn assert_no_corrupt_reads(world: &RemoteWorld, files: &Files) {
 }
 
 fn read_from_server(world: &RemoteWorld, name: &str) -> Vec<u8> {
-    world.server().client().ok("GET", &format!("/dav/home/{name}"), &[], b"").body
+    world
+        .server()
+        .client()
+        .ok("GET", &format!("/dav/home/{name}"), &[], b"")
+        .body
 }
 
 /// Writes a file with fsync.
@@ -108,7 +117,9 @@ fn assert_still_syncs(world: &RemoteWorld) {
 #[test]
 fn cache_deleted_while_unmounted_is_refetched() {
     for part in PARTS {
-        let Some(world) = RemoteWorld::new() else { return };
+        let Some(world) = RemoteWorld::new() else {
+            return;
+        };
         let mut files = put_files(&world, "there", 3, 3 * MIB);
         let device = world.mount();
         write(&world, "made", b"here").expect("the file is written");
@@ -131,13 +142,19 @@ fn cache_deleted_while_unmounted_is_refetched() {
 
 #[test]
 fn device_does_not_mount_until_its_segments_return() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let device = world.mount();
     // List the folder now, because a folder that was never listed cannot be used offline.
     assert!(names(&world.device.mount_point()).is_empty());
     world.proxy.redirect(None);
-    let unsent: Files = (0..20).map(|i| (format!("unsent{i:02}"), world.random_bytes(1000))).collect();
-    unsent.iter().for_each(|(name, body)| write(&world, name, body).expect("the file is synced"));
+    let unsent: Files = (0..20)
+        .map(|i| (format!("unsent{i:02}"), world.random_bytes(1000)))
+        .collect();
+    unsent
+        .iter()
+        .for_each(|(name, body)| write(&world, name, body).expect("the file is synced"));
     device.stop();
     // Simulate that the file system holding the segments is not mounted.
     let segments = world.device.data_dir().join("segments");
@@ -154,17 +171,28 @@ fn device_does_not_mount_until_its_segments_return() {
     let device = world.mount();
     assert_contents(&world, &unsent);
     push(&world.device);
-    unsent.iter().for_each(|(name, body)| assert!(read_from_server(&world, name) == *body, "{name}"));
+    unsent
+        .iter()
+        .for_each(|(name, body)| assert!(read_from_server(&world, name) == *body, "{name}"));
     world.shut_down(device);
 }
 
 #[test]
 fn cache_deleted_while_mounted_serves_no_corrupt_data() {
     for part in PARTS {
-        let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+        let Some(world) = RemoteWorld::with_short_read_deadline() else {
+            return;
+        };
         let mut files = put_files(&world, "there", 4, 3 * MIB);
         let device = world.mount();
-        assert_contents(&world, &files.iter().take(2).map(|(n, b)| (n.clone(), b.clone())).collect());
+        assert_contents(
+            &world,
+            &files
+                .iter()
+                .take(2)
+                .map(|(n, b)| (n.clone(), b.clone()))
+                .collect(),
+        );
         write(&world, "made", b"here").expect("the file is written");
         files.insert("made".into(), b"here".to_vec());
         push(&world.device);
@@ -183,7 +211,10 @@ fn cache_deleted_while_mounted_serves_no_corrupt_data() {
         let device = mount_after_loss(&world, part);
         assert_contents(&world, &files);
         if written.is_ok() {
-            assert!(world.read("during").expect("the log is durable") == during, "without {part:?}");
+            assert!(
+                world.read("during").expect("the log is durable") == during,
+                "without {part:?}"
+            );
         }
         assert_still_syncs(&world);
         world.shut_down(device);
@@ -200,7 +231,8 @@ fn full_cache_disk_loses_nothing_and_recovers() {
     }
     // The cache size is larger than the disk.
     let cache = ["--cache-size", "1GiB", "--cache-mib", "8"];
-    let Some(world) = RemoteWorld::with_mount_args(&[&cache[..], &SHORT_READ_DEADLINE].concat()) else {
+    let Some(world) = RemoteWorld::with_mount_args(&[&cache[..], &SHORT_READ_DEADLINE].concat())
+    else {
         return;
     };
     let disk = SmallDisk::mount(world.device.data_dir());
@@ -222,7 +254,12 @@ fn full_cache_disk_loses_nothing_and_recovers() {
         error
     });
     let full = full.expect("the disk never gets full");
-    assert_eq!(full.raw_os_error(), Some(libc::ENOSPC), "{full}\n{}", world.device.log());
+    assert_eq!(
+        full.raw_os_error(),
+        Some(libc::ENOSPC),
+        "{full}\n{}",
+        world.device.log()
+    );
     println!("{} files of 2 MiB fit", kept.len());
     assert!(!kept.is_empty(), "no new file fits");
     assert_contents(&world, &kept);
@@ -232,7 +269,10 @@ fn full_cache_disk_loses_nothing_and_recovers() {
     world.proxy.redirect(Some(world.server().address()));
     assert_no_corrupt_reads(&world, &files);
     let arrived = |name: &String, body: &Vec<u8>| {
-        let response = world.server().client().send("GET", &format!("/dav/home/{name}"), &[], b"");
+        let response = world
+            .server()
+            .client()
+            .send("GET", &format!("/dav/home/{name}"), &[], b"");
         response.is_ok_and(|response| response.body == *body)
     };
     let all_arrived = || kept.iter().all(|(name, body)| arrived(name, body));
@@ -245,7 +285,11 @@ fn full_cache_disk_loses_nothing_and_recovers() {
     );
     disk.grow();
     let large = world.random_bytes(16 * MIB);
-    assert!(eventually(|| write(&world, "large", &large).is_ok()), "{}", world.device.log());
+    assert!(
+        eventually(|| write(&world, "large", &large).is_ok()),
+        "{}",
+        world.device.log()
+    );
     push(&world.device);
     assert!(read_from_server(&world, "large") == large);
     assert_contents(&world, &files);
@@ -260,19 +304,24 @@ fn unstored_file_reuses_the_space_of_deleted_files() {
     if !support::is_root() {
         return support::skip("only root can mount a small disk");
     }
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let _disk = SmallDisk::mount(world.device.data_dir());
     let device = world.mount();
     assert!(names(&world.device.mount_point()).is_empty());
     // Nothing can be evicted before it is sent.
     world.proxy.redirect(None);
     let name = |i: u64| format!("mine{i:03}");
-    let full = (0..GROWN_DISK_MIB).find(|i| write(&world, &name(*i), &world.random_bytes(2 * MIB)).is_err());
+    let full = (0..GROWN_DISK_MIB)
+        .find(|i| write(&world, &name(*i), &world.random_bytes(2 * MIB)).is_err());
     let full = full.expect("the disk never gets full");
     (0..full).for_each(|i| fs::remove_file(world.file(&name(i))).expect("the file is removed"));
     world.proxy.redirect(Some(world.server().address()));
     push(&world.device);
-    assert!(read_from_server(&world, &name(full)) == world.read(&name(full)).expect("the file is read"));
+    assert!(
+        read_from_server(&world, &name(full)) == world.read(&name(full)).expect("the file is read")
+    );
     world.shut_down(device);
 }
 
@@ -281,7 +330,8 @@ fn unstored_file_reuses_the_space_of_deleted_files() {
 fn write_on_full_disk(world: &RemoteWorld, name: &str, body: &[u8]) -> std::io::Result<()> {
     let mut file = File::create(world.file(name))?;
     file.sync_all()?;
-    let mut ballast = File::create(world.device.data_dir().join("ballast")).expect("file was created");
+    let mut ballast =
+        File::create(world.device.data_dir().join("ballast")).expect("file was created");
     for block_size in [1 << 20, 4096, 1] {
         while ballast.write_all(&vec![7; block_size]).is_ok() {}
     }
@@ -297,7 +347,9 @@ fn every_command_reports_files_rejected_by_a_full_disk() {
     if !support::is_root() {
         return support::skip("only root can mount a small disk");
     }
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let _disk = SmallDisk::mount(world.device.data_dir());
     let device = world.mount();
     write(&world, "before", b"stored").expect("the file is written");
@@ -308,31 +360,55 @@ fn every_command_reports_files_rejected_by_a_full_disk() {
         support::process::ok("getfattr", &arguments, 20).stdout
     };
     let mount = world.device.mount_point().display().to_string();
-    let push_now = || world.device.run(&["push", &mount, "--wait", "--timeout", "20"], 60);
+    let push_now = || {
+        world
+            .device
+            .run(&["push", &mount, "--wait", "--timeout", "20"], 60)
+    };
     let body = world.random_bytes(16 * MIB);
     let error = write_on_full_disk(&world, "large", &body).expect_err("the disk is full");
     assert_eq!(error.raw_os_error(), Some(libc::ENOSPC), "{error}");
-    assert!(world.file("large").exists(), "the accepted part of the file is gone");
+    assert!(
+        world.file("large").exists(),
+        "the accepted part of the file is gone"
+    );
     // Every command reports the file, and none claims that everything is sent.
     assert_eq!(state("large"), "not stored");
     let names_the_file = |text: &str| text.contains("/large") && text.contains("bytes free");
     let pushed = push_now();
-    assert!(pushed.code() != 0 && names_the_file(&pushed.stderr), "{pushed}");
+    assert!(
+        pushed.code() != 0 && names_the_file(&pushed.stderr),
+        "{pushed}"
+    );
     let status = world.device.json(&["status"], 30)["not_stored"].to_string();
     assert!(names_the_file(&status), "{status}");
-    assert_eq!(world.device.json(&["status", &path("large")], 30)["state"], "Not stored");
+    assert_eq!(
+        world.device.json(&["status", &path("large")], 30)["state"],
+        "Not stored"
+    );
     let doctor = world.device.run(&["doctor"], 30);
-    assert!(doctor.code() == 1 && names_the_file(&doctor.stdout), "{doctor}");
+    assert!(
+        doctor.code() == 1 && names_the_file(&doctor.stdout),
+        "{doctor}"
+    );
     // Once there is space, the file is stored and sent automatically.
     fs::remove_file(world.device.data_dir().join("ballast")).expect("the file is removed");
-    assert!(eventually(|| state("large") == "available"), "{}", world.device.log());
+    assert!(
+        eventually(|| state("large") == "available"),
+        "{}",
+        world.device.log()
+    );
     push(&world.device);
     assert!(read_from_server(&world, "large") == world.read("large").expect("the file is read"));
     assert!(world.device.json(&["status"], 30)["not_stored"].is_null());
     // Unmounting reports what is lost.
-    write_on_full_disk(&world, "lost", &world.random_bytes(16 * MIB)).expect_err("the disk is full");
+    write_on_full_disk(&world, "lost", &world.random_bytes(16 * MIB))
+        .expect_err("the disk is full");
     let unmounted = world.device.run(&["umount", &mount], 60);
-    assert!(unmounted.code() != 0 && unmounted.stderr.contains("/lost"), "{unmounted}");
+    assert!(
+        unmounted.code() != 0 && unmounted.stderr.contains("/lost"),
+        "{unmounted}"
+    );
     device.kill();
     world.device.assert_no_panic();
 }

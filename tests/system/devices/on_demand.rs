@@ -20,7 +20,9 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn lists_all_files_but_fetches_only_what_is_read() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let big = world.random_bytes(64 * MIB);
     world.put("big", &big);
     world.send("MKCOL", "folder", &[]);
@@ -28,19 +30,31 @@ fn lists_all_files_but_fetches_only_what_is_read() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big", "folder"]);
     assert_eq!(names(&world.file("folder")).len(), 50);
-    assert_eq!(fs::metadata(world.file("big")).expect("the file exists").len(), 64 * MIB);
+    assert_eq!(
+        fs::metadata(world.file("big"))
+            .expect("the file exists")
+            .len(),
+        64 * MIB
+    );
     let listing_bytes = world.proxy.bytes_to_devices();
     assert!(listing_bytes < MIB, "{listing_bytes} bytes for a listing");
 
     let mut part = vec![0; MIB as usize];
     let file = File::open(world.file("big")).expect("the file opens");
-    file.read_exact_at(&mut part, 32 * MIB).expect("the data is read");
+    file.read_exact_at(&mut part, 32 * MIB)
+        .expect("the data is read");
     assert!(part == big[32 * MIB as usize..33 * MIB as usize]);
     let transferred = world.proxy.bytes_to_devices() - listing_bytes;
     assert!(transferred < 4 * MIB, "{transferred} bytes for one MiB");
 
-    let state = || world.device.json(&["status", &world.file("big").display().to_string()], 30);
-    let cached_bytes = state()["local_bytes"].as_u64().expect("the value is a number");
+    let state = || {
+        world
+            .device
+            .json(&["status", &world.file("big").display().to_string()], 30)
+    };
+    let cached_bytes = state()["local_bytes"]
+        .as_u64()
+        .expect("the value is a number");
     assert!(
         (MIB..4 * MIB).contains(&cached_bytes) && state()["state"] == "Partly on this device",
         "{}",
@@ -52,20 +66,33 @@ fn lists_all_files_but_fetches_only_what_is_read() {
     let before = world.proxy.bytes_to_devices();
     assert!(before < 72 * MIB, "{before} bytes for 64 MiB");
     // Drop the kernel's pages, so that the data is read again from the device's store.
-    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("the hint was accepted");
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
+        .expect("the hint was accepted");
     assert!(world.read("big").expect("the file is read") == big);
-    assert_eq!(world.read("folder/07").expect("the file is read"), b"file 7");
+    assert_eq!(
+        world.read("folder/07").expect("the file is read"),
+        b"file 7"
+    );
     let refetched = world.proxy.bytes_to_devices() - before;
-    assert!(refetched < 64 << 10, "{refetched} bytes fetched for cached files");
+    assert!(
+        refetched < 64 << 10,
+        "{refetched} bytes fetched for cached files"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn a_tree_of_small_files_takes_far_fewer_requests_than_files() {
-    let Some(world) = RemoteWorld::new() else { return };
-    let paths: Vec<String> = (0..400).map(|number| format!("{}/{number:03}", number / 50)).collect();
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let paths: Vec<String> = (0..400)
+        .map(|number| format!("{}/{number:03}", number / 50))
+        .collect();
     (0..8).for_each(|folder| world.send("MKCOL", &folder.to_string(), &[]));
-    paths.iter().for_each(|path| world.put(path, path.as_bytes()));
+    paths
+        .iter()
+        .for_each(|path| world.put(path, path.as_bytes()));
     let device = world.mount();
     assert!(paths.iter().all(|path| world.file(path).exists()));
     let before = world.proxy.requests();
@@ -79,19 +106,31 @@ fn a_tree_of_small_files_takes_far_fewer_requests_than_files() {
 
 #[test]
 fn reading_the_start_of_a_100_gb_file_fetches_little() {
-    let Some(world) = RemoteWorld::in_own_network() else { return };
+    let Some(world) = RemoteWorld::in_own_network() else {
+        return;
+    };
     // The file repeats the same 25 MiB, but each page of its manifest starts with a different chunk.
     let prefix = world.random_bytes(25 * MIB);
     let path = world.server_env.mount_point().join("huge");
     fs::write(&path, &prefix).expect("the file is written");
-    let huge = File::options().read(true).write(true).open(&path).expect("the file opens");
+    let huge = File::options()
+        .read(true)
+        .write(true)
+        .open(&path)
+        .expect("the file opens");
     let mut size = prefix.len() as u64;
     while size < 100_000_000_000 {
         let mut from = 0;
         let mut to = size;
         while from < size {
             let remaining = (size - from) as usize;
-            let copied = rustix::fs::copy_file_range(&huge, Some(&mut from), &huge, Some(&mut to), remaining);
+            let copied = rustix::fs::copy_file_range(
+                &huge,
+                Some(&mut from),
+                &huge,
+                Some(&mut to),
+                remaining,
+            );
             assert!(copied.expect("the range is copied") > 0);
         }
         size *= 2;
@@ -100,17 +139,28 @@ fn reading_the_start_of_a_100_gb_file_fetches_little() {
     drop(huge);
 
     let device = world.mount();
-    assert_eq!(fs::metadata(world.file("huge")).expect("the file exists").len(), size);
+    assert_eq!(
+        fs::metadata(world.file("huge"))
+            .expect("the file exists")
+            .len(),
+        size
+    );
     let before = world.wait_until_idle();
     let first_mib = |path| -> Vec<u8> {
         let mut first_mib = vec![0; MIB as usize];
-        File::open(path).expect("the file opens").read_exact(&mut first_mib).expect("the data is read");
+        File::open(path)
+            .expect("the file opens")
+            .read_exact(&mut first_mib)
+            .expect("the data is read");
         first_mib
     };
     assert!(first_mib(world.file("huge")) == prefix[..MIB as usize]);
     let transferred = world.wait_until_idle() - before;
     // The limit is about the size of the file's manifest pages alone.
-    assert!(transferred < 4 * MIB, "{transferred} bytes for one MiB of {size}");
+    assert!(
+        transferred < 4 * MIB,
+        "{transferred} bytes for one MiB of {size}"
+    );
     let mut last = vec![0; 1000];
     File::open(world.file("huge"))
         .expect("the file opens")
@@ -118,16 +168,25 @@ fn reading_the_start_of_a_100_gb_file_fetches_little() {
         .expect("the data is read");
     assert!(last == prefix[prefix.len() - 1000..]);
     let transferred = world.wait_until_idle() - before;
-    assert!(transferred < 6 * MIB, "{transferred} bytes for the start and the end");
-    let state = world.device.json(&["status", &world.file("huge").display().to_string()], 30);
-    let cached_bytes = state["local_bytes"].as_u64().expect("the value is a number");
+    assert!(
+        transferred < 6 * MIB,
+        "{transferred} bytes for the start and the end"
+    );
+    let state = world
+        .device
+        .json(&["status", &world.file("huge").display().to_string()], 30);
+    let cached_bytes = state["local_bytes"]
+        .as_u64()
+        .expect("the value is a number");
     assert!((MIB..size / 2).contains(&cached_bytes), "{state}");
     world.shut_down(device);
 }
 
 #[test]
 fn remote_files_can_be_concatenated() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let parts = [300_000, 200_000].map(|len| world.random_bytes(len));
     world.put("one", &parts[0]);
     world.put("two", &parts[1]);
@@ -146,20 +205,32 @@ fn remote_files_can_be_concatenated() {
 
 #[test]
 fn changes_on_the_server_appear_on_the_device() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("changes", b"old content");
     world.put("goes", b"x");
     world.put("moves", b"moved");
     let device = world.mount();
-    assert_eq!(world.read("changes").expect("the file is read"), b"old content");
-    assert_eq!(errno(fs::metadata(world.file("comes"))), Some(Errno::NOENT.raw_os_error()));
+    assert_eq!(
+        world.read("changes").expect("the file is read"),
+        b"old content"
+    );
+    assert_eq!(
+        errno(fs::metadata(world.file("comes"))),
+        Some(Errno::NOENT.raw_os_error())
+    );
     world.put("comes", b"new");
     world.put("changes", b"new content, longer");
     world.send("DELETE", "goes", &[]);
     let to = format!("http://{}/dav/home/there", world.server().address());
     world.send("MOVE", "moves", &[("Destination", &to)]);
-    assert!(eventually(|| names(&world.device.mount_point()) == ["changes", "comes", "there"]));
-    assert!(eventually(|| world.read("changes").is_ok_and(|bytes| bytes == b"new content, longer")));
+    assert!(eventually(
+        || names(&world.device.mount_point()) == ["changes", "comes", "there"]
+    ));
+    assert!(eventually(|| world
+        .read("changes")
+        .is_ok_and(|bytes| bytes == b"new content, longer")));
     assert_eq!(world.read("comes").expect("the file is read"), b"new");
     assert_eq!(world.read("there").expect("the file is read"), b"moved");
     world.shut_down(device);
@@ -167,7 +238,9 @@ fn changes_on_the_server_appear_on_the_device() {
 
 #[test]
 fn a_read_resumes_when_the_server_returns() {
-    let Some(mut world) = RemoteWorld::new() else { return };
+    let Some(mut world) = RemoteWorld::new() else {
+        return;
+    };
     let big = world.random_bytes(96 * MIB);
     world.put("big", &big);
     let device = world.mount();
@@ -193,7 +266,9 @@ fn a_read_resumes_when_the_server_returns() {
 
 #[test]
 fn offline_reads_succeed_only_for_cached_files() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        return;
+    };
     let cached = world.random_bytes(3 * MIB);
     let uncached = world.random_bytes(3 * MIB);
     world.put("here", &cached);
@@ -208,8 +283,15 @@ fn offline_reads_succeed_only_for_cached_files() {
     assert_eq!(names(&world.device.mount_point()), ["elsewhere", "here"]);
     assert!(world.read("here").expect("the file is read") == cached);
     let started = Instant::now();
-    assert_eq!(errno(world.read("elsewhere")), Some(Errno::TIMEDOUT.raw_os_error()));
-    assert_within(started.elapsed(), Duration::from_secs(20), "a read without the server");
+    assert_eq!(
+        errno(world.read("elsewhere")),
+        Some(Errno::TIMEDOUT.raw_os_error())
+    );
+    assert_within(
+        started.elapsed(),
+        Duration::from_secs(20),
+        "a read without the server",
+    );
     world.proxy.redirect(Some(world.server().address()));
     // After the server has been unresponsive, reads wait for it only briefly, so retry.
     let is_back = || world.read("elsewhere").is_ok_and(|bytes| bytes == uncached);
@@ -224,7 +306,9 @@ fn offline_reads_succeed_only_for_cached_files() {
 
 #[test]
 fn cached_metadata_stays_responsive_while_reads_block() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        return;
+    };
     (0..100).for_each(|i| world.put(&format!("{i:02}"), &world.random_bytes(MIB / 4)));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), 100);
@@ -239,12 +323,24 @@ fn cached_metadata_stays_responsive_while_reads_block() {
     while started.elapsed() < Duration::from_secs(2) {
         let probe_start = Instant::now();
         assert_eq!(names(&world.device.mount_point()).len(), 100);
-        assert_eq!(fs::metadata(world.file("99")).expect("metadata is cached").len(), MIB / 4);
+        assert_eq!(
+            fs::metadata(world.file("99"))
+                .expect("metadata is cached")
+                .len(),
+            MIB / 4
+        );
         rustix::fs::statvfs(world.device.mount_point()).expect("statvfs(2) answers");
-        assert_within(probe_start.elapsed(), Duration::from_secs(1), "cached metadata");
+        assert_within(
+            probe_start.elapsed(),
+            Duration::from_secs(1),
+            "cached metadata",
+        );
     }
     for reader in readers {
-        assert_eq!(reader.join().expect("no panic"), Some(Errno::TIMEDOUT.raw_os_error()));
+        assert_eq!(
+            reader.join().expect("no panic"),
+            Some(Errno::TIMEDOUT.raw_os_error())
+        );
     }
     world.proxy.redirect(Some(world.server().address()));
     world.shut_down(device);
@@ -252,7 +348,9 @@ fn cached_metadata_stays_responsive_while_reads_block() {
 
 #[test]
 fn unresponsive_server_delays_reads_only_until_the_deadline() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        return;
+    };
     world.put("file", &world.random_bytes(4 * MIB));
     world.put("other", &world.random_bytes(4 * MIB));
     world.put("third", &world.random_bytes(4 * MIB));
@@ -260,8 +358,15 @@ fn unresponsive_server_delays_reads_only_until_the_deadline() {
     assert_eq!(names(&world.device.mount_point()).len(), 3);
     freeze(world.server().id());
     let started = Instant::now();
-    assert_eq!(errno(world.read("file")), Some(Errno::TIMEDOUT.raw_os_error()));
-    assert_within(started.elapsed(), Duration::from_secs(15), "a read from an unresponsive server");
+    assert_eq!(
+        errno(world.read("file")),
+        Some(Errno::TIMEDOUT.raw_os_error())
+    );
+    assert_within(
+        started.elapsed(),
+        Duration::from_secs(15),
+        "a read from an unresponsive server",
+    );
     // Reads that wait for the server must not delay the shutdown.
     let waiting = ["other", "third"].map(|name| {
         let file = world.file(name);
@@ -270,7 +375,11 @@ fn unresponsive_server_delays_reads_only_until_the_deadline() {
     assert!(world.device.json(&["status"], 30)["mounts"].is_array());
     let started = Instant::now();
     device.stop();
-    assert_within(started.elapsed(), Duration::from_secs(12), "stopping the device");
+    assert_within(
+        started.elapsed(),
+        Duration::from_secs(12),
+        "stopping the device",
+    );
     for reader in waiting {
         assert!(reader.join().expect("no panic"), "the read did not fail");
     }
@@ -282,9 +391,13 @@ fn unresponsive_server_delays_reads_only_until_the_deadline() {
 
 #[test]
 fn unresponsive_server_delays_applications_only_once() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        return;
+    };
     let all_names = ["0", "1", "2", "3"];
-    all_names.iter().for_each(|name| world.put(name, &world.random_bytes(MIB)));
+    all_names
+        .iter()
+        .for_each(|name| world.put(name, &world.random_bytes(MIB)));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), all_names);
     freeze(world.server().id());
@@ -294,21 +407,35 @@ fn unresponsive_server_delays_applications_only_once() {
         std::thread::spawn(move || errno(fs::read(file)))
     });
     for reader in readers.collect::<Vec<_>>() {
-        assert_eq!(reader.join().expect("no panic"), Some(Errno::TIMEDOUT.raw_os_error()));
+        assert_eq!(
+            reader.join().expect("no panic"),
+            Some(Errno::TIMEDOUT.raw_os_error())
+        );
     }
     for name in all_names {
-        assert_eq!(errno(world.read(name)), Some(Errno::TIMEDOUT.raw_os_error()));
+        assert_eq!(
+            errno(world.read(name)),
+            Some(Errno::TIMEDOUT.raw_os_error())
+        );
     }
     // The total must be less than twice the read deadline of 5 s.
-    assert_within(started.elapsed(), Duration::from_secs(9), "twenty reads from an unresponsive server");
+    assert_within(
+        started.elapsed(),
+        Duration::from_secs(9),
+        "twenty reads from an unresponsive server",
+    );
     signal(world.server().id(), libc::SIGCONT);
-    assert!(eventually(|| all_names.iter().all(|name| world.read(name).is_ok())));
+    assert!(eventually(|| all_names
+        .iter()
+        .all(|name| world.read(name).is_ok())));
     world.shut_down(device);
 }
 
 #[test]
 fn corrupt_data_is_never_returned() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let big = world.random_bytes(8 * MIB);
     world.put("big", &big);
     let device = world.mount();
@@ -317,13 +444,19 @@ fn corrupt_data_is_never_returned() {
     assert_eq!(errno(world.read("big")), Some(Errno::IO.raw_os_error()));
     world.proxy.corrupt_content(false);
     assert!(world.read("big").expect("the file is read") == big);
-    assert!(world.device.log().contains("sent wrong content"), "{}", world.device.log());
+    assert!(
+        world.device.log().contains("sent wrong content"),
+        "{}",
+        world.device.log()
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn a_killed_device_keeps_its_cache() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let big = world.random_bytes(24 * MIB);
     world.put("big", &big);
     for round in 0..3 {
@@ -344,19 +477,37 @@ fn a_killed_device_keeps_its_cache() {
 
 #[test]
 fn a_removed_device_reports_how_to_log_in_again() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("file", &world.random_bytes(MIB));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["file"]);
     let devices = world.server_env.json(&["access", "list"], 30);
-    let id = devices[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = devices[0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
     world.server_env.run(&["access", "remove", &id], 30).ok();
-    assert_eq!(errno(world.read("file")), Some(Errno::ACCESS.raw_os_error()));
+    assert_eq!(
+        errno(world.read("file")),
+        Some(Errno::ACCESS.raw_os_error())
+    );
     world.put("other", b"news");
-    assert!(eventually(|| world.device.log().contains("larder login")), "{}", world.device.log());
+    assert!(
+        eventually(|| world.device.log().contains("larder login")),
+        "{}",
+        world.device.log()
+    );
     // After a new login, an existing mount uses the new token at once.
     world.device.log_in(world.proxy.address());
-    assert!(eventually(|| world.read("file").is_ok()), "{}", world.device.log());
-    assert!(eventually(|| world.read("other").is_ok_and(|bytes| bytes == b"news")));
+    assert!(
+        eventually(|| world.read("file").is_ok()),
+        "{}",
+        world.device.log()
+    );
+    assert!(eventually(|| world
+        .read("other")
+        .is_ok_and(|bytes| bytes == b"news")));
     world.shut_down(device);
 }

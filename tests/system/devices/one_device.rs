@@ -23,7 +23,9 @@ fn rounds() -> u64 {
 
 /// Returns every path below `top`, with a description of the file.
 fn tree(top: &Path) -> BTreeMap<PathBuf, String> {
-    snapshot_tree(top, |data| format!("{:o} {} {}", data.mode(), data.uid(), data.nlink()))
+    snapshot_tree(top, |data| {
+        format!("{:o} {} {}", data.mode(), data.uid(), data.nlink())
+    })
 }
 
 /// Panics unless all changes are sent, there are no conflict copies, and another device sees the same files.
@@ -36,13 +38,24 @@ fn assert_converged(world: &World, device: &Device) {
         text.contains("(conflict") || text.contains("(kept") || text.contains("Recovered from")
     };
     let copies: Vec<&PathBuf> = local_tree.keys().filter(is_copy).collect();
-    assert!(copies.is_empty(), "conflict copies without another writer: {copies:?}\n{}", device.env.log());
+    assert!(
+        copies.is_empty(),
+        "conflict copies without another writer: {copies:?}\n{}",
+        device.env.log()
+    );
     assert_eq!(device.push_status()["rejected"], 0, "{}", device.env.log());
     let mount = device.env.mount_point().display().to_string();
-    assert_eq!(device.env.json(&["conflicts", &mount], 30), serde_json::json!([]));
+    assert_eq!(
+        device.env.json(&["conflicts", &mount], 30),
+        serde_json::json!([])
+    );
     // With `default_permissions`, the mount shows the stored file owners.
     let other = world.device_with_args(&["-o", "default_permissions"]);
     let is_same = || tree(&other.env.mount_point()) == local_tree;
-    assert!(eventually(is_same), "the server has {:#?}\nnot {local_tree:#?}", tree(&other.env.mount_point()));
+    assert!(
+        eventually(is_same),
+        "the server has {:#?}\nnot {local_tree:#?}",
+        tree(&other.env.mount_point())
+    );
     other.stop();
 }

@@ -32,23 +32,39 @@ fn status(device: &TestEnv) -> Value {
 /// Returns `field` of each peer of a device, in bytes.
 fn peer_bytes(device: &TestEnv, field: &str) -> Vec<usize> {
     let bytes = |peer: &Value| peer[field].as_u64().expect("the value is a number") as usize;
-    status(device)["devices"].as_array().expect("there is a list").iter().map(bytes).collect()
+    status(device)["devices"]
+        .as_array()
+        .expect("there is a list")
+        .iter()
+        .map(bytes)
+        .collect()
 }
 
 fn server_bytes(device: &TestEnv) -> usize {
-    status(device)["server_bytes"].as_u64().expect("the value is a number") as usize
+    status(device)["server_bytes"]
+        .as_u64()
+        .expect("the value is a number") as usize
 }
 
 /// Waits until a device knows the addresses of `count` peers.
 #[track_caller]
 fn wait_for_peers(device: &TestEnv, count: usize) {
-    let knows = || status(device)["devices"].to_string().matches("\"address\":\"").count() == count;
+    let knows = || {
+        status(device)["devices"]
+            .to_string()
+            .matches("\"address\":\"")
+            .count()
+            == count
+    };
     assert!(eventually(knows), "{}\n{}", status(device), device.log());
 }
 
 fn put(world: &World, name: &str, bytes: usize) -> Vec<u8> {
     let content = world.random_bytes(bytes);
-    world.server().client().ok("PUT", &format!("/dav/home/{name}"), &[], &content);
+    world
+        .server()
+        .client()
+        .ok("PUT", &format!("/dav/home/{name}"), &[], &content);
     content
 }
 
@@ -71,25 +87,46 @@ impl PeerClient {
     /// Returns a client for the only peer that `device` knows.
     fn known_to(device: &TestEnv) -> Self {
         let read = || {
-            let list: Value = serde_json::from_slice(&fs::read(device.path("data/peers.json")).ok()?).ok()?;
+            let list: Value =
+                serde_json::from_slice(&fs::read(device.path("data/peers.json")).ok()?).ok()?;
             let peer = &list["peers"][0];
-            let port = peer["listener"]["addresses"][0].as_str()?.parse::<SocketAddr>().ok()?.port();
-            let fingerprint = hex::decode(peer["listener"]["fingerprint"].as_str()?)?.try_into().ok()?;
+            let port = peer["listener"]["addresses"][0]
+                .as_str()?
+                .parse::<SocketAddr>()
+                .ok()?
+                .port();
+            let fingerprint = hex::decode(peer["listener"]["fingerprint"].as_str()?)?
+                .try_into()
+                .ok()?;
             let token = peer["pass"].as_str()?.to_owned();
-            Some(Self { address: ([127, 0, 0, 1], port).into(), fingerprint, token })
+            Some(Self {
+                address: ([127, 0, 0, 1], port).into(),
+                fingerprint,
+                token,
+            })
         };
         assert!(eventually(|| read().is_some()), "the device stores no peer");
         read().expect("the peer stays")
     }
 
     fn request(&self, line: &str, body: &[u8]) -> TestResponse {
-        let config = tls_config(vec![TrustAnchor::Fingerprint(self.fingerprint)]).expect("it is valid");
-        let name = listener_name(&self.fingerprint).try_into().expect("it is valid");
+        let config =
+            tls_config(vec![TrustAnchor::Fingerprint(self.fingerprint)]).expect("it is valid");
+        let name = listener_name(&self.fingerprint)
+            .try_into()
+            .expect("it is valid");
         let tls = ClientConnection::new(Arc::new(config), name).expect("it is valid");
-        let mut stream = StreamOwned::new(tls, connect(self.address).expect("it listens").into_inner());
-        let fields = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.token, body.len());
+        let mut stream =
+            StreamOwned::new(tls, connect(self.address).expect("it listens").into_inner());
+        let fields = format!(
+            "Authorization: Bearer {}\r\nContent-Length: {}",
+            self.token,
+            body.len()
+        );
         let head = format!("{line} HTTP/1.1\r\nHost: peer\r\n{fields}\r\n\r\n");
-        stream.write_all(&[head.as_bytes(), body].concat()).expect("the request is sent");
+        stream
+            .write_all(&[head.as_bytes(), body].concat())
+            .expect("the request is sent");
         read_response(&mut BufReader::new(stream), false).expect("the device responds")
     }
 
@@ -100,7 +137,9 @@ impl PeerClient {
     }
 
     fn serves(&self, chunk: &[u8]) -> bool {
-        self.request("POST /chunks/1", &ChunkId::from_body(chunk).0).body.ends_with(chunk)
+        self.request("POST /chunks/1", &ChunkId::from_body(chunk).0)
+            .body
+            .ends_with(chunk)
     }
 }
 
@@ -114,11 +153,20 @@ fn device_serves_only_uploaded_data_and_only_to_peers() {
     seeder.write("secret", &secret);
     seeder.write("deleted", &deleted);
     fs::remove_file(seeder.path("deleted")).expect("the file is deleted");
-    assert_eq!(peer.request("GET /summary/", b"").status, 503, "the network is metered");
+    assert_eq!(
+        peer.request("GET /summary/", b"").status,
+        503,
+        "the network is metered"
+    );
     world.proxy.drop_requests_to(Some("/commits"));
     run_command(&seeder, &["limit", "--online"]);
-    world.server().client().ok("PUT", "/dav/home/public", &[], &public);
-    assert!(eventually(|| fs::read(seeder.path("public")).is_ok_and(|read| read == public)));
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/public", &[], &public);
+    assert!(eventually(
+        || fs::read(seeder.path("public")).is_ok_and(|read| read == public)
+    ));
     assert!(eventually(|| peer.advertises(&public)) && peer.serves(&public));
     for unsent in [&secret, &deleted] {
         assert!(!peer.advertises(unsent) && !peer.serves(unsent));
@@ -132,13 +180,27 @@ fn device_serves_only_uploaded_data_and_only_to_peers() {
 
     let connect = || connect_from([127, 0, 0, 2].into(), peer.address).expect("the device listens");
     let _silent_strangers: Vec<_> = (0..250).map(|_| connect()).collect();
-    assert!(peer.serves(&public), "idle strangers used up all connection slots");
-    let config = Arc::new(tls_config(vec![TrustAnchor::Fingerprint(peer.fingerprint)]).expect("it is valid"));
+    assert!(
+        peer.serves(&public),
+        "idle strangers used up all connection slots"
+    );
+    let config = Arc::new(
+        tls_config(vec![TrustAnchor::Fingerprint(peer.fingerprint)]).expect("it is valid"),
+    );
     let mut scanner = connect().into_inner();
     let mut hello = ClientConnection::new(config, peer.address.ip().into()).expect("it is valid");
-    hello.write_tls(&mut scanner).expect("the ClientHello is sent");
-    assert_eq!(scanner.read(&mut [0]).expect("the device hangs up"), 0, "a stranger got a response");
-    let stranger = PeerClient { token: "0".repeat(64), ..peer };
+    hello
+        .write_tls(&mut scanner)
+        .expect("the ClientHello is sent");
+    assert_eq!(
+        scanner.read(&mut [0]).expect("the device hangs up"),
+        0,
+        "a stranger got a response"
+    );
+    let stranger = PeerClient {
+        token: "0".repeat(64),
+        ..peer
+    };
     let rejected = stranger.request("POST /chunks/1", &ChunkId::from_body(&public).0);
     assert_eq!((rejected.status, rejected.body.len()), (403, 0));
     world.shut_down(vec![seeder, reader]);
@@ -147,27 +209,50 @@ fn device_serves_only_uploaded_data_and_only_to_peers() {
 #[test]
 fn peer_does_not_serve_chunks_from_another_project() {
     let Some(world) = World::new() else { return };
-    world.server_env.run(&["project", "add", "other", "--owner", "admin"], TIMEOUT_SECS).ok();
+    world
+        .server_env
+        .run(
+            &["project", "add", "other", "--owner", "admin"],
+            TIMEOUT_SECS,
+        )
+        .ok();
     let [ours, theirs] = [put(&world, "ours", 8000), world.random_bytes(8000)];
-    world.server().client().ok("PUT", "/dav/other/theirs", &[], &theirs);
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/other/theirs", &[], &theirs);
     let seeder = TestEnv::new().with_mount(300);
     seeder.log_in(world.proxy.address());
     // One machine mounts both projects.
     let [dir, data] = ["all", "projects"].map(|name| seeder.path(name));
     let mut mount_all = std::process::Command::new(crate::support::server::binary());
-    mount_all.args(["mount", &format!("http://{}", world.proxy.address())]).arg(&dir).arg("--data").arg(data);
-    mount_all.env("HOME", seeder.path("home")).env_remove("XDG_CONFIG_HOME").env_remove("NOTIFY_SOCKET");
+    mount_all
+        .args(["mount", &format!("http://{}", world.proxy.address())])
+        .arg(&dir)
+        .arg("--data")
+        .arg(data);
+    mount_all
+        .env("HOME", seeder.path("home"))
+        .env_remove("XDG_CONFIG_HOME")
+        .env_remove("NOTIFY_SOCKET");
     let mounts = process::start(&mut mount_all);
     assert!(eventually(
         || fs::read(dir.join("other/theirs")).is_ok() && fs::read(dir.join("home/ours")).is_ok()
     ));
     let reader = world.device();
     let peer = PeerClient::known_to(&reader.env);
-    let serves = [eventually(|| peer.advertises(&ours)) && peer.serves(&ours), peer.serves(&theirs)];
-    let listed = fs::read_to_string(reader.env.path("data/peers.json")).expect("the manifest is stored");
+    let serves = [
+        eventually(|| peer.advertises(&ours)) && peer.serves(&ours),
+        peer.serves(&theirs),
+    ];
+    let listed =
+        fs::read_to_string(reader.env.path("data/peers.json")).expect("the manifest is stored");
     mounts.signal(libc::SIGTERM);
     mounts.finish(TIMEOUT_SECS).ok();
-    assert_eq!((serves, listed.matches("fingerprint").count()), ([true, false], 1));
+    assert_eq!(
+        (serves, listed.matches("fingerprint").count()),
+        ([true, false], 1)
+    );
     world.shut_down(vec![reader]);
 }
 
@@ -183,21 +268,36 @@ fn fetch_falls_back_from_slow_or_dead_peers() {
     // A device requests Bloom filters only while it fetches, and uses the server as long as a filter is late
     // or outdated. Repeat the download until the reader has a filter that covers the file.
     let is_peer_tried = eventually(|| {
-        run_command(&reader, &["free", &reader.path("first").display().to_string()]);
+        run_command(
+            &reader,
+            &["free", &reader.path("first").display().to_string()],
+        );
         assert!(reader.read("first") == first);
         peer_bytes(&seeder.env, "sent_bytes")[0] > 0
     });
     assert!(is_peer_tried, "the peer was not tried");
-    assert!(peer_bytes(&reader.env, "received_bytes")[0] < 3 * MIB, "the peer's rate limit applies");
+    assert!(
+        peer_bytes(&reader.env, "received_bytes")[0] < 3 * MIB,
+        "the peer's rate limit applies"
+    );
 
     run_command(&seeder, &["limit", "--up", "2MiB/s"]);
-    world.server_env.run(&["limit", "--down", "64KiB/s"], TIMEOUT_SECS).ok();
+    world
+        .server_env
+        .run(&["limit", "--down", "64KiB/s"], TIMEOUT_SECS)
+        .ok();
     let late = world.device();
     wait_for_peers(&late.env, 2);
     fetch(&late, "second");
-    assert!(eventually(|| peer_bytes(&late.env, "received_bytes").iter().sum::<usize>() > MIB));
+    assert!(eventually(|| peer_bytes(&late.env, "received_bytes")
+        .iter()
+        .sum::<usize>()
+        > MIB));
     seeder.kill();
-    world.server_env.run(&["limit", "--down", "off"], TIMEOUT_SECS).ok();
+    world
+        .server_env
+        .run(&["limit", "--down", "off"], TIMEOUT_SECS)
+        .ok();
     assert!(late.read("second") == second);
     world.shut_down(vec![reader, late]);
 }
@@ -206,22 +306,38 @@ fn fetch_falls_back_from_slow_or_dead_peers() {
 fn limits_set_on_the_server_apply_between_peers() {
     let Some(world) = World::new() else { return };
     let content = world.random_bytes(8000);
-    world.server().client().ok("PUT", "/dav/home/file", &[], &content);
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/file", &[], &content);
     let [seeder, reader] = [(); 2].map(|()| world.device());
     assert!(seeder.read("file") == content);
     let peer = PeerClient::known_to(&reader.env);
     assert!(eventually(|| peer.advertises(&content)));
     let set_limit = |rate: &str, expected: Value| {
-        world.server_env.run(&["limit", "--user", "admin", "--up", rate], TIMEOUT_SECS).ok();
-        let saved =
-            || serde_json::from_slice::<Value>(&fs::read(seeder.env.path("data/peers.json")).ok()?).ok();
-        assert!(eventually(|| saved().is_some_and(|list| list["limits"]["up"] == expected)), "{:?}", saved());
+        world
+            .server_env
+            .run(&["limit", "--user", "admin", "--up", rate], TIMEOUT_SECS)
+            .ok();
+        let saved = || {
+            serde_json::from_slice::<Value>(&fs::read(seeder.env.path("data/peers.json")).ok()?)
+                .ok()
+        };
+        assert!(
+            eventually(|| saved().is_some_and(|list| list["limits"]["up"] == expected)),
+            "{:?}",
+            saved()
+        );
     };
     set_limit("16KiB/s", Value::from(16 << 10));
     let started = Instant::now();
     // These six responses take three seconds at that rate, less an initial burst.
     assert!((0..6).all(|_| peer.serves(&content)));
-    assert!(started.elapsed() > Duration::from_millis(1500), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() > Duration::from_millis(1500),
+        "{:?}",
+        started.elapsed()
+    );
     set_limit("off", Value::Null);
     world.shut_down(vec![seeder, reader]);
 }
@@ -231,29 +347,72 @@ fn limits_set_on_the_server_apply_between_peers() {
 fn check_revocation(guest_is_seeder: bool) {
     let Some(world) = World::new() else { return };
     let video = put(&world, "film", 32 * MIB);
-    world.server_env.run(&["project", "change", "home", "--member-peers", "true"], TIMEOUT_SECS).ok();
-    let add = ["user", "add", "guest", "--role", "viewer", "--password-stdin"];
-    process::start(&mut world.server_env.command(&add)).feed(b"of the guest").finish(TIMEOUT_SECS).ok();
+    world
+        .server_env
+        .run(
+            &["project", "change", "home", "--member-peers", "true"],
+            TIMEOUT_SECS,
+        )
+        .ok();
+    let add = [
+        "user",
+        "add",
+        "guest",
+        "--role",
+        "viewer",
+        "--password-stdin",
+    ];
+    process::start(&mut world.server_env.command(&add))
+        .feed(b"of the guest")
+        .finish(TIMEOUT_SECS)
+        .ok();
     let proxy = Proxy::start(world.server().address());
     let env = TestEnv::new().with_mount(300);
     env.log_in_as(proxy.address(), ["guest", "of the guest"]);
-    let process = Some(env.mount_home(proxy.address()).expect("the guest mounts the project"));
+    let process = Some(
+        env.mount_home(proxy.address())
+            .expect("the guest mounts the project"),
+    );
     let guest = Device { env, process };
     let member = world.device();
-    let [seeder, reader] = if guest_is_seeder { [&guest, &member] } else { [&member, &guest] };
+    let [seeder, reader] = if guest_is_seeder {
+        [&guest, &member]
+    } else {
+        [&member, &guest]
+    };
     assert!(seeder.read("film") == video && reader.path("film").exists());
     run_command(seeder, &["limit", "--up", "1MiB/s"]);
-    [seeder, reader].into_iter().for_each(|device| wait_for_peers(&device.env, 1));
+    [seeder, reader]
+        .into_iter()
+        .for_each(|device| wait_for_peers(&device.env, 1));
     proxy.redirect(None);
     world.proxy.drop_requests_to(Some("/chunks"));
     fetch(reader, "film");
-    let transferred =
-        || peer_bytes(&guest.env, if guest_is_seeder { "sent_bytes" } else { "received_bytes" })[0];
-    assert!(eventually(|| transferred() > MIB), "{}\n{}", status(&reader.env), reader.env.log());
+    let transferred = || {
+        peer_bytes(
+            &guest.env,
+            if guest_is_seeder {
+                "sent_bytes"
+            } else {
+                "received_bytes"
+            },
+        )[0]
+    };
+    assert!(
+        eventually(|| transferred() > MIB),
+        "{}\n{}",
+        status(&reader.env),
+        reader.env.log()
+    );
 
-    world.server_env.run(&["user", "remove", "guest"], TIMEOUT_SECS).ok();
+    world
+        .server_env
+        .run(&["user", "remove", "guest"], TIMEOUT_SECS)
+        .ok();
     let before = transferred();
-    assert!(eventually(|| peer_bytes(&member.env, "sent_bytes").is_empty()));
+    assert!(eventually(
+        || peer_bytes(&member.env, "sent_bytes").is_empty()
+    ));
     let continues = within(Duration::from_secs(3), || transferred() > before + MIB);
     assert!(!continues, "the transfer continued for more than a second");
     world.shut_down(vec![member, guest]);
@@ -273,13 +432,21 @@ fn devices_stop_fetching_from_a_revoked_peer_within_a_second() {
 fn peers_send_text_compressed() {
     let Some(world) = World::new() else { return };
     let text = b"a line of text\n".repeat(1000);
-    world.server().client().ok("PUT", "/dav/home/text", &[], &text);
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/text", &[], &text);
     let [seeder, reader] = [(); 2].map(|()| world.device());
     let peer = PeerClient::known_to(&reader.env);
     fetch(&seeder, "text");
     assert!(eventually(|| peer.advertises(&text)));
-    let frame = peer.request("POST /chunks/1", &ChunkId::from_body(&text).0).body;
+    let frame = peer
+        .request("POST /chunks/1", &ChunkId::from_body(&text).0)
+        .body;
     let (header, payload) = frame.split_first_chunk().expect("the frame has a header");
-    assert_eq!(FrameHeader::decode(*header), FrameHeader::Compressed(payload.len()));
+    assert_eq!(
+        FrameHeader::decode(*header),
+        FrameHeader::Compressed(payload.len())
+    );
     assert!(decompress(payload, text.len()).expect("the payload is valid") == text);
 }

@@ -25,12 +25,18 @@ fn run_json(world: &RemoteWorld, command: &str, name: &str) -> Value {
 
 /// Returns how many bytes of `name` are missing on the device.
 fn missing_bytes(world: &RemoteWorld, name: &str) -> u64 {
-    run_json(world, "admin why", name)["pin_would_fetch_bytes"].as_u64().expect("the value is a number")
+    run_json(world, "admin why", name)["pin_would_fetch_bytes"]
+        .as_u64()
+        .expect("the value is a number")
 }
 
 #[track_caller]
 fn wait_until_cached(world: &RemoteWorld, name: &str) {
-    assert!(within(FETCH_TIMEOUT, || missing_bytes(world, name) == 0), "{}", run_json(world, "status", name));
+    assert!(
+        within(FETCH_TIMEOUT, || missing_bytes(world, name) == 0),
+        "{}",
+        run_json(world, "status", name)
+    );
 }
 
 /// Starts a device for a server with a pinned folder `kept` that contains files of several sizes. Returns the
@@ -38,10 +44,19 @@ fn wait_until_cached(world: &RemoteWorld, name: &str) {
 fn start_with_pinned_folder(world: &RemoteWorld) -> (Vec<(String, Vec<u8>)>, Server) {
     world.send("MKCOL", "kept", &[]);
     world.send("MKCOL", "kept/below", &[]);
-    let sizes = [("kept/small", 10), ("kept/empty", 0), ("kept/big", 20 * MIB), ("kept/below/one", MIB)];
-    let files: Vec<(String, Vec<u8>)> =
-        sizes.into_iter().map(|(name, size)| (name.to_owned(), world.random_bytes(size))).collect();
-    files.iter().for_each(|(name, bytes)| world.put(name, bytes));
+    let sizes = [
+        ("kept/small", 10),
+        ("kept/empty", 0),
+        ("kept/big", 20 * MIB),
+        ("kept/below/one", MIB),
+    ];
+    let files: Vec<(String, Vec<u8>)> = sizes
+        .into_iter()
+        .map(|(name, size)| (name.to_owned(), world.random_bytes(size)))
+        .collect();
+    files
+        .iter()
+        .for_each(|(name, bytes)| world.put(name, bytes));
     world.put("other", &world.random_bytes(MIB));
     let device = world.mount();
     let response = run_json(world, "pin", "kept");
@@ -52,17 +67,29 @@ fn start_with_pinned_folder(world: &RemoteWorld) -> (Vec<(String, Vec<u8>)>, Ser
 
 #[test]
 fn a_pinned_folder_works_without_the_server() {
-    let Some(mut world) = RemoteWorld::new() else { return };
+    let Some(mut world) = RemoteWorld::new() else {
+        return;
+    };
     let (files, device) = start_with_pinned_folder(&world);
-    assert_eq!(missing_bytes(&world, "other"), MIB, "a file that is not pinned was fetched");
+    assert_eq!(
+        missing_bytes(&world, "other"),
+        MIB,
+        "a file that is not pinned was fetched"
+    );
     world.proxy.redirect(None);
     for (name, bytes) in &files {
-        assert!(world.read(name).expect("the pinned file is cached") == *bytes, "{name}");
+        assert!(
+            world.read(name).expect("the pinned file is cached") == *bytes,
+            "{name}"
+        );
     }
     fs::write(world.file("kept/note"), b"written without a server").expect("the file is written");
     world.crash_and_restart_server();
     let has_arrived = || {
-        let response = world.server().client().send("GET", "/dav/home/kept/note", &[], b"");
+        let response = world
+            .server()
+            .client()
+            .send("GET", "/dav/home/kept/note", &[], b"");
         response.is_ok_and(|response| response.body == b"written without a server")
     };
     assert!(within(FETCH_TIMEOUT, has_arrived), "{}", world.device.log());
@@ -71,7 +98,9 @@ fn a_pinned_folder_works_without_the_server() {
 
 #[test]
 fn a_pinned_folder_follows_changes_and_survives_a_restart() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let (_, device) = start_with_pinned_folder(&world);
     let new = world.random_bytes(2 * MIB);
     let changed = world.random_bytes(3 * MIB);
@@ -80,16 +109,26 @@ fn a_pinned_folder_follows_changes_and_survives_a_restart() {
     world.send("MOVE", "other", &[("Destination", "/dav/home/kept/other")]);
     wait_until_cached(&world, "kept");
     let read_without_server = |name: &str, bytes: &[u8]| {
-        assert!(world.read(name).expect("the pinned file is cached") == bytes, "{name}");
+        assert!(
+            world.read(name).expect("the pinned file is cached") == bytes,
+            "{name}"
+        );
     };
     let is_caught_up =
         || fs::metadata(world.file("kept/other")).is_ok() && missing_bytes(&world, "kept") == 0;
-    assert!(within(FETCH_TIMEOUT, is_caught_up), "{}", run_json(&world, "status", "kept"));
+    assert!(
+        within(FETCH_TIMEOUT, is_caught_up),
+        "{}",
+        run_json(&world, "status", "kept")
+    );
     device.kill();
     let later = world.random_bytes(MIB);
     world.put("kept/later", &later);
     let device = world.mount();
-    assert!(within(FETCH_TIMEOUT, || fs::metadata(world.file("kept/later")).is_ok()));
+    assert!(within(FETCH_TIMEOUT, || fs::metadata(
+        world.file("kept/later")
+    )
+    .is_ok()));
     wait_until_cached(&world, "kept");
     world.proxy.redirect(None);
     read_without_server("kept/new", &new);
@@ -101,21 +140,36 @@ fn a_pinned_folder_follows_changes_and_survives_a_restart() {
 
 #[test]
 fn pinned_files_stay_while_others_are_evicted() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--cache-size", "64MiB"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--cache-size", "64MiB"]) else {
+        return;
+    };
     let (files, device) = start_with_pinned_folder(&world);
     for round in 0..4 {
         let name = format!("passing-{round}");
         world.put(&name, &world.random_bytes(48 * MIB));
         assert!(within(FETCH_TIMEOUT, || fs::metadata(world.file(&name)).is_ok()));
-        assert_eq!(world.read(&name).expect("the file is read").len() as u64, 48 * MIB);
+        assert_eq!(
+            world.read(&name).expect("the file is read").len() as u64,
+            48 * MIB
+        );
     }
-    let evicted_bytes =
-        || (0..4).map(|round| missing_bytes(&world, &format!("passing-{round}"))).sum::<u64>();
-    assert!(eventually(|| evicted_bytes() > 48 * MIB), "too little was evicted: {}", evicted_bytes());
+    let evicted_bytes = || {
+        (0..4)
+            .map(|round| missing_bytes(&world, &format!("passing-{round}")))
+            .sum::<u64>()
+    };
+    assert!(
+        eventually(|| evicted_bytes() > 48 * MIB),
+        "too little was evicted: {}",
+        evicted_bytes()
+    );
     assert_eq!(missing_bytes(&world, "kept"), 0);
     world.proxy.redirect(None);
     for (name, bytes) in &files {
-        assert!(world.read(name).expect("the pinned file is cached") == *bytes, "{name}");
+        assert!(
+            world.read(name).expect("the pinned file is cached") == *bytes,
+            "{name}"
+        );
     }
     world.proxy.redirect(Some(world.server().address()));
     world.shut_down(device);
@@ -123,12 +177,21 @@ fn pinned_files_stay_while_others_are_evicted() {
 
 #[test]
 fn freeing_space_keeps_pinned_and_unsent_files() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let (_, device) = start_with_pinned_folder(&world);
-    let free = |name: &str| world.device.run(&["free", &world.file(name).display().to_string()], 60);
+    let free = |name: &str| {
+        world
+            .device
+            .run(&["free", &world.file(name).display().to_string()], 60)
+    };
     for name in ["kept", "kept/big"] {
         let rejected = free(name);
-        assert!(rejected.code() == 1 && rejected.stderr.contains("rule \"pin /kept\""), "{rejected}");
+        assert!(
+            rejected.code() == 1 && rejected.stderr.contains("rule \"pin /kept\""),
+            "{rejected}"
+        );
     }
     assert_eq!(missing_bytes(&world, "kept"), 0);
     world.read("other").expect("the file is read");
@@ -142,15 +205,25 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
     world.proxy.drop_requests_to(Some("/commits"));
     fs::write(world.file("mine"), world.random_bytes(MIB)).expect("the file is written");
     let freed = run_json(&world, "free", "");
-    assert_eq!((&freed["freed_bytes"], &freed["unsent_files"]), (&MIB.into(), &1.into()), "{freed}");
+    assert_eq!(
+        (&freed["freed_bytes"], &freed["unsent_files"]),
+        (&MIB.into(), &1.into()),
+        "{freed}"
+    );
     assert_eq!(freed["pinned_files"], 4, "{freed}");
     assert_eq!(
-        (missing_bytes(&world, "other"), missing_bytes(&world, "mine"), missing_bytes(&world, "kept")),
+        (
+            missing_bytes(&world, "other"),
+            missing_bytes(&world, "mine"),
+            missing_bytes(&world, "kept")
+        ),
         (MIB, 0, 0)
     );
     world.proxy.drop_requests_to(None);
-    let open_file =
-        fs::OpenOptions::new().append(true).open(world.file("other")).expect("the file opens for writing");
+    let open_file = fs::OpenOptions::new()
+        .append(true)
+        .open(world.file("other"))
+        .expect("the file opens for writing");
     let kept = free("other").ok().stdout;
     assert!(kept.contains("Kept 1 file: open for writing\n"), "{kept}");
     drop(open_file);
@@ -168,20 +241,27 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
     );
     let unpinned = run_json(&world, "unpin", "kept");
     assert_eq!(unpinned["rules"], serde_json::json!([]), "{unpinned}");
-    assert_eq!(run_json(&world, "free", "kept")["freed_bytes"], 21 * MIB + 10);
+    assert_eq!(
+        run_json(&world, "free", "kept")["freed_bytes"],
+        21 * MIB + 10
+    );
     assert_eq!(missing_bytes(&world, "kept"), 21 * MIB + 10);
     world.shut_down(device);
 }
 
 #[test]
 fn admin_why_names_the_excluding_rule() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.send("MKCOL", "Videos", &[]);
     world.put("Videos/film", &world.random_bytes(MIB));
     let device = world.mount();
     assert!(fs::metadata(world.file("Videos/film")).is_ok());
     let mount = world.device.mount_point().display().to_string();
-    world.device.json(&["rules", "--in", &mount, "add", "exclude", "Videos"], 30);
+    world
+        .device
+        .json(&["rules", "--in", &mount, "add", "exclude", "Videos"], 30);
     let explanation = run_json(&world, "admin why", "Videos/film");
     assert_eq!(
         (&explanation["rule"], &explanation["pin_would_fetch_bytes"]),
@@ -191,7 +271,8 @@ fn admin_why_names_the_excluding_rule() {
     assert_eq!(explanation["placement"], "Not shown on this device");
     // Poll, because the command does not wait until the kernel has dropped the name from its cache, which can
     // take a while on a busy machine.
-    let is_missing = || errno(fs::metadata(world.file("Videos/film"))) == Some(Errno::NOENT.raw_os_error());
+    let is_missing =
+        || errno(fs::metadata(world.file("Videos/film"))) == Some(Errno::NOENT.raw_os_error());
     assert!(eventually(is_missing), "the film is still visible");
     world.shut_down(device);
 }

@@ -20,7 +20,9 @@ use std::path::{Path, PathBuf};
 
 /// Returns every path below `root`, with a description of the file.
 fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
-    snapshot_tree(root, |metadata| format!("{:o} {}", metadata.mode(), metadata.mtime()))
+    snapshot_tree(root, |metadata| {
+        format!("{:o} {}", metadata.mode(), metadata.mtime())
+    })
 }
 
 #[test]
@@ -32,16 +34,26 @@ fn files_written_on_one_device_are_read_on_another() {
     let big = world.random_bytes(20 * MIB);
     one.write("folder/big", &big);
     one.write("folder/below/small", b"small");
-    fs::set_permissions(one.path("folder/below/small"), fs::Permissions::from_mode(0o600))
-        .expect("mode was changed");
+    fs::set_permissions(
+        one.path("folder/below/small"),
+        fs::Permissions::from_mode(0o600),
+    )
+    .expect("mode was changed");
     symlink("below/small", one.path("folder/link")).expect("the link is created");
     fs::hard_link(one.path("folder/below/small"), one.path("second")).expect("the link is created");
     fs::rename(one.path("folder/big"), one.path("moved")).expect("the file is renamed");
     one.push();
     assert!(world.get("moved") == big);
     assert_eq!(world.get("second"), b"small");
-    assert!(eventually(|| tree(&two.env.mount_point()) == tree(&one.env.mount_point())));
-    assert_eq!(fs::metadata(two.path("second")).expect("the file exists").nlink(), 2);
+    assert!(eventually(
+        || tree(&two.env.mount_point()) == tree(&one.env.mount_point())
+    ));
+    assert_eq!(
+        fs::metadata(two.path("second"))
+            .expect("the file exists")
+            .nlink(),
+        2
+    );
     assert!(two.read("moved") == big);
     world.shut_down(vec![one, two]);
 }
@@ -50,15 +62,33 @@ fn files_written_on_one_device_are_read_on_another() {
 fn changing_one_byte_of_a_large_file_transfers_little() {
     let Some(world) = World::new() else { return };
     let big = world.random_bytes(256 * MIB);
-    world.server().client().ok("PUT", "/dav/home/big", &[], &big);
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/big", &[], &big);
     let device = world.device();
-    assert_eq!(fs::metadata(device.path("big")).expect("the file exists").len(), big.len() as u64);
-    let before = (world.proxy.bytes_to_devices(), world.proxy.bytes_to_server());
-    let file = OpenOptions::new().write(true).open(device.path("big")).expect("the file opens");
-    file.write_all_at(b"!", 100 * MIB as u64).expect("the data is written");
+    assert_eq!(
+        fs::metadata(device.path("big"))
+            .expect("the file exists")
+            .len(),
+        big.len() as u64
+    );
+    let before = (
+        world.proxy.bytes_to_devices(),
+        world.proxy.bytes_to_server(),
+    );
+    let file = OpenOptions::new()
+        .write(true)
+        .open(device.path("big"))
+        .expect("the file opens");
+    file.write_all_at(b"!", 100 * MIB as u64)
+        .expect("the data is written");
     drop(file);
     device.push();
-    let transferred = (world.proxy.bytes_to_devices() - before.0, world.proxy.bytes_to_server() - before.1);
+    let transferred = (
+        world.proxy.bytes_to_devices() - before.0,
+        world.proxy.bytes_to_server() - before.1,
+    );
     assert!(
         transferred.0.max(transferred.1) < 3 * MIB as u64,
         "{transferred:?} bytes down and up for a one-byte change"
@@ -72,7 +102,10 @@ fn changing_one_byte_of_a_large_file_transfers_little() {
 #[test]
 fn offline_writes_are_pushed_later() {
     let Some(world) = World::new() else { return };
-    world.server().client().ok("PUT", "/dav/home/old", &[], b"old");
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/old", &[], b"old");
     let mut device = world.device();
     assert_eq!(device.read("old"), b"old");
     world.disconnect();
@@ -103,19 +136,30 @@ fn offline_writes_are_pushed_later() {
 #[test]
 fn both_contents_survive_if_two_devices_write_one_file() {
     let Some(world) = World::new() else { return };
-    world.server().client().ok("PUT", "/dav/home/letter.txt", &[], b"first");
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/letter.txt", &[], b"first");
     let one = world.device();
     let two = world.device();
-    assert_eq!((one.read("letter.txt"), two.read("letter.txt")), (b"first".to_vec(), b"first".to_vec()));
+    assert_eq!(
+        (one.read("letter.txt"), two.read("letter.txt")),
+        (b"first".to_vec(), b"first".to_vec())
+    );
     world.disconnect();
     one.write("letter.txt", b"of the one");
     two.write("letter.txt", b"of the other");
     world.reconnect();
     one.push();
     two.push();
-    assert!(eventually(|| one.contents().len() == 2 && one.contents() == two.contents()));
+    assert!(eventually(
+        || one.contents().len() == 2 && one.contents() == two.contents()
+    ));
     let files = one.contents();
-    assert!(files[0].0.starts_with("letter (conflict from ") && files[0].0.ends_with(").txt"), "{files:?}");
+    assert!(
+        files[0].0.starts_with("letter (conflict from ") && files[0].0.ends_with(").txt"),
+        "{files:?}"
+    );
     assert_eq!(files[1].0, "letter.txt");
     let mut bodies: Vec<&[u8]> = files.iter().map(|(_, body)| &body[..]).collect();
     bodies.sort_unstable();
@@ -125,7 +169,9 @@ fn both_contents_survive_if_two_devices_write_one_file() {
 
 #[test]
 fn a_push_finishes_despite_crashes_on_both_sides() {
-    let Some(mut world) = World::new() else { return };
+    let Some(mut world) = World::new() else {
+        return;
+    };
     let mut device = world.device();
     let mut files = Vec::new();
     for round in 0..10 {
@@ -144,14 +190,23 @@ fn a_push_finishes_despite_crashes_on_both_sides() {
     for (name, body) in &files {
         assert!(world.get(name) == *body, "{name}");
     }
-    let sent = world.server().client().ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"").body;
-    assert!(!String::from_utf8_lossy(&sent).contains("conflict"), "a conflict without another writer");
+    let sent = world
+        .server()
+        .client()
+        .ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"")
+        .body;
+    assert!(
+        !String::from_utf8_lossy(&sent).contains("conflict"),
+        "a conflict without another writer"
+    );
     world.shut_down(vec![device]);
 }
 
 #[test]
 fn a_push_resumes_after_each_of_ten_server_crashes() {
-    let Some(mut world) = World::new() else { return };
+    let Some(mut world) = World::new() else {
+        return;
+    };
     let device = world.device();
     let bytes = larder_testkit::scaled(192).min(1024) as usize * MIB;
     let big = world.random_bytes(bytes);
@@ -160,8 +215,14 @@ fn a_push_resumes_after_each_of_ten_server_crashes() {
     let before = world.proxy.bytes_to_server();
     world.reconnect();
     for crash in 1..=10 {
-        world.proxy.pause_sending_at(Some(before + crash * bytes as u64 / 11));
-        assert!(eventually(|| world.proxy.is_paused()), "crash {crash}: {}", device.push_status());
+        world
+            .proxy
+            .pause_sending_at(Some(before + crash * bytes as u64 / 11));
+        assert!(
+            eventually(|| world.proxy.is_paused()),
+            "crash {crash}: {}",
+            device.push_status()
+        );
         assert_eq!(device.pending_changes(), 1, "crash {crash} is not mid-push");
         world.crash_and_restart_server();
     }
@@ -174,7 +235,10 @@ fn a_push_resumes_after_each_of_ten_server_crashes() {
 #[test]
 fn a_read_only_device_rejects_writes() {
     let Some(world) = World::new() else { return };
-    world.server().client().ok("PUT", "/dav/home/file", &[], b"there");
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/file", &[], b"there");
     let device = world.device_with_role("viewer");
     assert_eq!(device.read("file"), b"there");
     let rejected = fs::write(device.path("file"), b"mine").expect_err("the mount is read-only");
@@ -199,7 +263,10 @@ fn push_works_after_the_mount_was_killed() {
         pushed.stdout
     };
     let output = push();
-    assert!(output.starts_with("Not sent") && output.contains(": "), "{output}");
+    assert!(
+        output.starts_with("Not sent") && output.contains(": "),
+        "{output}"
+    );
     world.reconnect();
     assert_eq!(push(), "All changes sent\n");
     assert_eq!(world.get("file"), b"waits");
@@ -215,13 +282,21 @@ fn push_times_out_and_reports_the_reason() {
     device.write("file", b"waits");
     let mount = device.env.mount_point().display().to_string();
     assert!(eventually(|| {
-        let waited = device.env.run(&["push", &mount, "--wait", "--timeout", "1"], 30);
+        let waited = device
+            .env
+            .run(&["push", &mount, "--wait", "--timeout", "1"], 30);
         waited.code() == 75 && waited.stderr.contains("cannot be reached")
     }));
-    for (command, label) in [("status", "Server"), ("limit", "Server"), ("doctor", "FAIL  connection")] {
+    for (command, label) in [
+        ("status", "Server"),
+        ("limit", "Server"),
+        ("doctor", "FAIL  connection"),
+    ] {
         let reports_the_reason = || {
             let output = device.env.run(&[command], 30).stdout;
-            output.lines().any(|line| line.starts_with(label) && line.contains("cannot be reached"))
+            output
+                .lines()
+                .any(|line| line.starts_with(label) && line.contains("cannot be reached"))
         };
         assert!(eventually(reports_the_reason), "{command}");
     }
@@ -261,10 +336,15 @@ fn rapidly_changing_folder_converges() {
     for round in 0..larder_testkit::scaled(500) {
         let lock = format!("busy/config{}.lock", round % 3);
         let config = format!("busy/config{}", round % 3);
-        let lock_file = OpenOptions::new().write(true).create_new(true).open(one.path(&lock));
+        let lock_file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .open(one.path(&lock));
         let mut lock_file = lock_file.unwrap_or_else(|e| panic!("round {round}: {lock}: {e}"));
         if round % 5 != 0 {
-            lock_file.write_all(format!("{round}").as_bytes()).expect("the data is written");
+            lock_file
+                .write_all(format!("{round}").as_bytes())
+                .expect("the data is written");
         }
         drop(lock_file);
         match round % 4 {
@@ -275,10 +355,19 @@ fn rapidly_changing_folder_converges() {
     let expected = tree(&one.env.mount_point());
     assert_eq!(expected.len(), 4, "{expected:?}");
     one.push();
-    assert_eq!(tree(&one.env.mount_point()).keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>());
-    assert!(eventually(|| tree(&two.env.mount_point()) == tree(&one.env.mount_point())));
+    assert_eq!(
+        tree(&one.env.mount_point()).keys().collect::<Vec<_>>(),
+        expected.keys().collect::<Vec<_>>()
+    );
+    assert!(eventually(
+        || tree(&two.env.mount_point()) == tree(&one.env.mount_point())
+    ));
     let mount = one.env.mount_point().display().to_string();
-    assert_eq!(one.env.json(&["push", &mount], 30)["rejected"], 0, "a conflict without another writer");
+    assert_eq!(
+        one.env.json(&["push", &mount], 30)["rejected"],
+        0,
+        "a conflict without another writer"
+    );
     world.shut_down(vec![one, two]);
 }
 
@@ -286,34 +375,65 @@ fn rapidly_changing_folder_converges() {
 fn writes_to_an_open_file_survive_changes_by_others() {
     let Some(world) = World::new() else { return };
     for name in ["removed", "replaced", "changed"] {
-        world.server().client().ok("PUT", &format!("/dav/home/{name}"), &[], b"before");
+        world
+            .server()
+            .client()
+            .ok("PUT", &format!("/dav/home/{name}"), &[], b"before");
     }
     let one = world.device();
     let two = world.device();
-    let open = |name: &str| OpenOptions::new().append(true).open(one.path(name)).expect("the file opens");
+    let open = |name: &str| {
+        OpenOptions::new()
+            .append(true)
+            .open(one.path(name))
+            .expect("the file opens")
+    };
     let mut files = ["removed", "replaced", "changed"].map(open);
-    files.iter_mut().for_each(|file| file.write_all(b", and mine").expect("the data is written"));
+    files
+        .iter_mut()
+        .for_each(|file| file.write_all(b", and mine").expect("the data is written"));
     fs::remove_file(two.path("removed")).expect("the file is removed");
     two.write("new", b"another");
     fs::rename(two.path("new"), two.path("replaced")).expect("the file is renamed");
     two.write("changed", b"theirs");
     // Do not read through the mount or start a process here. Either would close a handle of these files, and
     // closing any handle commits the file's changes.
-    assert!(eventually(|| world.get("replaced") == b"another" && world.get("changed") == b"theirs"));
-    let is_replaced = || fs::metadata(one.path("replaced")).is_ok_and(|metadata| metadata.len() == 7);
+    assert!(eventually(
+        || world.get("replaced") == b"another" && world.get("changed") == b"theirs"
+    ));
+    let is_replaced =
+        || fs::metadata(one.path("replaced")).is_ok_and(|metadata| metadata.len() == 7);
     let is_received = eventually(|| !one.path("removed").exists() && is_replaced());
-    assert!(is_received, "{:?}\n{}", tree(&one.env.mount_point()), one.env.log());
+    assert!(
+        is_received,
+        "{:?}\n{}",
+        tree(&one.env.mount_point()),
+        one.env.log()
+    );
     for file in files {
         file.sync_all().expect("the file is synced");
     }
     one.push();
     let contents = |device: &Device| {
-        let texts = device.contents().into_iter().map(|(_, body)| String::from_utf8(body));
+        let texts = device
+            .contents()
+            .into_iter()
+            .map(|(_, body)| String::from_utf8(body));
         let mut sorted: Vec<String> = texts.map(|text| text.expect("the text is UTF-8")).collect();
         sorted.sort();
         sorted
     };
-    let expected = ["another", "before, and mine", "before, and mine", "before, and mine", "theirs"];
-    assert!(eventually(|| contents(&one) == expected && contents(&two) == expected), "{:?}", contents(&one));
+    let expected = [
+        "another",
+        "before, and mine",
+        "before, and mine",
+        "before, and mine",
+        "theirs",
+    ];
+    assert!(
+        eventually(|| contents(&one) == expected && contents(&two) == expected),
+        "{:?}",
+        contents(&one)
+    );
     world.shut_down(vec![one, two]);
 }

@@ -59,7 +59,8 @@ fn run_load_until_killed(
             read
         });
         let (stop, stopped) = mpsc::channel::<()>();
-        let changing = scope.spawn(move || others.change(&mut client, Random::new(!seed), &stopped));
+        let changing =
+            scope.spawn(move || others.change(&mut client, Random::new(!seed), &stopped));
         // Workers stop when the device is killed. A worker that stops earlier has found a bug.
         let early_stop = stopped_rx.recv_timeout(uptime);
         device.kill();
@@ -71,8 +72,10 @@ fn run_load_until_killed(
             world.device.log()
         );
         changing.join().expect("the other workers do not panic");
-        let written =
-            writing.into_iter().map(|worker| worker.join().expect("the worker did not panic")).sum();
+        let written = writing
+            .into_iter()
+            .map(|worker| worker.join().expect("the worker did not panic"))
+            .sum();
         (written, reading.join().expect("the reader did not panic"))
     })
 }
@@ -90,10 +93,18 @@ fn verify(world: &RemoteWorld, workers: &mut [MountWorker], side: u64, when: &st
 #[test]
 fn killed_device_loses_no_writes_and_serves_no_corrupt_data() {
     let kills = support::scaled(KILLS);
-    let Some(world) = RemoteWorld::with_mount_args(&SMALL_CACHE_ARGS) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&SMALL_CACHE_ARGS) else {
+        return;
+    };
     let mut random = Random::seeded();
     let mut workers: Vec<MountWorker> = (0..2)
-        .map(|n| MountWorker::new(&format!("mount{n}"), random.next(), &world.device.mount_point()))
+        .map(|n| {
+            MountWorker::new(
+                &format!("mount{n}"),
+                random.next(),
+                &world.device.mount_point(),
+            )
+        })
         .collect();
     let others = OtherUsers::new(&world);
     let mut written = 0;
@@ -105,11 +116,24 @@ fn killed_device_loses_no_writes_and_serves_no_corrupt_data() {
         }
         let device = world.mount();
         // List the folder now: while offline, entries can be created only in a folder that was listed before.
-        assert!(names(&world.device.mount_point()).contains(&"others".to_owned()), "after kill {kill}");
-        verify(&world, &mut workers, IN_MOUNT, &format!("after kill {kill}"));
+        assert!(
+            names(&world.device.mount_point()).contains(&"others".to_owned()),
+            "after kill {kill}"
+        );
+        verify(
+            &world,
+            &mut workers,
+            IN_MOUNT,
+            &format!("after kill {kill}"),
+        );
         if kill % 4 == 3 {
             push(&world.device);
-            verify(&world, &mut workers, ON_SERVER, &format!("on the server after kill {kill}"));
+            verify(
+                &world,
+                &mut workers,
+                ON_SERVER,
+                &format!("on the server after kill {kill}"),
+            );
         }
         // Some devices are killed while offline. Their reads then use local data, and their changes wait.
         let is_offline = kill > 0 && random.below(4) == 0;

@@ -20,7 +20,9 @@ const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
 #[track_caller]
 fn rules(world: &RemoteWorld, arguments: &[&str]) -> Value {
     let mount = world.device.mount_point().display().to_string();
-    world.device.json(&[&["rules", "--in", &mount], arguments].concat(), 30)
+    world
+        .device
+        .json(&[&["rules", "--in", &mount], arguments].concat(), 30)
 }
 
 /// Returns a WebDAV client with the token of the device.
@@ -29,19 +31,27 @@ fn webdav(world: &RemoteWorld) -> Client {
 }
 
 fn token(world: &RemoteWorld) -> String {
-    let servers =
-        fs::read_dir(world.device.path("home/.config/larder/servers")).expect("the device is logged in");
-    let file =
-        servers.map(|entry| entry.expect("the entry is readable").path()).next().expect("there is a server");
-    let server: Value =
-        serde_json::from_slice(&fs::read(file).expect("the file is read")).expect("the JSON is valid");
-    server["token"].as_str().expect("there is a token").to_owned()
+    let servers = fs::read_dir(world.device.path("home/.config/larder/servers"))
+        .expect("the device is logged in");
+    let file = servers
+        .map(|entry| entry.expect("the entry is readable").path())
+        .next()
+        .expect("there is a server");
+    let server: Value = serde_json::from_slice(&fs::read(file).expect("the file is read"))
+        .expect("the JSON is valid");
+    server["token"]
+        .as_str()
+        .expect("there is a token")
+        .to_owned()
 }
 
 fn status(client: &mut Client, method: &str, path: &str, body: &[u8]) -> u16 {
     let response = client.send(method, path, &[], body);
     // The server closes the connection after rejecting a request body, so retry once.
-    response.or_else(|_| client.send(method, path, &[], body)).expect("the server responds").status
+    response
+        .or_else(|_| client.send(method, path, &[], body))
+        .expect("the server responds")
+        .status
 }
 
 /// Returns the names in a folder, as `client` sees them.
@@ -49,7 +59,10 @@ fn list_names(client: &mut Client, folder: &str) -> Vec<String> {
     let path = format!("/dav/home/{folder}");
     let response = client.ok("PROPFIND", &path, &[("Depth", "1")], b"");
     let text = response.text();
-    let hrefs = text.split("<D:href>").skip(1).filter_map(|rest| rest.split("</D:href>").next());
+    let hrefs = text
+        .split("<D:href>")
+        .skip(1)
+        .filter_map(|rest| rest.split("</D:href>").next());
     let mut names: Vec<String> = hrefs
         .filter_map(|href| href.trim_end_matches('/').strip_prefix(&path))
         .map(|name| name.trim_start_matches('/').to_owned())
@@ -73,7 +86,9 @@ fn is_missing(path: &Path) -> bool {
 
 #[test]
 fn an_excluded_folder_disappears_within_a_second() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     for folder in ["Videos", "Photos"] {
         world.send("MKCOL", folder, &[]);
         world.put(&format!("{folder}/one.bin"), &world.random_bytes(MIB));
@@ -92,15 +107,23 @@ fn an_excluded_folder_disappears_within_a_second() {
         (&1.into(), &"exclude Videos".into()),
         "{response}"
     );
-    assert_eq!((response["by"].as_str(), response["on"].is_string()), (Some("admin"), true), "{response}");
-    let elapsed =
-        time_until(&world, || names(&world.device.mount_point()) == ["Photos"] && is_missing(&film));
+    assert_eq!(
+        (response["by"].as_str(), response["on"].is_string()),
+        (Some("admin"), true),
+        "{response}"
+    );
+    let elapsed = time_until(&world, || {
+        names(&world.device.mount_point()) == ["Photos"] && is_missing(&film)
+    });
     assert_within(elapsed, PROPAGATION_LIMIT, "the rule change");
     assert_eq!(list_names(&mut client, ""), ["Photos"]);
     // Many clients have a field for a password but none for a token.
     let mut basic = Client::new(world.server().address(), "any-name", &token(&world));
     assert_eq!(list_names(&mut basic, ""), ["Photos"]);
-    assert_eq!(status(&mut client, "GET", "/dav/home/Videos/one.bin", b""), 404);
+    assert_eq!(
+        status(&mut client, "GET", "/dav/home/Videos/one.bin", b""),
+        404
+    );
     assert_eq!(
         status(&mut client, "PUT", "/dav/home/Videos/one.bin", b"x"),
         409,
@@ -111,36 +134,63 @@ fn an_excluded_folder_disappears_within_a_second() {
         403,
         "a folder with an excluded name was created"
     );
-    assert_eq!(errno(fs::create_dir(world.file("Videos"))), Some(Errno::ACCESS.raw_os_error()));
+    assert_eq!(
+        errno(fs::create_dir(world.file("Videos"))),
+        Some(Errno::ACCESS.raw_os_error())
+    );
     assert_eq!(
         errno(fs::rename(world.file("Photos"), world.file("Videos"))),
         Some(Errno::ACCESS.raw_os_error())
     );
     let mut admin = world.server().client();
-    assert_eq!(list_names(&mut admin, ""), ["Photos", "Videos"], "the rules apply to other clients");
+    assert_eq!(
+        list_names(&mut admin, ""),
+        ["Photos", "Videos"],
+        "the rules apply to other clients"
+    );
 
     // A change by the operator of the server reaches the device through the change feed.
-    let id =
-        world.server_env.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.server_env.json(&["access", "list"], 30)[0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
     let rules_on_server = |arguments: &[&str]| {
         let data = world.server_env.data_dir().display().to_string();
-        world.server_env.json(&[&["rules", "--data", &data, "--device", &id], arguments].concat(), 30)
+        world.server_env.json(
+            &[&["rules", "--data", &data, "--device", &id], arguments].concat(),
+            30,
+        )
     };
     assert_eq!(rules_on_server(&["list"])["rules"][0], "exclude Videos");
     rules_on_server(&["add", "exclude", "*.bin"]);
     let started = Instant::now();
     let photo = world.file("Photos/one.bin");
-    time_until(&world, || is_missing(&photo) && names(&world.file("Photos")).is_empty());
-    println!("{elapsed:?} after the device's own command, {:?} after the operator's", started.elapsed());
-    assert_within(started.elapsed(), PROPAGATION_LIMIT, "the operator's rule change");
+    time_until(&world, || {
+        is_missing(&photo) && names(&world.file("Photos")).is_empty()
+    });
+    println!(
+        "{elapsed:?} after the device's own command, {:?} after the operator's",
+        started.elapsed()
+    );
+    assert_within(
+        started.elapsed(),
+        PROPAGATION_LIMIT,
+        "the operator's rule change",
+    );
     assert_eq!(list_names(&mut client, "Photos"), Vec::<String>::new());
-    assert_eq!(errno(fs::remove_dir(world.file("Photos"))), Some(Errno::NOTEMPTY.raw_os_error()));
+    assert_eq!(
+        errno(fs::remove_dir(world.file("Photos"))),
+        Some(Errno::NOTEMPTY.raw_os_error())
+    );
     assert_eq!(
         status(&mut client, "DELETE", "/dav/home/Photos", b""),
         409,
         "a folder with excluded files was deleted"
     );
-    assert_eq!(errno(fs::write(world.file("a.bin"), b"x")), Some(Errno::ACCESS.raw_os_error()));
+    assert_eq!(
+        errno(fs::write(world.file("a.bin"), b"x")),
+        Some(Errno::ACCESS.raw_os_error())
+    );
 
     // Once the rules are cleared, the folder comes back unchanged.
     rules_on_server(&["set", "/dev/null"]);
@@ -152,7 +202,9 @@ fn an_excluded_folder_disappears_within_a_second() {
 
 #[test]
 fn rules_apply_offline_and_after_a_restart() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.send("MKCOL", "Videos", &[]);
     world.put("note", b"x");
     let device = world.mount();
@@ -162,9 +214,17 @@ fn rules_apply_offline_and_after_a_restart() {
     assert_eq!(names(&world.device.mount_point()), ["note"]);
     assert_eq!(rules(&world, &[])["rules"][0], "exclude Videos");
     let mount = world.device.mount_point().display().to_string();
-    let rejected = world.device.run(&["rules", "--in", &mount, "remove", "1"], 60);
+    let rejected = world
+        .device
+        .run(&["rules", "--in", &mount, "remove", "1"], 60);
     assert_eq!(rejected.code(), 75, "{}", rejected.stderr);
-    assert!(rejected.stderr.contains("the server, which stores the rules"), "{}", rejected.stderr);
+    assert!(
+        rejected
+            .stderr
+            .contains("the server, which stores the rules"),
+        "{}",
+        rejected.stderr
+    );
     device.kill();
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["note"]);
@@ -176,59 +236,108 @@ fn rules_apply_offline_and_after_a_restart() {
 
 #[test]
 fn invalid_rules_are_rejected_with_the_mistake_marked() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     let device = world.mount();
     let mount = world.device.mount_point().display().to_string();
-    let rejected = world.device.run(&["rules", "--in", &mount, "add", "exclude", "a/[b"], 30);
+    let rejected = world
+        .device
+        .run(&["rules", "--in", &mount, "add", "exclude", "a/[b"], 30);
     assert_eq!(rejected.code(), 2, "{}", rejected.stderr);
-    assert!(rejected.stderr.contains("\n  exclude a/[b\n            ^^\n"), "{}", rejected.stderr);
-    assert!(rejected.stderr.contains("at character 11 is not a valid pattern"), "{}", rejected.stderr);
+    assert!(
+        rejected
+            .stderr
+            .contains("\n  exclude a/[b\n            ^^\n"),
+        "{}",
+        rejected.stderr
+    );
+    assert!(
+        rejected
+            .stderr
+            .contains("at character 11 is not a valid pattern"),
+        "{}",
+        rejected.stderr
+    );
     let file = world.device.path("rules.txt");
     fs::write(&file, "pin Photos\nexlude Videos\n").expect("the file is written");
-    let rejected = world.device.run(&["rules", "--in", &mount, "set", &file.display().to_string()], 30);
+    let rejected = world.device.run(
+        &["rules", "--in", &mount, "set", &file.display().to_string()],
+        30,
+    );
     assert_eq!(rejected.code(), 2, "{}", rejected.stderr);
     assert!(rejected.stderr.contains("line 2:"), "{}", rejected.stderr);
-    assert!(rejected.stderr.contains("\n  exlude Videos\n  ^^^^^^\n"), "{}", rejected.stderr);
-    assert_eq!(rules(&world, &["list"])["version"], 0, "rejected rules were stored");
+    assert!(
+        rejected.stderr.contains("\n  exlude Videos\n  ^^^^^^\n"),
+        "{}",
+        rejected.stderr
+    );
+    assert_eq!(
+        rules(&world, &["list"])["version"],
+        0,
+        "rejected rules were stored"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn one_device_can_edit_the_rules_of_another() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.send("MKCOL", "Videos", &[]);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["Videos"]);
     // The device passes its own id to `--device`, as if it were editing another device, so the change arrives
     // through the change feed.
-    let id =
-        world.server_env.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.server_env.json(&["access", "list"], 30)[0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
     let response = rules(&world, &["--device", &id, "add", "exclude", "Videos"]);
     assert_eq!(response["rules"][0], "exclude Videos", "{response}");
     let elapsed = time_until(&world, || names(&world.device.mount_point()).is_empty());
     assert_within(elapsed, PROPAGATION_LIMIT, "the rule change");
     let mount = world.device.mount_point().display().to_string();
-    let rejected = world.device.run(&["rules", "--in", &mount, "--device", "0123456789abcdef"], 30);
-    assert!(rejected.code() == 1 && rejected.stderr.contains("there is no device"), "{rejected}");
+    let rejected = world.device.run(
+        &["rules", "--in", &mount, "--device", "0123456789abcdef"],
+        30,
+    );
+    assert!(
+        rejected.code() == 1 && rejected.stderr.contains("there is no device"),
+        "{rejected}"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn excluding_a_file_cancels_its_fetch() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.send("MKCOL", "Videos", &[]);
     world.put("Videos/film", &world.random_bytes(64 * MIB));
     let device = world.mount();
     let film = world.file("Videos/film").display().to_string();
     assert!(fs::metadata(&film).is_ok());
-    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + 8 * MIB));
+    world
+        .proxy
+        .pause_at(Some(world.proxy.bytes_to_devices() + 8 * MIB));
     world.device.json(&["fetch", &film], 30);
-    assert!(support::eventually(|| world.proxy.is_paused()), "{}", world.device.log());
+    assert!(
+        support::eventually(|| world.proxy.is_paused()),
+        "{}",
+        world.device.log()
+    );
     world.device.json(&["pause", &film], 30);
     world.proxy.pause_at(None);
     rules(&world, &["add", "exclude", "Videos"]);
     let mount = world.device.mount_point().display().to_string();
     let fetches = || world.device.json(&["status", &mount], 30)["fetches"].clone();
-    assert!(support::eventually(|| fetches()[0]["state"] == "cancelled"), "{}", fetches());
+    assert!(
+        support::eventually(|| fetches()[0]["state"] == "cancelled"),
+        "{}",
+        fetches()
+    );
     world.shut_down(device);
 }

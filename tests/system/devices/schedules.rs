@@ -22,7 +22,10 @@ fn far_time() -> String {
 fn run_count(env: &TestEnv) -> i64 {
     let log = env.json(&["admin", "audit"], 60);
     let events = log["events"].as_array().expect("there is a list");
-    events.iter().filter(|event| event["event"] == "schedule-run").count() as i64
+    events
+        .iter()
+        .filter(|event| event["event"] == "schedule-run")
+        .count() as i64
 }
 
 #[test]
@@ -33,13 +36,25 @@ fn daily_task_runs_once_a_day_despite_clock_changes() {
     let (clock, env) = MachineClock::install(TestEnv::new());
     let mut server = env.start();
     let at = far_time();
-    let schedule =
-        env.json(&["admin", "schedule", "create", "--task", "gc", "--at", &at, "--zone", "UTC"], 60);
-    assert_eq!(schedule["next_runs"].as_array().map(Vec::len), Some(5), "{schedule}");
+    let schedule = env.json(
+        &[
+            "admin", "schedule", "create", "--task", "gc", "--at", &at, "--zone", "UTC",
+        ],
+        60,
+    );
+    assert_eq!(
+        schedule["next_runs"].as_array().map(Vec::len),
+        Some(5),
+        "{schedule}"
+    );
     let list = || env.json(&["admin", "schedule", "list"], 60)[0].clone();
     for day in 1..=3 {
         clock.set(day * SECS_PER_DAY);
-        assert!(eventually(|| run_count(&env) == day), "day {day}: {}", list());
+        assert!(
+            eventually(|| run_count(&env) == day),
+            "day {day}: {}",
+            list()
+        );
         assert_eq!(list()["last_result"]["success"], json!(true));
         // A restart neither forgets nor repeats a run.
         assert!(server.stop().success());
@@ -55,7 +70,9 @@ fn daily_task_runs_once_a_day_despite_clock_changes() {
 
 /// Returns the content of a file on the server, or `None` if the file does not exist.
 fn content(client: &mut Client, path: &str) -> Option<String> {
-    let response = client.send("GET", path, &[], b"").expect("the server responds");
+    let response = client
+        .send("GET", path, &[], b"")
+        .expect("the server responds");
     (response.status == 200).then(|| response.text())
 }
 
@@ -77,21 +94,39 @@ fn a_device_syncs_its_folders_on_schedule() {
     let create = |folder: &str, times: &[&str]| -> Value {
         let local = device.path(folder).display().to_string();
         let remote = format!("home/{folder}");
-        device.json(&[&["admin", "schedule", "create", &local, &remote], times].concat(), 60)
+        device.json(
+            &[&["admin", "schedule", "create", &local, &remote], times].concat(),
+            60,
+        )
     };
-    let run_due = || device.run(&["admin", "schedule", "serve", "--once"], 60).ok();
+    let run_due = || {
+        device
+            .run(&["admin", "schedule", "serve", "--once"], 60)
+            .ok()
+    };
     let options = ["--zone", "UTC", "--resolve", "keep-newest"];
     create("nightly", &[&options[..], &["--at", &far_time()]].concat());
     run_due();
-    assert_eq!(content(&mut client, "/dav/home/nightly/letter"), None, "it ran too early");
+    assert_eq!(
+        content(&mut client, "/dav/home/nightly/letter"),
+        None,
+        "it ran too early"
+    );
     // Logging in again keeps the device's identity, and with it the schedule.
     device.log_in(server.address());
     clock.set(SECS_PER_DAY);
     run_due();
-    assert_eq!(content(&mut client, "/dav/home/nightly/letter").as_deref(), Some("dear"));
+    assert_eq!(
+        content(&mut client, "/dav/home/nightly/letter").as_deref(),
+        Some("dear")
+    );
     let listed = device.json(&["admin", "schedule", "list"], 60);
     let result = &listed[0]["last_result"];
-    assert_eq!((&result["success"], &result["counts"]["sent"]), (&json!(true), &json!(1)), "{listed}");
+    assert_eq!(
+        (&result["success"], &result["counts"]["sent"]),
+        (&json!(true), &json!(1)),
+        "{listed}"
+    );
     assert!(listed[0]["device"].is_string(), "{listed}");
 
     create("live", &["--every", "change"]);
@@ -102,7 +137,10 @@ fn a_device_syncs_its_folders_on_schedule() {
     let sync = |name: &str| {
         let started = Instant::now();
         std::fs::write(device.path("live").join(name), "text").expect("the file is written");
-        assert!(eventually(|| exists(&format!("/dav/home/live/{name}"))), "{name} was not synced");
+        assert!(
+            eventually(|| exists(&format!("/dav/home/live/{name}"))),
+            "{name} was not synced"
+        );
         started.elapsed()
     };
     // The initial run may still be in progress during the first attempt.
@@ -126,26 +164,62 @@ fn scheduled_sync_covers_only_the_enabled_folders() {
     let local = device.path("work");
     std::fs::create_dir(&local).expect("the folder is created");
     for folder in ["work", "work/a", "work/b"] {
-        server.client().ok("MKCOL", &format!("/dav/home/{folder}"), &[], b"");
-        server.client().ok("PUT", &format!("/dav/home/{folder}/file"), &[], b"text");
+        server
+            .client()
+            .ok("MKCOL", &format!("/dav/home/{folder}"), &[], b"");
+        server
+            .client()
+            .ok("PUT", &format!("/dav/home/{folder}/file"), &[], b"text");
     }
     let path = local.display().to_string();
-    device
-        .json(&["admin", "schedule", "create", &path, "home/work", "--zone", "UTC", "--at", &far_time()], 60);
-    let schedule = || server.client().ok("GET", "/api/schedules", &[], b"").json()["items"][0].clone();
-    let runs = format!("/api/schedules/{}/runs", schedule()["id"].as_str().expect("there is an id"));
+    device.json(
+        &[
+            "admin",
+            "schedule",
+            "create",
+            &path,
+            "home/work",
+            "--zone",
+            "UTC",
+            "--at",
+            &far_time(),
+        ],
+        60,
+    );
+    let schedule =
+        || server.client().ok("GET", "/api/schedules", &[], b"").json()["items"][0].clone();
+    let runs = format!(
+        "/api/schedules/{}/runs",
+        schedule()["id"].as_str().expect("there is an id")
+    );
     let sync_only = |folder: &str| {
-        let body =
-            json!({ "device_id": schedule()["device_id"], "folders": [{ "path": folder, "enabled": true }] });
-        server.client().ok("POST", "/api/sync/selective/configure", &[JSON], body.to_string().as_bytes());
+        let body = json!({ "device_id": schedule()["device_id"], "folders": [{ "path": folder, "enabled": true }] });
+        server.client().ok(
+            "POST",
+            "/api/sync/selective/configure",
+            &[JSON],
+            body.to_string().as_bytes(),
+        );
         server.client().ok("POST", &runs, &[], b"");
         device.run(&["admin", "schedule", "serve", "--once"], 60);
         ["file", "a/file", "b/file"].map(|file| local.join(file).exists())
     };
     assert_eq!(sync_only("/work/a"), [false, true, false]);
-    assert_eq!(sync_only("/work/b"), [false, true, true], "disabling a folder deletes nothing");
+    assert_eq!(
+        sync_only("/work/b"),
+        [false, true, true],
+        "disabling a folder deletes nothing"
+    );
     std::fs::remove_dir_all(local.join("a")).expect("the folder is removed");
-    assert_eq!(sync_only("/work"), [true; 3], "removing a disabled folder does not delete it on the server");
+    assert_eq!(
+        sync_only("/work"),
+        [true; 3],
+        "removing a disabled folder does not delete it on the server"
+    );
     sync_only("/elsewhere");
-    assert_eq!(schedule()["last_result"]["success"], false, "a run that skips everything says so");
+    assert_eq!(
+        schedule()["last_result"]["success"],
+        false,
+        "a run that skips everything says so"
+    );
 }

@@ -32,8 +32,18 @@ fn times(root: &Path) -> BTreeMap<PathBuf, [i64; 4]> {
                 .map(|entry| entry.expect("the entry is readable").path());
             pending.extend(entries.filter(|path| !path.ends_with("marker")));
         }
-        let times = [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()];
-        result.insert(path.strip_prefix(root).expect("the path is below the folder").to_path_buf(), times);
+        let times = [
+            metadata.mtime(),
+            metadata.mtime_nsec(),
+            metadata.ctime(),
+            metadata.ctime_nsec(),
+        ];
+        result.insert(
+            path.strip_prefix(root)
+                .expect("the path is below the folder")
+                .to_path_buf(),
+            times,
+        );
     }
     result
 }
@@ -43,14 +53,20 @@ fn world(offset_secs: i64) -> World {
     let (clock, server_env) = MachineClock::install(TestEnv::new());
     clock.set(offset_secs);
     let world = World::start_in(server_env);
-    world.server().client().ok("MKCOL", "/dav/home/docs", &[], b"");
+    world
+        .server()
+        .client()
+        .ok("MKCOL", "/dav/home/docs", &[], b"");
     world
 }
 
 /// Waits until all changes are sent, and until the device has received all changes of the server.
 fn settle(world: &World, device: &Device, label: &str) {
     device.push();
-    world.server().client().ok("PUT", "/dav/home/marker", &[], label.as_bytes());
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/marker", &[], label.as_bytes());
     assert!(
         eventually(|| fs::read(device.path("marker")).is_ok_and(|body| body == label.as_bytes())),
         "{label}"
@@ -73,7 +89,10 @@ fn change(docs: &Path) {
     let past = SystemTime::UNIX_EPOCH + Duration::from_secs(981_000_000);
     fs::create_dir(path("old")).expect("folder was created");
     fs::write(path("old/new"), "new").expect("the file is written");
-    fs::File::open(path("old")).expect("the file opens").set_modified(past).expect("times were set");
+    fs::File::open(path("old"))
+        .expect("the file opens")
+        .set_modified(past)
+        .expect("times were set");
 }
 
 #[test]
@@ -88,23 +107,46 @@ fn push_preserves_timestamps() {
         let before = times(&one.path("docs"));
         assert_eq!(before[Path::new("old")][0], 981_000_000);
         settle(&world, &one, "first");
-        assert_eq!(times(&one.path("docs")), before, "the server's clock is off by {offset_secs} s");
+        assert_eq!(
+            times(&one.path("docs")),
+            before,
+            "the server's clock is off by {offset_secs} s"
+        );
         fs::write(one.path("docs/a"), "again").expect("the file is written");
         fs::write(one.path("docs/old/newer"), "newer").expect("the file is written");
         let before = times(&one.path("docs"));
         settle(&world, &one, "second");
-        assert_eq!(times(&one.path("docs")), before, "the server's clock is off by {offset_secs} s");
+        assert_eq!(
+            times(&one.path("docs")),
+            before,
+            "the server's clock is off by {offset_secs} s"
+        );
         let is_received = || times(&two.path("docs")) == before;
-        assert!(eventually(is_received), "another device has {:?}, not {before:?}", times(&two.path("docs")));
+        assert!(
+            eventually(is_received),
+            "another device has {:?}, not {before:?}",
+            times(&two.path("docs"))
+        );
         // A new device gets the times from the server.
         let three = world.device();
-        assert_eq!(times(&three.path("docs")), before, "the server's clock is off by {offset_secs} s");
+        assert_eq!(
+            times(&three.path("docs")),
+            before,
+            "the server's clock is off by {offset_secs} s"
+        );
         world.shut_down(vec![one, two, three]);
     }
 }
 
 fn git(folder: &Path, arguments: &[&str]) -> String {
-    let author = ["-c", "user.name=Ann", "-c", "user.email=ann@example.org", "-c", "safe.directory=*"];
+    let author = [
+        "-c",
+        "user.name=Ann",
+        "-c",
+        "user.email=ann@example.org",
+        "-c",
+        "safe.directory=*",
+    ];
     let mut command = Command::new("git");
     command.arg("-C").arg(folder).args(author).args(arguments);
     process::run(&mut command, 60).ok().stdout
@@ -120,7 +162,8 @@ fn git_status_of_a_new_clone_is_clean_after_the_push() {
     for number in 0..FILES {
         let folder = source.path().join(format!("folder{}", number % 7));
         fs::create_dir_all(&folder).expect("folder was created");
-        fs::write(folder.join(format!("file{number}")), number.to_string()).expect("the file is written");
+        fs::write(folder.join(format!("file{number}")), number.to_string())
+            .expect("the file is written");
     }
     git(source.path(), &["add", "."]);
     git(source.path(), &["commit", "--quiet", "--message", "files"]);
@@ -128,11 +171,18 @@ fn git_status_of_a_new_clone_is_clean_after_the_push() {
         let world = world(offset_secs);
         let device = world.device();
         let from = source.path().display().to_string();
-        git(&device.path("docs"), &["clone", "--quiet", "--no-local", &from, "clone"]);
+        git(
+            &device.path("docs"),
+            &["clone", "--quiet", "--no-local", &from, "clone"],
+        );
         settle(&world, &device, "cloned");
         // `git diff-files` does not refresh the index, so it lists the files that git would have to read
         // again.
-        assert_eq!(git(&device.path("docs/clone"), &["diff-files"]), "", "{offset_secs} s");
+        assert_eq!(
+            git(&device.path("docs/clone"), &["diff-files"]),
+            "",
+            "{offset_secs} s"
+        );
         world.shut_down(vec![device]);
     }
 }

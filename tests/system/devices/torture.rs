@@ -55,15 +55,19 @@ fn run_writers_under_faults(
     is_single_writer: bool,
 ) -> Vec<Author> {
     let mut random = Random::new(seed ^ 0x7041);
-    let roots =
-        [world.devices[0].mount_point(), world.devices[1].mount_point(), world.server_env.mount_point()];
+    let roots = [
+        world.devices[0].mount_point(),
+        world.devices[1].mount_point(),
+        world.server_env.mount_point(),
+    ];
     let mut programs: Vec<MountWriter> = ['A', 'B', 'S']
         .into_iter()
         .zip(&roots)
         .take(if is_single_writer { 1 } else { 3 })
         .map(|(label, root)| MountWriter::new(label, random.next(), root))
         .collect();
-    let mut client = (!is_single_writer).then(|| DavClient::new('W', random.next(), world.client()));
+    let mut client =
+        (!is_single_writer).then(|| DavClient::new('W', random.next(), world.client()));
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for program in &mut programs {
@@ -92,7 +96,12 @@ fn converged(world: &World, findings: &mut Findings) -> BTreeMap<PathBuf, EntryS
             findings.push(format!("device {label}: {why}"));
         }
     }
-    let snapshots = || world.devices.each_ref().map(|device| snapshot(&device.mount_point()));
+    let snapshots = || {
+        world
+            .devices
+            .each_ref()
+            .map(|device| snapshot(&device.mount_point()))
+    };
     let converged = || matches!(snapshots(), [Ok(one), Ok(two)] if one == two);
     // Changes that a device receives may cause further changes, such as a conflict copy.
     let waiting = || world.devices.each_ref().map(Device::unsent_changes);
@@ -125,7 +134,16 @@ fn check_idle_push(world: &World, findings: &mut Findings) {
     let change = || -> std::io::Result<BTreeMap<PathBuf, EntryState>> {
         fs::create_dir_all(quiet.join("folder"))?;
         for (number, name) in [(1, "a"), (2, "folder/b")] {
-            fs::write(quiet.join(name), content(Id { author: 'Q', number }, 1))?;
+            fs::write(
+                quiet.join(name),
+                content(
+                    Id {
+                        author: 'Q',
+                        number,
+                    },
+                    1,
+                ),
+            )?;
         }
         fs::rename(quiet.join("folder/b"), quiet.join("c"))?;
         snapshot(&quiet)
@@ -136,9 +154,10 @@ fn check_idle_push(world: &World, findings: &mut Findings) {
             if let Err(why) = one.push() {
                 findings.push(format!("while idle: {why}"));
             }
-            for (root, viewer) in
-                [(quiet.clone(), "its own device"), (two.mount_point().join("quiet"), "the other device")]
-            {
+            for (root, viewer) in [
+                (quiet.clone(), "its own device"),
+                (two.mount_point().join("quiet"), "the other device"),
+            ] {
                 let shown = || snapshot(&root).unwrap_or_default();
                 if !within(CONVERGENCE_TIMEOUT, || shown() == before) {
                     let differing = differences(&before, &shown());
@@ -152,7 +171,10 @@ fn check_idle_push(world: &World, findings: &mut Findings) {
             // applications.
             let differing = differences(&before, &snapshot(&quiet).unwrap_or_default());
             if !differing.is_empty() {
-                findings.push(format!("after a push, its own device changes: {:#?}", first_few(&differing)));
+                findings.push(format!(
+                    "after a push, its own device changes: {:#?}",
+                    first_few(&differing)
+                ));
             }
         }
     }
@@ -164,20 +186,34 @@ fn check_idle_push(world: &World, findings: &mut Findings) {
 /// Checks that all acknowledged contents still exist.
 fn check_nothing_lost(stored: &StoredState, authors: &[Author], findings: &mut Findings) {
     if authors.iter().all(|author| author.required.is_empty()) {
-        findings.push("no acknowledged content is required to exist, so the round proves nothing".to_owned());
+        findings.push(
+            "no acknowledged content is required to exist, so the round proves nothing".to_owned(),
+        );
     }
     for author in authors {
         let lost: Vec<String> = author
             .required
             .iter()
-            .filter(|(id, written)| stored.records.get(id).is_none_or(|records| *records < written.records))
+            .filter(|(id, written)| {
+                stored
+                    .records
+                    .get(id)
+                    .is_none_or(|records| *records < written.records)
+            })
             .map(|(id, written)| {
                 let found = stored.records.get(id).copied().unwrap_or_default();
-                format!("{id}, {}: {found} of {} records", written.note, written.records)
+                format!(
+                    "{id}, {}: {found} of {} records",
+                    written.note, written.records
+                )
             })
             .collect();
         if !lost.is_empty() {
-            findings.push(format!("{} contents are lost: {:#?}", lost.len(), first_few(&lost)));
+            findings.push(format!(
+                "{} contents are lost: {:#?}",
+                lost.len(),
+                first_few(&lost)
+            ));
         }
         if !author.corrupt_reads.is_empty() {
             findings.push(format!(
@@ -206,8 +242,10 @@ fn check_exports(world: &World, mounted: &BTreeMap<PathBuf, EntryState>, finding
         let exported = snapshot(&target.join("home")).unwrap_or_default();
         let differing = differences(&without_ctimes(mounted.clone()), &without_ctimes(exported));
         if output.code() != 0 || !differing.is_empty() {
-            findings
-                .push(format!("the export differs from the mount: {:#?}\n{output}", first_few(&differing)));
+            findings.push(format!(
+                "the export differs from the mount: {:#?}\n{output}",
+                first_few(&differing)
+            ));
         }
     }
 }
@@ -226,15 +264,23 @@ fn report(world: &World, authors: &[Author], stored: &StoredState) {
         stored.records.len()
     );
     println!("  faults: {:?}", world.faults);
-    authors.iter().for_each(|author| println!("  outcomes: {:?}", author.outcomes));
+    authors
+        .iter()
+        .for_each(|author| println!("  outcomes: {:?}", author.outcomes));
 }
 
 /// Copies all data directories and logs of a round to the folder in `LARDER_TORTURE_KEEP`, for debugging.
 fn save_artifacts(world: &World, seed: u64) {
-    let Some(to) = support::setting("LARDER_TORTURE_KEEP") else { return };
+    let Some(to) = support::setting("LARDER_TORTURE_KEEP") else {
+        return;
+    };
     let folder = Path::new(&to).join(seed.to_string());
     fs::create_dir_all(&folder).expect("the folder is created");
-    let envs = [(&world.server_env, "server"), (&world.devices[0].env, "A"), (&world.devices[1].env, "B")];
+    let envs = [
+        (&world.server_env, "server"),
+        (&world.devices[0].env, "A"),
+        (&world.devices[1].env, "B"),
+    ];
     for (env, name) in envs {
         let [from, to] = [env.data_dir(), folder.join(name)].map(|path| path.display().to_string());
         support::process::ok("cp", &["-a", &from, &to], CHECK_TIMEOUT_S);
@@ -245,11 +291,15 @@ fn save_artifacts(world: &World, seed: u64) {
 
 fn round(seed: u64, seconds: u64) -> Findings {
     let is_single_writer = seed.is_multiple_of(SINGLE_WRITER_EVERY);
-    println!("round with seed {seed}, {seconds} s{}", if is_single_writer { " (alone)" } else { "" });
+    println!(
+        "round with seed {seed}, {seconds} s{}",
+        if is_single_writer { " (alone)" } else { "" }
+    );
     let mut world = World::new(seed, seconds + CHECK_TIMEOUT_S);
     world.allow_restores = !is_single_writer;
     let mut repository = Repository::new(&world.devices[0].mount_point());
-    let authors = run_writers_under_faults(&mut world, &mut repository, seed, seconds, is_single_writer);
+    let authors =
+        run_writers_under_faults(&mut world, &mut repository, seed, seconds, is_single_writer);
     let mut findings = Findings::new();
     let mut snapshot = converged(&world, &mut findings);
     if findings.is_empty() {
@@ -261,7 +311,11 @@ fn round(seed: u64, seconds: u64) -> Findings {
     }
     world.shut_down();
     check_exports(&world, &snapshot, &mut findings);
-    for env in [&world.server_env, &world.devices[0].env, &world.devices[1].env] {
+    for env in [
+        &world.server_env,
+        &world.devices[0].env,
+        &world.devices[1].env,
+    ] {
         let scrubbed = env.run(&["admin", "scrub"], CHECK_TIMEOUT_S);
         if scrubbed.code() != 0 {
             findings.push(format!("{scrubbed}"));
@@ -277,12 +331,22 @@ fn round(seed: u64, seconds: u64) -> Findings {
         ));
     }
     check_nothing_lost(&stored, &authors, &mut findings);
-    let copies: Vec<_> = snapshot.keys().filter(|path| is_conflict_copy(path)).collect();
+    let copies: Vec<_> = snapshot
+        .keys()
+        .filter(|path| is_conflict_copy(path))
+        .collect();
     if is_single_writer && !copies.is_empty() {
-        findings.push(format!("a device conflicts with itself: {:#?}", first_few(&copies)));
+        findings.push(format!(
+            "a device conflicts with itself: {:#?}",
+            first_few(&copies)
+        ));
     }
     report(&world, &authors, &stored);
-    println!("  {} conflict copies, {} git commits", copies.len(), repository.commits());
+    println!(
+        "  {} conflict copies, {} git commits",
+        copies.len(),
+        repository.commits()
+    );
     if !findings.is_empty() {
         save_artifacts(&world, seed);
     }

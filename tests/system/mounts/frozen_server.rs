@@ -27,7 +27,10 @@ const COMMAND_TIMEOUT_SECS: u64 = 60;
 /// Runs a command that must return, whatever its result.
 #[track_caller]
 fn run_without_hanging(program: &str, arguments: &[&str]) -> i32 {
-    let output = process::run(Command::new(program).args(arguments).current_dir("/"), COMMAND_TIMEOUT_SECS);
+    let output = process::run(
+        Command::new(program).args(arguments).current_dir("/"),
+        COMMAND_TIMEOUT_SECS,
+    );
     assert!(output.status.is_some(), "{program} hangs: {output}");
     output.code()
 }
@@ -48,11 +51,20 @@ fn frozen_server_is_reported_and_can_resume() {
     freeze(server.id());
     assert_eq!(run_without_hanging("ls", &[path_str(&env.data_dir())]), 0);
     let status = env.run(&["status"], COMMAND_TIMEOUT_SECS);
-    assert!(status.code() == 75 && status.stderr.contains("kill -CONT"), "{status}");
+    assert!(
+        status.code() == 75 && status.stderr.contains("kill -CONT"),
+        "{status}"
+    );
     signal(server.id(), libc::SIGCONT);
-    assert_eq!(fs::read_to_string(&file).expect("the server resumed"), "before");
+    assert_eq!(
+        fs::read_to_string(&file).expect("the server resumed"),
+        "before"
+    );
     fs::write(&file, "after").expect("the file is written");
-    assert_eq!(fs::read_to_string(&file).expect("the file is read"), "after");
+    assert_eq!(
+        fs::read_to_string(&file).expect("the file is read"),
+        "after"
+    );
 }
 
 #[test]
@@ -67,7 +79,10 @@ fn frozen_server_can_be_unmounted() {
     let server = env.start();
     fs::write(env.mount_point().join("f"), "before").expect("the file is written");
     freeze(server.id());
-    assert_eq!(run_without_hanging("umount", &["-l", path_str(&env.mount_point())]), 0);
+    assert_eq!(
+        run_without_hanging("umount", &["-l", path_str(&env.mount_point())]),
+        0
+    );
     assert!(!support::watchdog::is_mounted(&env.mount_point()));
     run_without_hanging("df", &[]);
     signal(server.id(), libc::SIGCONT);
@@ -76,16 +91,28 @@ fn frozen_server_can_be_unmounted() {
 /// Returns the threads of a process that wait in the kernel and cannot be interrupted.
 fn stuck_threads(process: i32) -> Vec<String> {
     let threads = fs::read_dir(format!("/proc/{process}/task"));
-    let threads = threads.into_iter().flatten().flatten().map(|thread| thread.path().display().to_string());
-    let thread_name = |thread: String| fs::read_to_string(format!("{thread}/comm")).unwrap_or(thread);
-    threads.filter(|thread| thread_state(thread) == Some('D')).map(thread_name).collect()
+    let threads = threads
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|thread| thread.path().display().to_string());
+    let thread_name =
+        |thread: String| fs::read_to_string(format!("{thread}/comm")).unwrap_or(thread);
+    threads
+        .filter(|thread| thread_state(thread) == Some('D'))
+        .map(thread_name)
+        .collect()
 }
 
 /// Asserts that no thread of a process stays in uninterruptible sleep. A thread that is only waiting for the
 /// disk resumes soon.
 #[track_caller]
 fn assert_nothing_stuck(process: i32) {
-    assert!(support::eventually(|| stuck_threads(process).is_empty()), "{:?}", stuck_threads(process));
+    assert!(
+        support::eventually(|| stuck_threads(process).is_empty()),
+        "{:?}",
+        stuck_threads(process)
+    );
 }
 
 /// Returns the state of a thread, as in ps(1).
@@ -100,7 +127,9 @@ fn spawn_blocked<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
     let (started, is_started) = std::sync::mpsc::channel();
     let worker = std::thread::spawn(move || {
         let thread = rustix::thread::gettid().as_raw_nonzero();
-        started.send(format!("/proc/self/task/{thread}")).expect("the test waits");
+        started
+            .send(format!("/proc/self/task/{thread}"))
+            .expect("the test waits");
         work()
     });
     let thread = is_started.recv().expect("the thread starts");
@@ -129,58 +158,96 @@ const EXIT_LIMIT: Duration = Duration::from_secs(5);
 /// Asserts that a device, which got SIGTERM at `signaled_at`, exits within the promised time.
 #[track_caller]
 fn assert_exits_in_time(device: &Server, signaled_at: Instant) {
-    assert!(support::eventually(|| !device.is_alive()), "{:?}", stuck_threads(device.id()));
+    assert!(
+        support::eventually(|| !device.is_alive()),
+        "{:?}",
+        stuck_threads(device.id())
+    );
     assert_within(signaled_at.elapsed(), EXIT_LIMIT, "the device's shutdown");
 }
 
 #[test]
 fn changes_appear_while_reads_wait() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else {
+        return;
+    };
     let file_name = |number: usize| format!("f{number:03}");
-    (0..CHANGES).step_by(2).for_each(|number| world.put(&file_name(number), &world.random_bytes(300_000)));
+    (0..CHANGES)
+        .step_by(2)
+        .for_each(|number| world.put(&file_name(number), &world.random_bytes(300_000)));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), CHANGES / 2);
     world.device.run(&["pause", "--all"], 30).ok();
     // Many reads wait, each with locked pages in the kernel, while other files are open for writing.
-    let waiting = (0..CHANGES).step_by(10).map(|number| world.file(&file_name(number)));
-    let writing = (2..CHANGES).step_by(20).map(|number| world.file(&file_name(number)));
-    let open = |path| std::fs::File::options().write(true).open(path).expect("the file opens");
+    let waiting = (0..CHANGES)
+        .step_by(10)
+        .map(|number| world.file(&file_name(number)));
+    let writing = (2..CHANGES)
+        .step_by(20)
+        .map(|number| world.file(&file_name(number)));
+    let open = |path| {
+        std::fs::File::options()
+            .write(true)
+            .open(path)
+            .expect("the file opens")
+    };
     let writing: Vec<std::fs::File> = writing.map(open).collect();
     let waiting: Vec<_> = waiting.map(spawn_blocked_reader).collect();
     let mut client = world.server().client();
     for number in 0..CHANGES {
-        client.ok("PUT", &format!("/dav/home/{}", file_name(number)), &[], &vec![7; 1000 + number]);
+        client.ok(
+            "PUT",
+            &format!("/dav/home/{}", file_name(number)),
+            &[],
+            &vec![7; 1000 + number],
+        );
     }
-    let size = |number: usize| std::fs::metadata(world.file(&file_name(number))).map_or(0, |file| file.len());
+    let size = |number: usize| {
+        std::fs::metadata(world.file(&file_name(number))).map_or(0, |file| file.len())
+    };
     let all_visible = || {
         names(&world.device.mount_point()).len() == CHANGES
             && (0..CHANGES).all(|n| size(n) == 1000 + n as u64)
     };
     let changed = Instant::now();
-    assert!(support::eventually(all_visible), "{:?}", (0..CHANGES).map(size).collect::<Vec<_>>());
+    assert!(
+        support::eventually(all_visible),
+        "{:?}",
+        (0..CHANGES).map(size).collect::<Vec<_>>()
+    );
     assert_within(changed.elapsed(), PROPAGATION_LIMIT, "showing the changes");
-    assert!(waiting.iter().all(|reader| !reader.is_finished()), "a reader did not wait");
+    assert!(
+        waiting.iter().all(|reader| !reader.is_finished()),
+        "a reader did not wait"
+    );
     assert_nothing_stuck(device.id());
 
     let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
     drop(writing);
     assert_exits_in_time(&device, signaled_at);
-    assert!(support::eventually(|| waiting.iter().all(|reader| reader.is_finished())), "a reader hangs");
+    assert!(
+        support::eventually(|| waiting.iter().all(|reader| reader.is_finished())),
+        "a reader hangs"
+    );
     assert!(!support::watchdog::is_mounted(&world.device.mount_point()));
 }
 
 #[test]
 fn device_exits_in_time_while_reads_are_blocked() {
     // The read deadline is much longer than the device may take to exit.
-    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", "100"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", "100"]) else {
+        return;
+    };
     world.put("f", &world.random_bytes(MIB));
     world.put("g", b"small");
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["f", "g"]);
     assert_eq!(world.read("g").expect("the file is read"), b"small");
     freeze(world.server().id());
-    let readers: Vec<_> = (0..4).map(|_| spawn_blocked_reader(world.file("f"))).collect();
+    let readers: Vec<_> = (0..4)
+        .map(|_| spawn_blocked_reader(world.file("f")))
+        .collect();
     fs::write(world.file("g"), "written here").expect("the file is written");
     assert_eq!(world.read("g").expect("the file is read"), b"written here");
     assert!(readers.iter().all(|reader| !reader.is_finished()));
@@ -188,14 +255,19 @@ fn device_exits_in_time_while_reads_are_blocked() {
     let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
     assert_exits_in_time(&device, signaled_at);
-    assert!(support::eventually(|| readers.iter().all(|reader| reader.is_finished())), "a reader hangs");
+    assert!(
+        support::eventually(|| readers.iter().all(|reader| reader.is_finished())),
+        "a reader hangs"
+    );
     assert!(!support::watchdog::is_mounted(&world.device.mount_point()));
     signal(world.server().id(), libc::SIGCONT);
 }
 
 #[test]
 fn a_device_killed_while_reads_wait_can_mount_again() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else {
+        return;
+    };
     world.put("f", &world.random_bytes(MIB));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["f"]);
@@ -203,12 +275,25 @@ fn a_device_killed_while_reads_wait_can_mount_again() {
     let reader = spawn_blocked_reader(world.file("f"));
     let len = 2 * MIB;
     world.put("f", &world.random_bytes(len));
-    let size = || std::fs::metadata(world.file("f")).expect("the file exists").len();
-    assert!(support::eventually(|| size() == len), "the change is not visible");
+    let size = || {
+        std::fs::metadata(world.file("f"))
+            .expect("the file exists")
+            .len()
+    };
+    assert!(
+        support::eventually(|| size() == len),
+        "the change is not visible"
+    );
     signal(device.id(), libc::SIGKILL);
     let mount_point = world.device.mount_point();
-    assert!(support::eventually(|| reader.is_finished()), "the reader hangs");
-    assert!(support::watchdog::is_mounted(&mount_point), "the folder below the mount is exposed");
+    assert!(
+        support::eventually(|| reader.is_finished()),
+        "the reader hangs"
+    );
+    assert!(
+        support::watchdog::is_mounted(&mount_point),
+        "the folder below the mount is exposed"
+    );
     drop(device);
     let device = world.mount();
     assert_eq!(names(&mount_point), ["f"]);
@@ -224,17 +309,23 @@ struct FailingDisk {
 impl FailingDisk {
     fn mount(host: PathBuf, mount_point: PathBuf) -> FailingDisk {
         let image = host.join("image");
-        [&host, &mount_point]
-            .into_iter()
-            .for_each(|folder| std::fs::create_dir_all(folder).expect("the mount point is created"));
+        [&host, &mount_point].into_iter().for_each(|folder| {
+            std::fs::create_dir_all(folder).expect("the mount point is created")
+        });
         process::ok(
             "mount",
             &["-t", "tmpfs", "-o", "size=96m", "tmpfs", path_str(&host)],
             COMMAND_TIMEOUT_SECS,
         );
         let disk = FailingDisk { host, mount_point };
-        std::fs::File::create(&image).and_then(|file| file.set_len(256 << 20)).expect("the image is created");
-        process::ok("mkfs.ext4", &["-q", "-F", path_str(&image)], COMMAND_TIMEOUT_SECS);
+        std::fs::File::create(&image)
+            .and_then(|file| file.set_len(256 << 20))
+            .expect("the image is created");
+        process::ok(
+            "mkfs.ext4",
+            &["-q", "-F", path_str(&image)],
+            COMMAND_TIMEOUT_SECS,
+        );
         process::ok(
             "mount",
             &["-o", "loop", path_str(&image), path_str(&disk.mount_point)],
@@ -245,7 +336,8 @@ impl FailingDisk {
 
     /// From now on, every write to a new block fails.
     fn fail(&self) {
-        let mut filler = std::fs::File::create(self.host.join("filler")).expect("the file is created");
+        let mut filler =
+            std::fs::File::create(self.host.join("filler")).expect("the file is created");
         while filler.write_all(&[1; 4096]).is_ok() {}
     }
 }
@@ -253,7 +345,10 @@ impl FailingDisk {
 impl Drop for FailingDisk {
     fn drop(&mut self) {
         for mount_point in [&self.mount_point, &self.host] {
-            let _ = process::run(Command::new("umount").arg("-l").arg(mount_point), COMMAND_TIMEOUT_SECS);
+            let _ = process::run(
+                Command::new("umount").arg("-l").arg(mount_point),
+                COMMAND_TIMEOUT_SECS,
+            );
         }
     }
 }
@@ -278,34 +373,64 @@ fn failing_disk_is_reported_and_blocks_nothing() {
         file.write_all(&[7; 100_000])?;
         file.sync_all()
     };
-    assert!((0..1000).any(|number| write_and_sync(number).is_err()), "the failed disk accepted every write");
-    assert!(write_and_sync(1000).is_err(), "fsync succeeded on a failed disk");
-    let put = server.client().send("PUT", "/dav/home/put", &[], b"x").expect("the server responds");
-    assert!(matches!(put.status, 500..=599), "{} {}", put.status, put.text());
+    assert!(
+        (0..1000).any(|number| write_and_sync(number).is_err()),
+        "the failed disk accepted every write"
+    );
+    assert!(
+        write_and_sync(1000).is_err(),
+        "fsync succeeded on a failed disk"
+    );
+    let put = server
+        .client()
+        .send("PUT", "/dav/home/put", &[], b"x")
+        .expect("the server responds");
+    assert!(
+        matches!(put.status, 500..=599),
+        "{} {}",
+        put.status,
+        put.text()
+    );
     run_without_hanging("df", &[path_str(&env.mount_point())]);
     run_without_hanging("df", &[]);
     run_without_hanging("ls", &["-l", path_str(&env.mount_point())]);
     assert_eq!(run_without_hanging("ls", &["/"]), 0);
-    assert_eq!(run_without_hanging("umount", &["-l", path_str(&env.mount_point())]), 0);
+    assert_eq!(
+        run_without_hanging("umount", &["-l", path_str(&env.mount_point())]),
+        0
+    );
     server.kill();
     env.assert_no_panic();
 }
 
 #[test]
 fn half_written_files_neither_delay_shutdown_nor_get_lost() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
+    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        return;
+    };
     let old = world.random_bytes(4 * MIB);
     let offset = MIB as usize;
-    ["changed", "longer"].iter().for_each(|name| world.put(name, &old));
+    ["changed", "longer"]
+        .iter()
+        .for_each(|name| world.put(name, &old));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["changed", "longer"]);
-    let open = |name| std::fs::File::options().write(true).open(world.file(name)).expect("the file opens");
+    let open = |name| {
+        std::fs::File::options()
+            .write(true)
+            .open(world.file(name))
+            .expect("the file opens")
+    };
     let changed = open("changed");
     let longer = open("longer");
     freeze(world.server().id());
     // The data around these writes is only on the server.
-    changed.write_all_at(b"half-written", MIB).expect("bytes were accepted");
-    longer.write_all_at(b"at the end", 5 * MIB).expect("bytes were accepted");
+    changed
+        .write_all_at(b"half-written", MIB)
+        .expect("bytes were accepted");
+    longer
+        .write_all_at(b"at the end", 5 * MIB)
+        .expect("bytes were accepted");
     let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
     assert_exits_in_time(&device, signaled_at);
@@ -315,7 +440,10 @@ fn half_written_files_neither_delay_shutdown_nor_get_lost() {
     signal(world.server().id(), libc::SIGCONT);
 
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["changed", "changed (kept 1)", "longer"]);
+    assert_eq!(
+        names(&world.device.mount_point()),
+        ["changed", "changed (kept 1)", "longer"]
+    );
     // Retry, because a read fails if the machine stalls for longer than the mount's read deadline.
     let read = |name| {
         let mut content = None;

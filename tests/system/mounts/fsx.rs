@@ -34,7 +34,9 @@ const OPS_PER_S: u64 = 50;
 /// Runs `ops` operations on a file of at most `max_file_bytes` bytes, each on at most `max_op_bytes` bytes of
 /// it.
 fn exercise(max_file_bytes: u32, max_op_bytes: u32, ops: u64) {
-    let Some(program) = find_program("fsx") else { return skip("fsx is not installed") };
+    let Some(program) = find_program("fsx") else {
+        return skip("fsx is not installed");
+    };
     let limit_s = 120 + ops / OPS_PER_S;
     if let Some(reason) = missing_requirement(true, &[]) {
         return skip(&reason);
@@ -43,17 +45,31 @@ fn exercise(max_file_bytes: u32, max_op_bytes: u32, ops: u64) {
     let server = env.start();
     let configuration = env.path("fsx.toml");
     // Avoid empty operations: posix_fallocate(3) rejects a length of 0, which fsx reports as a failure.
-    let text = format!("flen = {max_file_bytes}\n[opsize]\nmin = 1\nmax = {max_op_bytes}\n{WEIGHTS}");
+    let text =
+        format!("flen = {max_file_bytes}\n[opsize]\nmin = 1\nmax = {max_op_bytes}\n{WEIGHTS}");
     std::fs::write(&configuration, text).expect("the file is written");
     let seed = Random::seeded().next() as u32;
     let mut command = Command::new(program);
-    command.args(["-q", "-S", &seed.to_string(), "-N", &ops.to_string(), "-f"]).arg(configuration);
-    command.arg("-P").arg(env.path("")).arg(env.mount_point().join("exercised"));
+    command
+        .args(["-q", "-S", &seed.to_string(), "-N", &ops.to_string(), "-f"])
+        .arg(configuration);
+    command
+        .arg("-P")
+        .arg(env.path(""))
+        .arg(env.mount_point().join("exercised"));
     let output = process::run(&mut command, limit_s);
     assert_eq!(output.code(), 0, "seed {seed}: {output}");
     // Other frontends must see the same content, and a scrub must find no damage.
-    let final_content = std::fs::read(env.mount_point().join("exercised")).expect("the file is read");
-    assert!(server.client().ok("GET", "/dav/home/exercised", &[], b"").body == final_content, "seed {seed}");
+    let final_content =
+        std::fs::read(env.mount_point().join("exercised")).expect("the file is read");
+    assert!(
+        server
+            .client()
+            .ok("GET", "/dav/home/exercised", &[], b"")
+            .body
+            == final_content,
+        "seed {seed}"
+    );
     env.run(&["admin", "scrub"], limit_s).ok();
     server.stop();
     env.assert_no_panic();

@@ -59,7 +59,10 @@ fn use_as_volume(mount: &Path) {
         .arg(INNER_SCRIPT);
     run(&mut command, TIMEOUT_S).ok();
     let owners = ["file", "link", "pipe", "folder", "folder/moved"].map(|name| {
-        let stat = volume.join(name).symlink_metadata().expect("the file exists");
+        let stat = volume
+            .join(name)
+            .symlink_metadata()
+            .expect("the file exists");
         (stat.uid(), stat.gid())
     });
     assert_eq!(owners, [(0, 0), (0, 0), (0, 0), (70, 71), (70, 71)]);
@@ -67,15 +70,26 @@ fn use_as_volume(mount: &Path) {
 
 #[test]
 fn mount_works_as_a_volume_in_a_user_namespace() {
-    if let Some(reason) = missing_requirement(true, &["python3", "unshare", "nsenter", "setpriv", "truncate"])
-    {
+    if let Some(reason) = missing_requirement(
+        true,
+        &["python3", "unshare", "nsenter", "setpriv", "truncate"],
+    ) {
         return skip(&reason);
     }
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the version is read");
-    if !is_root() || release.split('.').map(|number| number.parse().unwrap_or(0_u32)).lt([6, 12]) {
+    if !is_root()
+        || release
+            .split('.')
+            .map(|number| number.parse().unwrap_or(0_u32))
+            .lt([6, 12])
+    {
         return skip("only root can make ID-mapped mounts, since Linux 6.12");
     }
-    let world = World::start_in(TestEnv::new().with_mount(TIMEOUT_S).with_args(&["-o", "allow_idmap"]));
+    let world = World::start_in(
+        TestEnv::new()
+            .with_mount(TIMEOUT_S)
+            .with_args(&["-o", "allow_idmap"]),
+    );
     let mount = world.server_env.mount_point();
     use_as_volume(&mount);
 
@@ -83,7 +97,12 @@ fn mount_works_as_a_volume_in_a_user_namespace() {
     // a file without clearing its setuid bit.
     let script = "echo one >program; chmod 4777 program; truncate -s 2 program; stat -c %a program
         setpriv --reuid 70 --regid 70 --clear-groups truncate -s 1 program; stat -c %a program";
-    let modes = run(Command::new("sh").args(["-ec", script]).current_dir(&mount), TIMEOUT_S).ok().stdout;
+    let modes = run(
+        Command::new("sh").args(["-ec", script]).current_dir(&mount),
+        TIMEOUT_S,
+    )
+    .ok()
+    .stdout;
     assert_eq!(modes, "4777\n777\n");
 
     let device = world.device_with_args(&["-o", "allow_idmap"]);

@@ -18,7 +18,8 @@ const NOBODY: u32 = 65_534;
 
 /// Returns why this test cannot run, or `None` if it can.
 fn skip_reason() -> Option<String> {
-    let privilege = (!is_root()).then(|| "only root can mount a drive at a second mount point".to_owned());
+    let privilege =
+        (!is_root()).then(|| "only root can mount a drive at a second mount point".to_owned());
     missing_requirement(true, &["fusermount3", "setpriv"]).or(privilege)
 }
 
@@ -32,7 +33,17 @@ fn second_mount_point(env: &TestEnv) -> Watchdog {
 /// Mounts the drive of `env` at `dir`.
 fn mount(env: &TestEnv, dir: &Path, options: &str) -> ProcessOutput {
     let data = env.data_dir().display().to_string();
-    env.run(&["mount", "--daemon", &data, &dir.display().to_string(), "-o", options], 60)
+    env.run(
+        &[
+            "mount",
+            "--daemon",
+            &data,
+            &dir.display().to_string(),
+            "-o",
+            options,
+        ],
+        60,
+    )
 }
 
 #[test]
@@ -47,7 +58,11 @@ fn two_mount_points_share_files_and_locks() {
     mount(&env, other.point(), "defaults").ok();
     fs::write(first.join("file"), "-".repeat(16)).expect("the file is written");
     let open = |dir: &Path| {
-        File::options().read(true).write(true).open(dir.join("file")).expect("the file is opened")
+        File::options()
+            .read(true)
+            .write(true)
+            .open(dir.join("file"))
+            .expect("the file is opened")
     };
     let [one, two] = [&*first, other.point()].map(open);
     one.write_all_at(b"ONE", 0).expect("the file is written");
@@ -56,14 +71,19 @@ fn two_mount_points_share_files_and_locks() {
         file.sync_all().expect("the file is synced");
     }
     one.try_lock().expect("no one has the lock");
-    assert!(matches!(two.try_lock(), Err(TryLockError::WouldBlock)), "both have the lock");
+    assert!(
+        matches!(two.try_lock(), Err(TryLockError::WouldBlock)),
+        "both have the lock"
+    );
     drop(two);
     env.run(&["umount", &first.display().to_string()], 60).ok();
     assert!(!is_mounted(&first) && is_mounted(other.point()));
     drop(one);
-    let text = fs::read_to_string(other.point().join("file")).expect("the other mount point still works");
+    let text =
+        fs::read_to_string(other.point().join("file")).expect("the other mount point still works");
     assert_eq!(text, "ONE-----TWO-----");
-    env.run(&["umount", &other.point().display().to_string()], 60).ok();
+    env.run(&["umount", &other.point().display().to_string()], 60)
+        .ok();
     File::open(env.data_dir().join("lock"))
         .expect("the file opens")
         .try_lock()
@@ -92,9 +112,13 @@ fn each_mount_point_has_its_own_flags() {
     assert_eq!(rejected.raw_os_error(), Some(libc::EROFS));
     env.run(&["umount", &first.display().to_string()], 60).ok();
     let mismatched = mount(&env, &first, "sync");
-    assert!(mismatched.code() != 0 && mismatched.stderr.contains("without sync"), "{mismatched}");
+    assert!(
+        mismatched.code() != 0 && mismatched.stderr.contains("without sync"),
+        "{mismatched}"
+    );
     assert!(!is_mounted(&first));
-    env.run(&["umount", &other.point().display().to_string()], 60).ok();
+    env.run(&["umount", &other.point().display().to_string()], 60)
+        .ok();
     mount(&env, &first, "ro").ok();
     mount(&env, other.point(), "defaults").ok();
     fs::write(other.point().join("file"), "x").expect("the second mount is writable");
@@ -122,7 +146,10 @@ fn unprivileged_second_mount_suggests_a_symlink() {
     let rejected = mount(other.point());
     let first = mounter.env.mount_point().display().to_string();
     let link = format!("ln -s {first} {}", other.point().display());
-    assert!(rejected.code() != 0 && rejected.stderr.contains(&link), "{rejected}");
+    assert!(
+        rejected.code() != 0 && rejected.stderr.contains(&link),
+        "{rejected}"
+    );
     assert!(!is_mounted(other.point()));
     signal(server.id(), libc::SIGTERM);
     assert!(server.exit_status().success());

@@ -33,7 +33,14 @@ fn command_as(user: u32, program: impl AsRef<OsStr>) -> Command {
     let id = user.to_string();
     let mut command = Command::new("setpriv");
     command
-        .args(["--reuid", &id, "--regid", &id, "--clear-groups", "--no-new-privs"])
+        .args([
+            "--reuid",
+            &id,
+            "--regid",
+            &id,
+            "--clear-groups",
+            "--no-new-privs",
+        ])
         .arg(program)
         .current_dir("/");
     command
@@ -45,10 +52,22 @@ fn plant_dead_mount(source: &Path, mount_point: &Path) {
     let (ours, theirs) = UnixStream::pair().expect("the sockets are created");
     // SAFETY: the call only changes a flag of a descriptor that is open here, so that the child process
     // inherits it.
-    assert_eq!(unsafe { libc::fcntl(theirs.as_raw_fd(), libc::F_SETFD, 0) }, 0);
+    assert_eq!(
+        unsafe { libc::fcntl(theirs.as_raw_fd(), libc::F_SETFD, 0) },
+        0
+    );
     let id = OTHER_UID.to_string();
     let mut mounting = Command::new("setpriv");
-    mounting.args(["--reuid", &id, "--regid", &id, "--clear-groups", "fusermount3"]).current_dir("/");
+    mounting
+        .args([
+            "--reuid",
+            &id,
+            "--regid",
+            &id,
+            "--clear-groups",
+            "fusermount3",
+        ])
+        .current_dir("/");
     mounting.env("_FUSE_COMMFD", theirs.as_raw_fd().to_string());
     let options = format!("fsname={},subtype=larder", source.display());
     support::process::run(mounting.args(["-o", &options, "--"]).arg(mount_point), 60).ok();
@@ -75,13 +94,35 @@ fn another_users_dead_mount_is_not_revived() {
     chown(trap.point(), Some(OTHER_UID), Some(OTHER_UID)).expect("owner was changed");
     plant_dead_mount(&env.data_dir(), trap.point());
     let server = env.start();
-    let stolen = command_as(OTHER_UID, "cat").arg(trap.point().join("letter")).output().expect("cat runs");
-    assert_eq!(String::from_utf8_lossy(&stolen.stdout), "", "another user can read the drive");
+    let stolen = command_as(OTHER_UID, "cat")
+        .arg(trap.point().join("letter"))
+        .output()
+        .expect("cat runs");
+    assert_eq!(
+        String::from_utf8_lossy(&stolen.stdout),
+        "",
+        "another user can read the drive"
+    );
     // A command run by root must not trust the source of this mount, either.
-    let rejected =
-        env.run(&["versions", trap.point().join("letter").to_str().expect("the value is UTF-8")], 60);
-    assert!(rejected.code() != 0 && rejected.stderr.contains("was mounted by nobody"), "{rejected}");
-    env.run(&["umount", trap.point().to_str().expect("the value is UTF-8")], 60).ok();
+    let rejected = env.run(
+        &[
+            "versions",
+            trap.point()
+                .join("letter")
+                .to_str()
+                .expect("the value is UTF-8"),
+        ],
+        60,
+    );
+    assert!(
+        rejected.code() != 0 && rejected.stderr.contains("was mounted by nobody"),
+        "{rejected}"
+    );
+    env.run(
+        &["umount", trap.point().to_str().expect("the value is UTF-8")],
+        60,
+    )
+    .ok();
     assert!(!is_mounted(trap.point()));
     assert!(server.stop().success());
 }
@@ -96,7 +137,8 @@ impl UnprivilegedServer {
     fn new() -> UnprivilegedServer {
         let env = TestEnv::new().with_mount(TIME_LIMIT_S);
         let program = env.copy_binary();
-        fs::set_permissions(env.path(""), fs::Permissions::from_mode(0o755)).expect("mode was changed");
+        fs::set_permissions(env.path(""), fs::Permissions::from_mode(0o755))
+            .expect("mode was changed");
         fs::create_dir(env.data_dir()).expect("the folder is created");
         chown(env.data_dir(), Some(SERVER_UID), Some(SERVER_UID)).expect("owner was changed");
         UnprivilegedServer { env, program }
@@ -104,8 +146,16 @@ impl UnprivilegedServer {
 
     fn start(&self) -> LineProcess {
         let mut command = command_as(SERVER_UID, &self.program);
-        command.args(self.env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0"]).get_args());
-        let server = LineProcess::start(command.env("LARDER_ADMIN_PASSWORD", PASSWORD).env("HOME", "/"));
+        command.args(
+            self.env
+                .command(&["up", "--no-mount", "--listen", "127.0.0.1:0"])
+                .get_args(),
+        );
+        let server = LineProcess::start(
+            command
+                .env("LARDER_ADMIN_PASSWORD", PASSWORD)
+                .env("HOME", "/"),
+        );
         while !server.line(60).starts_with("Ready") {}
         server
     }
@@ -117,11 +167,24 @@ impl UnprivilegedServer {
 
     fn mount_at(&self, dir: &Path, options: &str) -> ProcessOutput {
         let data = self.env.data_dir().display().to_string();
-        self.env.run(&["mount", "--daemon", &data, &dir.display().to_string(), "-o", options], 60)
+        self.env.run(
+            &[
+                "mount",
+                "--daemon",
+                &data,
+                &dir.display().to_string(),
+                "-o",
+                options,
+            ],
+            60,
+        )
     }
 
     fn read(&self, user: u32, name: &str) -> String {
-        let read = command_as(user, "cat").arg(self.env.mount_point().join(name)).output().expect("cat runs");
+        let read = command_as(user, "cat")
+            .arg(self.env.mount_point().join(name))
+            .output()
+            .expect("cat runs");
         String::from_utf8_lossy(&read.stdout).into_owned()
     }
 }
@@ -140,14 +203,28 @@ fn root_mounts_for_an_unprivileged_server() {
         fs::set_permissions(mount_point.join(name), fs::Permissions::from_mode(mode))
             .expect("mode was changed");
     }
-    assert_eq!([unprivileged.read(OTHER_UID, "open"), unprivileged.read(OTHER_UID, "closed")], ["open", ""]);
-    assert_eq!(unprivileged.read(SERVER_UID, "closed"), "", "the server's account can read a private file");
+    assert_eq!(
+        [
+            unprivileged.read(OTHER_UID, "open"),
+            unprivileged.read(OTHER_UID, "closed")
+        ],
+        ["open", ""]
+    );
+    assert_eq!(
+        unprivileged.read(SERVER_UID, "closed"),
+        "",
+        "the server's account can read a private file"
+    );
     let table = fs::read_to_string("/proc/self/mounts").expect("the mount table is read");
     let line = table
         .lines()
         .find(|line| line.contains(mount_point.to_str().expect("the value is UTF-8")))
         .expect("the mount is listed");
-    assert!(["nosuid", "nodev", "user_id=0", "default_permissions"].iter().all(|word| line.contains(word)));
+    assert!(
+        ["nosuid", "nodev", "user_id=0", "default_permissions"]
+            .iter()
+            .all(|word| line.contains(word))
+    );
     let dir = mount_point.display().to_string();
     unprivileged.env.run(&["umount", &dir], 60).ok();
     assert!(!is_mounted(&mount_point));
@@ -155,7 +232,10 @@ fn root_mounts_for_an_unprivileged_server() {
     assert_eq!(unprivileged.read(OTHER_UID, "open"), "open");
     signal(server.id(), libc::SIGTERM);
     assert!(server.exit_status().success());
-    assert!(!is_mounted(&mount_point), "the stopped server left its mount behind");
+    assert!(
+        !is_mounted(&mount_point),
+        "the stopped server left its mount behind"
+    );
 }
 
 #[test]
@@ -177,12 +257,20 @@ fn root_mount_survives_a_server_crash() {
         "root opened another user's drive: {rejected}"
     );
     let server = unprivileged.start();
-    assert!(eventually(|| unprivileged.read(OTHER_UID, "kept") == "kept"), "not mounted again");
+    assert!(
+        eventually(|| unprivileged.read(OTHER_UID, "kept") == "kept"),
+        "not mounted again"
+    );
     signal(server.id(), libc::SIGTERM);
     assert!(server.exit_status().success());
-    assert!(eventually(|| !is_mounted(&mount_point)), "a dead mount is left");
+    assert!(
+        eventually(|| !is_mounted(&mount_point)),
+        "a dead mount is left"
+    );
     assert_eq!(
-        fs::read_dir(&mount_point).expect("the folder is listed").count(),
+        fs::read_dir(&mount_point)
+            .expect("the folder is listed")
+            .count(),
         0,
         "written below the mount"
     );
@@ -207,12 +295,25 @@ fn two_root_mount_points_share_one_mount_even_after_a_crash() {
     drop(server);
     let server = unprivileged.start();
     let is_back = |dir: &Path| fs::read(dir.join("kept")).is_ok_and(|text| text == b"kept");
-    assert!(eventually(|| is_back(&mount_point) && is_back(other.point())), "not mounted again");
+    assert!(
+        eventually(|| is_back(&mount_point) && is_back(other.point())),
+        "not mounted again"
+    );
     assert_eq!(device(&mount_point), device(other.point()));
     // As with mount(8), the options of an additional mount point are applied a moment later.
-    let rejection = || fs::write(other.point().join("new"), "x").err().and_then(|e| e.raw_os_error());
-    assert!(eventually(|| rejection() == Some(libc::EROFS)), "it is not read-only again");
-    unprivileged.env.run(&["umount", &mount_point.display().to_string()], 60).ok();
+    let rejection = || {
+        fs::write(other.point().join("new"), "x")
+            .err()
+            .and_then(|e| e.raw_os_error())
+    };
+    assert!(
+        eventually(|| rejection() == Some(libc::EROFS)),
+        "it is not read-only again"
+    );
+    unprivileged
+        .env
+        .run(&["umount", &mount_point.display().to_string()], 60)
+        .ok();
     assert!(!is_mounted(&mount_point) && is_back(other.point()));
     signal(server.id(), libc::SIGTERM);
     assert!(server.exit_status().success());

@@ -30,14 +30,19 @@ stat -c %a program
 
 #[test]
 fn overlayfs_keeps_its_changes_in_a_mount() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     if !is_root() {
         return skip("only root can mount an overlay");
     }
     if let Some(reason) = missing_requirement(true, &["mount", "unshare"]) {
         return skip(&reason);
     }
-    if !fs::read_to_string("/proc/filesystems").expect("the file is read").contains("\toverlay\n") {
+    if !fs::read_to_string("/proc/filesystems")
+        .expect("the file is read")
+        .contains("\toverlay\n")
+    {
         return skip("the kernel has no overlayfs");
     }
     let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
@@ -47,16 +52,26 @@ fn overlayfs_keeps_its_changes_in_a_mount() {
         fs::write(lower.join(name), format!("{name}\n")).expect("the file is written");
     }
     let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-c", SCRIPT, "sh"]).arg(mount.path("")).arg(temp_dir.path());
+    command
+        .args(["--mount", "sh", "-c", SCRIPT, "sh"])
+        .arg(mount.path(""))
+        .arg(temp_dir.path());
     let output = process::run(&mut command, 60);
     assert_eq!(output.code(), 0, "{}", output.stderr);
     let expected = ".:\nappended\nfolder\nnew-name\nprogram\n\nfolder:\nown\n\
                     appended\nmore\nmoved\nown\n4711\n";
     assert_eq!(output.stdout, expected, "{}", output.stderr);
-    assert!(fs::read(lower.join("removed")).is_ok(), "the lower layer does not change");
+    assert!(
+        fs::read(lower.join("removed")).is_ok(),
+        "the lower layer does not change"
+    );
     // The upper layer marks what was removed and moved away with whiteouts.
     for name in ["removed", "moved"] {
-        let whiteout = fs::symlink_metadata(mount.path("upper").join(name)).expect("the whiteout exists");
-        assert!(std::os::unix::fs::FileTypeExt::is_char_device(&whiteout.file_type()), "{name}");
+        let whiteout =
+            fs::symlink_metadata(mount.path("upper").join(name)).expect("the whiteout exists");
+        assert!(
+            std::os::unix::fs::FileTypeExt::is_char_device(&whiteout.file_type()),
+            "{name}"
+        );
     }
 }

@@ -65,7 +65,9 @@ const TIMEOUT_S: u64 = 1000;
 
 #[test]
 fn pjdfstest_passes_as_on_ext4() {
-    let Some(program) = find_program("pjdfstest") else { return skip("pjdfstest is not installed") };
+    let Some(program) = find_program("pjdfstest") else {
+        return skip("pjdfstest is not installed");
+    };
     if !is_root() {
         return skip("pjdfstest acts as several users, which only root can");
     }
@@ -86,22 +88,49 @@ fn pjdfstest_passes_as_on_ext4() {
         let source = env.path("link_max.c");
         let library = env.path("link_max.so");
         std::fs::write(&source, LINK_MAX_SHIM).expect("the file is written");
-        let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
+        let compiled = Command::new("cc")
+            .args(["-shared", "-fPIC", "-o"])
+            .args([&library, &source])
+            .status();
         assert!(compiled.expect("the compiler runs").success());
         command.env("LD_PRELOAD", library);
     } else {
         expected_skips.insert("link::link_count_max");
     }
-    command.arg("-c").arg(configuration).arg("-p").arg(env.mount_point()).current_dir(env.mount_point());
+    command
+        .arg("-c")
+        .arg(configuration)
+        .arg("-p")
+        .arg(env.mount_point())
+        .current_dir(env.mount_point());
     let output = process::run(&mut command, TIMEOUT_S);
-    let lines = || output.stdout.lines().filter_map(|line| line.rsplit_once(char::is_whitespace));
-    let with_outcome =
-        |outcome: &str| lines().filter(|line| line.1 == outcome).map(|line| line.0.trim()).collect();
+    let lines = || {
+        output
+            .stdout
+            .lines()
+            .filter_map(|line| line.rsplit_once(char::is_whitespace))
+    };
+    let with_outcome = |outcome: &str| {
+        lines()
+            .filter(|line| line.1 == outcome)
+            .map(|line| line.0.trim())
+            .collect()
+    };
     let passed: BTreeSet<&str> = with_outcome("ok");
     let skipped: BTreeSet<&str> = with_outcome("skipped");
     // Show only failures, with their reasons; hundreds of tests pass.
-    let failures: Vec<&str> = output.stdout.lines().filter(|line| !line.ends_with(" ok")).collect();
-    assert_eq!(output.code(), 0, "{}\n{}", failures.join("\n"), output.stderr);
+    let failures: Vec<&str> = output
+        .stdout
+        .lines()
+        .filter(|line| !line.ends_with(" ok"))
+        .collect();
+    assert_eq!(
+        output.code(),
+        0,
+        "{}\n{}",
+        failures.join("\n"),
+        output.stderr
+    );
     assert_eq!(skipped, expected_skips);
     assert_eq!(passed.len(), CASES - expected_skips.len());
     server.stop();

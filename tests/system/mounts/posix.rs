@@ -19,14 +19,24 @@ use rustix::io::Errno;
 
 /// Returns the errno of a failed call.
 fn errno<T: std::fmt::Debug>(result: std::io::Result<T>) -> i32 {
-    result.expect_err("the call fails").raw_os_error().expect("it is an OS error")
+    result
+        .expect_err("the call fails")
+        .raw_os_error()
+        .expect("it is an OS error")
 }
 
 /// Runs a shell script as the user `nobody`, with `mount` as its working directory. Returns true if it
 /// succeeded.
 fn as_nobody(mount: &support::mount::TestMount, script: &str) -> bool {
     let output = std::process::Command::new("setpriv")
-        .args(["--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-ec", script])
+        .args([
+            "--reuid=65534",
+            "--regid=65534",
+            "--clear-groups",
+            "sh",
+            "-ec",
+            script,
+        ])
         .current_dir(mount.path(""))
         .output()
         .expect("setpriv runs");

@@ -33,7 +33,11 @@ fn examples() -> Vec<Example> {
         if line == "```" {
             scope = None;
         } else if let Some(command) = line.strip_prefix("$ ") {
-            examples.push(Example { scope: block, command: command.into(), output: String::new() });
+            examples.push(Example {
+                scope: block,
+                command: command.into(),
+                output: String::new(),
+            });
         } else {
             let last = examples.last_mut().expect("a block begins with a command");
             let (text, added) = match line.strip_prefix("> ") {
@@ -63,19 +67,35 @@ impl Target<'_> {
         let differs = |example: &Example| {
             let mut command = Command::new("sh");
             command.args(["-c", &format!("exec 2>&1; umask 022; {}", example.command)]);
-            command.current_dir(&folder).env("LC_ALL", "C").env("URL", format!("{}/{}", self.url, self.name));
+            command
+                .current_dir(&folder)
+                .env("LC_ALL", "C")
+                .env("URL", format!("{}/{}", self.url, self.name));
             let output = process::run(&mut command, 60).stdout;
             let is_same = output.trim() == example.output.trim();
             (!is_same).then(|| format!("{}: $ {}\n{output}", self.name, example.command))
         };
         let applies = |example: &&Example| self.scopes.contains(&example.scope);
-        examples().iter().filter(applies).filter_map(differs).collect()
+        examples()
+            .iter()
+            .filter(applies)
+            .filter_map(differs)
+            .collect()
     }
 }
 
 #[test]
 fn semantics_examples_hold_everywhere() {
-    let programs = ["setpriv", "setfattr", "getfattr", "setfacl", "getfacl", "fallocate", "python3", "curl"];
+    let programs = [
+        "setpriv",
+        "setfattr",
+        "getfattr",
+        "setfacl",
+        "getfacl",
+        "fallocate",
+        "python3",
+        "curl",
+    ];
     if let Some(reason) = missing_requirement(true, &programs) {
         return skip(&reason);
     }
@@ -87,18 +107,44 @@ fn semantics_examples_hold_everywhere() {
     let device = world.device_with_args(&["-o", "default_permissions"]);
     let disk = tempfile::tempdir().expect("the temporary folder is created");
     let password = PASSWORD.replace(' ', "%20");
-    let url = format!("http://admin:{password}@{}/dav/home", world.server().address());
+    let url = format!(
+        "http://admin:{password}@{}/dav/home",
+        world.server().address()
+    );
     let server = world.server_env.mount_point();
     let remote = device.env.mount_point();
     let mut targets = vec![
-        Target { name: "server", scopes: &["", "mounts", "webdav"], folder: &server, url },
-        Target { name: "device", scopes: &["", "mounts"], folder: &remote, url: String::new() },
+        Target {
+            name: "server",
+            scopes: &["", "mounts", "webdav"],
+            folder: &server,
+            url,
+        },
+        Target {
+            name: "device",
+            scopes: &["", "mounts"],
+            folder: &remote,
+            url: String::new(),
+        },
     ];
-    let kind =
-        process::ok("stat", &["-f", "-c", "%T", disk.path().to_str().expect("the value is UTF-8")], 60)
-            .stdout;
+    let kind = process::ok(
+        "stat",
+        &[
+            "-f",
+            "-c",
+            "%T",
+            disk.path().to_str().expect("the value is UTF-8"),
+        ],
+        60,
+    )
+    .stdout;
     if kind.trim() == "ext2/ext3" {
-        targets.push(Target { name: "disk", scopes: &[""], folder: disk.path(), url: String::new() });
+        targets.push(Target {
+            name: "disk",
+            scopes: &[""],
+            folder: disk.path(),
+            url: String::new(),
+        });
     }
     let differences: Vec<String> = targets.iter().flat_map(Target::differences).collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));

@@ -17,14 +17,34 @@ fn a_mount_works_without_the_clone_ioctl() {
     }
     let env = TestEnv::new().with_mount(TIMEOUT_SECS);
     let mut command = Command::new("strace");
-    command.args(["-f", "-P", "/dev/fuse", "-e", "trace=ioctl", "-e", "inject=ioctl:error=ENOTTY", "-o"]);
-    command.arg(env.path("trace")).args([binary(), "up", "--listen", "127.0.0.1:0", "--data"]);
-    command.args([env.data_dir(), env.mount_point()]).env("HOME", env.path("home"));
+    command.args([
+        "-f",
+        "-P",
+        "/dev/fuse",
+        "-e",
+        "trace=ioctl",
+        "-e",
+        "inject=ioctl:error=ENOTTY",
+        "-o",
+    ]);
+    command
+        .arg(env.path("trace"))
+        .args([binary(), "up", "--listen", "127.0.0.1:0", "--data"]);
+    command
+        .args([env.data_dir(), env.mount_point()])
+        .env("HOME", env.path("home"));
     let server = LineProcess::start(&mut command);
     while !server.line(TIMEOUT_SECS).starts_with("Ready") {}
     fs::write(env.mount_point().join("file"), "content").expect("the file is written");
     env.run(&["stop"], TIMEOUT_SECS).ok();
     assert!(server.exit_status().success());
-    assert!(!env.mount_point().join("file").exists(), "the file went to the drive");
-    assert!(fs::read_to_string(env.path("trace")).expect("the trace is read").contains("INJECTED"));
+    assert!(
+        !env.mount_point().join("file").exists(),
+        "the file went to the drive"
+    );
+    assert!(
+        fs::read_to_string(env.path("trace"))
+            .expect("the trace is read")
+            .contains("INJECTED")
+    );
 }

@@ -27,7 +27,10 @@ const KERNEL_CASES: u32 = 60;
 const MOUNT_TIMEOUT_SECS: u64 = 3600;
 
 fn check(frontend: &impl Frontend, cases: u32) {
-    let config = ProptestConfig { max_shrink_iters: 300, ..larder_testkit::property_config(cases) };
+    let config = ProptestConfig {
+        max_shrink_iters: 300,
+        ..larder_testkit::property_config(cases)
+    };
     proptest!(config, |(rounds in rounds())| check_history(frontend, &rounds));
 }
 
@@ -44,14 +47,17 @@ fn drive_calls_are_linearizable_on_the_log() {
 
 #[test]
 fn system_calls_are_linearizable_in_memory() {
-    let Some(mount) = TestMount::with_time_limit(MOUNT_TIMEOUT_SECS) else { return };
+    let Some(mount) = TestMount::with_time_limit(MOUNT_TIMEOUT_SECS) else {
+        return;
+    };
     check(&mount, KERNEL_CASES);
 }
 
 #[test]
 fn system_calls_are_linearizable_on_the_log() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let Some(mount) = TestMount::for_drive(drive_in(folder.path()), MOUNT_TIMEOUT_SECS, |_| ()) else {
+    let Some(mount) = TestMount::for_drive(drive_in(folder.path()), MOUNT_TIMEOUT_SECS, |_| ())
+    else {
         return;
     };
     check(&mount, KERNEL_CASES);

@@ -57,7 +57,8 @@ impl Mounter {
         let program = env.copy_binary();
         for folder in [env.path(""), env.path("home"), env.mount_point()] {
             chown(&folder, Some(user), Some(user)).expect("owner was changed");
-            fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).expect("mode was changed");
+            fs::set_permissions(folder, fs::Permissions::from_mode(0o755))
+                .expect("mode was changed");
         }
         Mounter { env, program, user }
     }
@@ -66,16 +67,26 @@ impl Mounter {
     pub fn command(&self, program: &Path) -> Command {
         let id = self.user.to_string();
         let mut command = Command::new("setpriv");
-        command.args(["--reuid", &id, "--regid", &id, "--clear-groups"]).arg(program);
-        command.env("HOME", self.env.path("home")).env("LARDER_ADMIN_PASSWORD", PASSWORD).current_dir("/");
+        command
+            .args(["--reuid", &id, "--regid", &id, "--clear-groups"])
+            .arg(program);
+        command
+            .env("HOME", self.env.path("home"))
+            .env("LARDER_ADMIN_PASSWORD", PASSWORD)
+            .current_dir("/");
         command
     }
 
     pub fn start(&self) -> LineProcess {
         let mut command = self.command(&self.program);
-        command.args(self.env.command(&["up"]).get_args()).arg(self.env.mount_point());
-        let log =
-            fs::File::options().create(true).append(true).open(self.env.path("log")).expect("the log opens");
+        command
+            .args(self.env.command(&["up"]).get_args())
+            .arg(self.env.mount_point());
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.env.path("log"))
+            .expect("the log opens");
         let server = LineProcess::start(command.args(["--listen", "127.0.0.1:0"]).stderr(log));
         while !server.line(60).starts_with("Ready") {}
         server
@@ -86,13 +97,19 @@ impl Mounter {
         let mut command = self.command(&self.program);
         command.args(self.env.command(&["status", "--json"]).get_args());
         let shown = support::process::run(&mut command, 60).ok().stdout;
-        let shown: serde_json::Value = serde_json::from_str(&shown).expect("the text is valid JSON");
-        shown["hidden"][self.env.mount_point().display().to_string()].as_u64().unwrap_or(0)
+        let shown: serde_json::Value =
+            serde_json::from_str(&shown).expect("the text is valid JSON");
+        shown["hidden"][self.env.mount_point().display().to_string()]
+            .as_u64()
+            .unwrap_or(0)
     }
 
     fn start_writer(&self) -> LineProcess {
         let mut command = self.command(Path::new("sh"));
-        command.args(["-c", WRITER_SCRIPT, "writer"]).arg(self.env.mount_point()).arg(self.env.path("stop"));
+        command
+            .args(["-c", WRITER_SCRIPT, "writer"])
+            .arg(self.env.mount_point())
+            .arg(self.env.path("stop"));
         LineProcess::start(command.stderr(Stdio::null()))
     }
 }
@@ -116,15 +133,27 @@ fn kill_and_restart(user: u32, kill: impl Fn(i32)) {
         synced.extend((0..FILES_PER_KILL).map(|_| writer.line(60)));
         kill(server.id());
         drop(server);
-        assert!(is_mounted(&mount_point), "kill {round}: the underlying folder is exposed");
-        let touched =
-            mounter.command(Path::new("touch")).arg(mount_point.join("dead")).output().expect("touch runs");
-        assert!(!touched.status.success(), "kill {round}: a file was created in a dead mount");
+        assert!(
+            is_mounted(&mount_point),
+            "kill {round}: the underlying folder is exposed"
+        );
+        let touched = mounter
+            .command(Path::new("touch"))
+            .arg(mount_point.join("dead"))
+            .output()
+            .expect("touch runs");
+        assert!(
+            !touched.status.success(),
+            "kill {round}: a file was created in a dead mount"
+        );
         server = mounter.start();
         hidden.push(mounter.hidden());
     }
-    let fewest =
-        hidden.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).min().expect("the server died");
+    let fewest = hidden
+        .windows(2)
+        .map(|pair| pair[1].saturating_sub(pair[0]))
+        .min()
+        .expect("the server died");
     synced.extend((0..FILES_PER_KILL).map(|_| writer.line(60)));
     fs::write(mounter.env.path("stop"), "").expect("the file is written");
     writer.exit_status();
@@ -133,13 +162,20 @@ fn kill_and_restart(user: u32, kill: impl Fn(i32)) {
     server.exit_status();
     assert!(!is_mounted(&mount_point), "dead mounts are left");
     let underneath = names(&mount_point);
-    assert_eq!(underneath.len() as u64, hidden, "the number of hidden files is wrong");
+    assert_eq!(
+        underneath.len() as u64,
+        hidden,
+        "the number of hidden files is wrong"
+    );
     match user {
         0 => assert_eq!(underneath, BTreeSet::new(), "written below the mount"),
         // Without root, a dead mount is detached just before the next one is made. Files that are written in
         // that moment are listed in the log.
         _ => {
-            assert!(fewest <= MAX_HIDDEN_FILES, "at least {fewest} files after each kill: {underneath:?}");
+            assert!(
+                fewest <= MAX_HIDDEN_FILES,
+                "at least {fewest} files after each kill: {underneath:?}"
+            );
             let log = fs::read_to_string(mounter.env.path("log")).expect("the log is read");
             let is_logged = |name: &OsString| log.contains(&format!("{name:?}"));
             assert!(
@@ -148,14 +184,25 @@ fn kill_and_restart(user: u32, kill: impl Fn(i32)) {
             );
         }
     }
-    underneath.iter().for_each(|name| fs::remove_file(mount_point.join(name)).expect("the file is removed"));
+    underneath
+        .iter()
+        .for_each(|name| fs::remove_file(mount_point.join(name)).expect("the file is removed"));
     synced.retain(|number| !underneath.contains(&OsString::from(format!("file {number}"))));
     let server = mounter.start();
     for number in synced {
         // A single-user server denies access to all other users, even root.
         let file = mount_point.join(format!("file {number}"));
-        let read = mounter.command(Path::new("cat")).arg(&file).output().expect("cat runs");
-        assert_eq!(String::from_utf8_lossy(&read.stdout), number, "{}", file.display());
+        let read = mounter
+            .command(Path::new("cat"))
+            .arg(&file)
+            .output()
+            .expect("cat runs");
+        assert_eq!(
+            String::from_utf8_lossy(&read.stdout),
+            number,
+            "{}",
+            file.display()
+        );
     }
     signal(server.id(), libc::SIGTERM);
     server.exit_status();
@@ -201,14 +248,22 @@ fn busy_mount_neither_delays_shutdown_nor_loses_writes() {
         assert_eq!(writer.line(60), "writing");
         signal(server.id(), libc::SIGINT);
         assert!(server.exit_status().success());
-        assert_eq!(fs::read_to_string(mounter.env.path("log")).expect("the log is read"), "");
+        assert_eq!(
+            fs::read_to_string(mounter.env.path("log")).expect("the log is read"),
+            ""
+        );
         let acknowledged_bytes: usize = writer.line(60).parse().expect("the line is a number");
 
         let server = mounter.start();
         let read = |name: &str| {
-            support::process::run(mounter.command(Path::new("cat")).arg(mount_point.join(name)), 60)
-                .ok()
-                .stdout
+            support::process::run(
+                mounter
+                    .command(Path::new("cat"))
+                    .arg(mount_point.join(name)),
+                60,
+            )
+            .ok()
+            .stdout
         };
         assert_eq!(read("mapped"), "new");
         assert!(read("appended").len() >= acknowledged_bytes);
@@ -257,17 +312,36 @@ fn dead_mount_fails_until_it_is_unmounted() {
     let server = env.start();
     fs::write(mount_point.join("f"), "x").expect("the file is written");
     server.kill();
-    let rejected =
-        || fs::write(mount_point.join("g"), "x").expect_err("no process serves the mount").raw_os_error();
-    assert!(within(Duration::from_secs(60), || rejected() == Some(libc::ENOTCONN)), "{:?}", rejected());
+    let rejected = || {
+        fs::write(mount_point.join("g"), "x")
+            .expect_err("no process serves the mount")
+            .raw_os_error()
+    };
+    assert!(
+        within(Duration::from_secs(60), || rejected()
+            == Some(libc::ENOTCONN)),
+        "{:?}",
+        rejected()
+    );
     assert!(is_mounted(&mount_point));
-    assert!(support::process::run(Command::new("df").arg(&mount_point), 60).status.is_some(), "df hangs");
+    assert!(
+        support::process::run(Command::new("df").arg(&mount_point), 60)
+            .status
+            .is_some(),
+        "df hangs"
+    );
     for command in ["doctor", "status"] {
         let output = env.run(&[command], 60);
-        assert!(output.code() == 1 && output.stdout.contains(&format!("larder umount {dir}")), "{output}");
+        assert!(
+            output.code() == 1 && output.stdout.contains(&format!("larder umount {dir}")),
+            "{output}"
+        );
     }
     let state = env.run(&["status", "--json", "/"], 60);
-    assert!(state.code() == 1 && state.stdout.contains("\"dead_mounts\":["), "{state}");
+    assert!(
+        state.code() == 1 && state.stdout.contains("\"dead_mounts\":["),
+        "{state}"
+    );
     // A command that has the drive open does not delay the unmount.
     let lock = fs::File::open(env.data_dir().join("lock")).expect("the lock file opens");
     lock.try_lock().expect("no process has the drive open");
@@ -291,12 +365,19 @@ fn restarted_server_replaces_its_dead_mount() {
     fs::write(env.mount_point().join("f"), "x").expect("the file is written");
     server.kill();
     let server = env.start();
-    assert_eq!(fs::read_to_string(other.point().join("f")).expect("mounted again"), "x");
-    let rejected =
-        fs::write(other.point().join("g"), "x").expect_err("the mount is read-only").raw_os_error();
+    assert_eq!(
+        fs::read_to_string(other.point().join("f")).expect("mounted again"),
+        "x"
+    );
+    let rejected = fs::write(other.point().join("g"), "x")
+        .expect_err("the mount is read-only")
+        .raw_os_error();
     assert_eq!(rejected, Some(libc::EROFS));
     assert!(server.stop().success());
-    assert!(!is_mounted(other.point()) && !is_mounted(&env.mount_point()), "dead mounts are left");
+    assert!(
+        !is_mounted(other.point()) && !is_mounted(&env.mount_point()),
+        "dead mounts are left"
+    );
 }
 
 #[test]
@@ -311,13 +392,20 @@ fn mounting_over_files_requires_nonempty() {
     fs::write(mount_point.join("precious"), "x").expect("the file is written");
     let rejected = env.run(&["mount", &data, &dir, "--daemon"], 60);
     let output = ["not empty", "1 entry (\"precious\")", "-o nonempty"];
-    assert!(rejected.code() != 0 && output.iter().all(|word| rejected.stderr.contains(word)), "{rejected}");
+    assert!(
+        rejected.code() != 0 && output.iter().all(|word| rejected.stderr.contains(word)),
+        "{rejected}"
+    );
     assert!(!is_mounted(&mount_point));
-    env.run(&["mount", &data, &dir, "--daemon", "-o", "nonempty"], 60).ok();
+    env.run(&["mount", &data, &dir, "--daemon", "-o", "nonempty"], 60)
+        .ok();
     assert_eq!(names(&mount_point), BTreeSet::new());
     assert_eq!(env.json(&["status"], 60)["hidden"][&dir], 1);
     let doctor = env.run(&["doctor"], 60);
-    assert!(doctor.code() == 1 && doctor.stdout.contains("hides 1 entry"), "{doctor}");
+    assert!(
+        doctor.code() == 1 && doctor.stdout.contains("hides 1 entry"),
+        "{doctor}"
+    );
     env.run(&["umount", &dir], 60).ok();
     fs::remove_file(mount_point.join("precious")).expect("the hidden file still exists");
     env.run(&["mount", &data, &dir, "--daemon"], 60).ok();
@@ -335,17 +423,25 @@ fn shutting_down_a_detached_mount_leaves_its_successor_alone() {
     let mount_point = folder.path().canonicalize().expect("the path exists");
     let _watchdog = Watchdog::start(&mount_point, TIME_LIMIT_S);
     let options = FuseOptions::new("larder-test");
-    let mount =
-        || larder_fuse::spawn(&drive_in_memory(), &mount_point, &options).expect("the drive is mounted");
+    let mount = || {
+        larder_fuse::spawn(&drive_in_memory(), &mount_point, &options)
+            .expect("the drive is mounted")
+    };
     let detached = mount();
     let in_use = fs::File::create(mount_point.join("f")).expect("the file is created");
     larder_fuse::unmount(&mount_point).expect("the mount is detached");
     let next = mount();
     let unmounting = std::thread::spawn(|| FuseMount::unmount(detached));
     let is_gone = within(Duration::from_secs(1), || !is_mounted(&mount_point));
-    assert!(!is_gone, "applications would write into the underlying folder");
+    assert!(
+        !is_gone,
+        "applications would write into the underlying folder"
+    );
     drop(in_use);
-    unmounting.join().expect("no panic").expect("the file is committed");
+    unmounting
+        .join()
+        .expect("no panic")
+        .expect("the file is committed");
     assert!(is_mounted(&mount_point));
     next.unmount().expect("nothing was written");
 }
@@ -364,9 +460,14 @@ fn shutdown_does_not_unmount_a_reused_device_number() {
     detach(&env.mount_point());
     // The kernel assigns the lowest free device number. Mount several disks, because other tests free numbers
     // too.
-    let others: Vec<PathBuf> = (0..8).map(|number| env.path(&format!("disk{number}"))).collect();
+    let others: Vec<PathBuf> = (0..8)
+        .map(|number| env.path(&format!("disk{number}")))
+        .collect();
     let _disks: Vec<SmallDisk> = others.iter().cloned().map(SmallDisk::mount).collect();
     signal(server.id(), libc::SIGCONT);
     server.stop();
-    assert!(others.iter().all(|other| is_mounted(other)), "another file system was unmounted");
+    assert!(
+        others.iter().all(|other| is_mounted(other)),
+        "another file system was unmounted"
+    );
 }

@@ -37,7 +37,12 @@ impl Team {
         let photos_id = add_project(&mut server.client(), "photos", &anna);
         let device = TestEnv::new().with_mount(TIMEOUT_SECS);
         device.log_in_as(server.address(), ["anna", &password]);
-        Some(Team { env, server, device, photos_id })
+        Some(Team {
+            env,
+            server,
+            device,
+            photos_id,
+        })
     }
 
     fn owner(&self) -> Client {
@@ -47,7 +52,9 @@ impl Team {
     /// Mounts all projects on the device.
     #[track_caller]
     fn mount(&self) -> Server {
-        let mounted = self.device.mount_project(&format!("http://{}/", self.server.address()));
+        let mounted = self
+            .device
+            .mount_project(&format!("http://{}/", self.server.address()));
         mounted.unwrap_or_else(|reason| panic!("{reason}\n{}", self.device.log()))
     }
 
@@ -67,7 +74,10 @@ impl Team {
     fn states(&self) -> Option<Vec<Value>> {
         let dir = self.device.mount_point().display().to_string();
         let output = self.device.run(&["status", &dir, "--json"], TIMEOUT_SECS);
-        let states = output.stdout.lines().map(|line| serde_json::from_str(line).expect("the JSON is valid"));
+        let states = output
+            .stdout
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("the JSON is valid"));
         (output.code() == 0).then(|| states.collect())
     }
 
@@ -101,14 +111,23 @@ fn a_mount_of_a_server_shows_each_project_as_a_folder() {
     assert!(eventually(is_sent), "{}", team.device.log());
 
     let states = team.states().expect("all mounts respond");
-    let mount_points: Vec<&str> = states.iter().filter_map(|state| state["mounts"][0].as_str()).collect();
+    let mount_points: Vec<&str> = states
+        .iter()
+        .filter_map(|state| state["mounts"][0].as_str())
+        .collect();
     let expected = ["home", "photos", "private"].map(|name| team.file(name).display().to_string());
     assert_eq!(mount_points, expected);
 
     let dir = team.device.mount_point().display().to_string();
     let rejected = team.device.run(&["admin", "manifest", &dir], TIMEOUT_SECS);
-    assert!(rejected.code() == 2 && rejected.stderr.contains(&expected[1]), "{rejected}");
-    assert_eq!(team.device.json(&["limit", &expected[1]], TIMEOUT_SECS)["mount"], expected[1]);
+    assert!(
+        rejected.code() == 2 && rejected.stderr.contains(&expected[1]),
+        "{rejected}"
+    );
+    assert_eq!(
+        team.device.json(&["limit", &expected[1]], TIMEOUT_SECS)["mount"],
+        expected[1]
+    );
 
     team.device.run(&["umount", &dir], TIMEOUT_SECS).ok();
     mounted.wait();
@@ -122,14 +141,17 @@ fn device_commands_cover_all_projects() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();
     let dir = team.device.mount_point().display().to_string();
-    for (arguments, expected) in
-        [(&["conflicts", &*dir][..], "No conflicts"), (&["push", &dir, "--wait"], "All changes sent")]
-    {
+    for (arguments, expected) in [
+        (&["conflicts", &*dir][..], "No conflicts"),
+        (&["push", &dir, "--wait"], "All changes sent"),
+    ] {
         let output = team.device.run(arguments, TIMEOUT_SECS).ok();
         assert!(output.stdout.starts_with(expected), "{output}");
     }
-    let watching = LineProcess::start(&mut team.device.command(&["status", "--watch", "--json", &dir]));
-    let states: Value = serde_json::from_str(&watching.line(TIMEOUT_SECS)).expect("the JSON is valid");
+    let watching =
+        LineProcess::start(&mut team.device.command(&["status", "--watch", "--json", &dir]));
+    let states: Value =
+        serde_json::from_str(&watching.line(TIMEOUT_SECS)).expect("the JSON is valid");
     assert_eq!(states.as_array().map(Vec::len), Some(3), "{states}");
     drop(watching);
     let url = format!("http://{}", team.server.address());
@@ -139,14 +161,23 @@ fn device_commands_cover_all_projects() {
     // Run the command inside the folder, without a path argument.
     let deleted = || {
         let mut command = Command::new(binary());
-        command.arg("deleted").env("HOME", team.device.path("home")).env_remove("XDG_DATA_HOME");
+        command
+            .arg("deleted")
+            .env("HOME", team.device.path("home"))
+            .env_remove("XDG_DATA_HOME");
         process::run(command.current_dir(&dir), TIMEOUT_SECS)
     };
     fs::write(team.file("photos/f"), "mine").expect("the file is written");
     // The list comes from the server, which never sees a file that is deleted before it is uploaded.
-    team.device.run(&["push", &dir, "--wait"], TIMEOUT_SECS).ok();
+    team.device
+        .run(&["push", &dir, "--wait"], TIMEOUT_SECS)
+        .ok();
     fs::remove_file(team.file("photos/f")).expect("the file is deleted");
-    assert!(eventually(|| deleted().stdout.contains(" f\n")), "{}", deleted());
+    assert!(
+        eventually(|| deleted().stdout.contains(" f\n")),
+        "{}",
+        deleted()
+    );
     mounted.stop();
     team.shut_down();
 }
@@ -165,11 +196,15 @@ fn project_stays_mounted_at_its_second_mount_point() {
         let mounted = team.mount();
         let data = team.states().expect("all mounts respond")[0]["data"].clone();
         let data = data.as_str().expect("the state names the data directory");
-        team.device.run(&["mount", "--daemon", data, &second], TIMEOUT_SECS).ok();
+        team.device
+            .run(&["mount", "--daemon", data, &second], TIMEOUT_SECS)
+            .ok();
         if stop_by_signal {
             mounted.stop();
         } else {
-            team.device.run(&["umount", &projects_dir], TIMEOUT_SECS).ok();
+            team.device
+                .run(&["umount", &projects_dir], TIMEOUT_SECS)
+                .ok();
             mounted.wait();
         }
         assert!(names(&team.device.mount_point()).is_empty() && is_mounted(other.point()));
@@ -184,17 +219,29 @@ fn project_stays_mounted_at_its_second_mount_point() {
 fn mount_follows_project_membership_changes() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();
-    add_project(&mut team.owner(), "music", &json!({ "user": "anna", "role": "viewer" }));
+    add_project(
+        &mut team.owner(),
+        "music",
+        &json!({ "user": "anna", "role": "viewer" }),
+    );
     // SIGHUP refreshes the project list now, instead of at the next minute.
     signal(mounted.id(), libc::SIGHUP);
-    assert!(eventually(|| is_mounted(&team.file("music"))), "{}", team.device.log());
+    assert!(
+        eventually(|| is_mounted(&team.file("music"))),
+        "{}",
+        team.device.log()
+    );
     let rejected = fs::write(team.file("music/f"), "mine");
     assert_eq!(errno(rejected), Some(libc::EROFS));
 
     let path = format!("/api/projects/{}/members/anna", team.photos_id);
     team.owner().ok("DELETE", &path, &[], b"");
     signal(mounted.id(), libc::SIGHUP);
-    assert!(eventually(|| team.folders() == ["home", "music", "private"]), "{}", team.device.log());
+    assert!(
+        eventually(|| team.folders() == ["home", "music", "private"]),
+        "{}",
+        team.device.log()
+    );
     mounted.stop();
     assert!(names(&team.device.mount_point()).is_empty());
     team.shut_down();
@@ -212,10 +259,22 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
     fs::write(team.file("home/trip/plan"), "south").expect("the file is written");
 
     let headers = [("Content-Type", "application/json")];
-    team.owner().ok("POST", "/api/projects/home/split", &headers, br#"{"path":"trip"}"#);
+    team.owner().ok(
+        "POST",
+        "/api/projects/home/split",
+        &headers,
+        br#"{"path":"trip"}"#,
+    );
     team.device.run(&["resume", &dir], TIMEOUT_SECS).ok();
-    team.device.run(&["push", &dir, "--wait"], TIMEOUT_SECS).ok();
-    assert_eq!(team.owner().ok("GET", "/dav/home/trip/plan", &[], b"").text(), "south");
+    team.device
+        .run(&["push", &dir, "--wait"], TIMEOUT_SECS)
+        .ok();
+    assert_eq!(
+        team.owner()
+            .ok("GET", "/dav/home/trip/plan", &[], b"")
+            .text(),
+        "south"
+    );
     signal(mounted.id(), libc::SIGHUP);
     assert!(
         eventually(|| read(&team.file("trip/plan")).as_deref() == Some("north")),
@@ -236,18 +295,39 @@ fn later_projects_inherit_limits_and_pauses() {
         let limits = team.device.json(&["limit", &path(name)], TIMEOUT_SECS);
         let paused = &team.device.json(&["status", &path(name)], TIMEOUT_SECS)["paused"];
         let is_paused = |direction: &str| paused["all"] == true || paused[direction] == true;
-        json!([limits["link"], limits["up"], is_paused("down"), is_paused("up")])
+        json!([
+            limits["link"],
+            limits["up"],
+            is_paused("down"),
+            is_paused("up")
+        ])
     };
-    let add = |name: &str| add_project(&mut team.owner(), name, &json!({ "user": "anna", "role": "editor" }));
-    team.device.run(&["limit", &dir, "--metered"], TIMEOUT_SECS).ok();
-    team.device.run(&["limit", &dir, "--up", "100KiB/s"], TIMEOUT_SECS).ok();
+    let add = |name: &str| {
+        add_project(
+            &mut team.owner(),
+            name,
+            &json!({ "user": "anna", "role": "editor" }),
+        )
+    };
+    team.device
+        .run(&["limit", &dir, "--metered"], TIMEOUT_SECS)
+        .ok();
+    team.device
+        .run(&["limit", &dir, "--up", "100KiB/s"], TIMEOUT_SECS)
+        .ok();
     team.device.run(&["pause", &dir], TIMEOUT_SECS).ok();
-    team.device.run(&["limit", &path("photos"), "--online"], TIMEOUT_SECS).ok();
+    team.device
+        .run(&["limit", &path("photos"), "--online"], TIMEOUT_SECS)
+        .ok();
     let shared = json!(["metered", "100KiB/s", true, true]);
 
     add("music");
     signal(mounted.id(), libc::SIGHUP);
-    assert!(eventually(|| team.states().is_some_and(|states| states.len() == 4)), "{}", team.device.log());
+    assert!(
+        eventually(|| team.states().is_some_and(|states| states.len() == 4)),
+        "{}",
+        team.device.log()
+    );
     assert_eq!(settings("music"), shared);
 
     mounted.stop();
@@ -256,7 +336,11 @@ fn later_projects_inherit_limits_and_pauses() {
     for name in ["home", "music", "videos"] {
         assert_eq!(settings(name), shared, "{name}");
     }
-    assert_eq!(settings("photos"), json!(["online", "100KiB/s", true, true]), "it keeps its own mode");
+    assert_eq!(
+        settings("photos"),
+        json!(["online", "100KiB/s", true, true]),
+        "it keeps its own mode"
+    );
     mounted.stop();
     team.shut_down();
 }
@@ -265,11 +349,19 @@ fn later_projects_inherit_limits_and_pauses() {
 fn mounts_at_most_50_projects_by_default() {
     let Some(team) = Team::start() else { return };
     for number in 0..50 {
-        add_project(&mut team.owner(), &format!("p{number}"), &json!({ "user": "anna", "role": "viewer" }));
+        add_project(
+            &mut team.owner(),
+            &format!("p{number}"),
+            &json!({ "user": "anna", "role": "viewer" }),
+        );
     }
     let mounted = team.mount();
     assert_eq!(team.folders().len(), 50);
-    assert!(team.device.log().contains("too many projects"), "{}", team.device.log());
+    assert!(
+        team.device.log().contains("too many projects"),
+        "{}",
+        team.device.log()
+    );
     mounted.stop();
     team.shut_down();
 }
@@ -288,8 +380,15 @@ fn a_project_whose_process_died_is_mounted_again() {
             mounted = team.mount();
             assert_eq!(photos_pid(), Some(pid));
         }
-        signal(i32::try_from(pid).expect("the process id is valid"), libc::SIGKILL);
-        assert!(eventually(|| photos_pid().is_some_and(|new| new != pid)), "{}", team.device.log());
+        signal(
+            i32::try_from(pid).expect("the process id is valid"),
+            libc::SIGKILL,
+        );
+        assert!(
+            eventually(|| photos_pid().is_some_and(|new| new != pid)),
+            "{}",
+            team.device.log()
+        );
         assert_eq!(read(&team.file("photos/f")).as_deref(), Some("kept"));
     }
     mounted.stop();
@@ -302,19 +401,38 @@ fn status_reports_a_dead_mount_along_with_the_others() {
     let mounted = team.mount();
     let [home, photos] = ["home", "photos"].map(|name| team.file(name).display().to_string());
     let states = team.states().expect("all mounts respond");
-    let pid =
-        states[1]["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).expect("the process id is valid");
+    let pid = states[1]["pid"]
+        .as_i64()
+        .and_then(|pid| i32::try_from(pid).ok())
+        .expect("the process id is valid");
     // Freeze the `larder mount` process, which would otherwise remount the project.
     signal(mounted.id(), libc::SIGSTOP);
     signal(pid, libc::SIGKILL);
     let dir = team.device.mount_point().display().to_string();
     let status = || team.device.run(&["status", &dir], TIMEOUT_SECS);
     let advice = format!("larder umount {photos}");
-    assert!(eventually(|| status().stdout.contains(&advice)), "{}", status());
+    assert!(
+        eventually(|| status().stdout.contains(&advice)),
+        "{}",
+        status()
+    );
     let output = status();
-    assert!(output.stdout.contains(&home) && output.stderr.is_empty(), "{output}");
-    assert_eq!((output.code(), output.stdout.matches("its process died").count()), (1, 1), "{output}");
-    let line = team.device.run(&["status", "--line", &photos], TIMEOUT_SECS).ok();
+    assert!(
+        output.stdout.contains(&home) && output.stderr.is_empty(),
+        "{output}"
+    );
+    assert_eq!(
+        (
+            output.code(),
+            output.stdout.matches("its process died").count()
+        ),
+        (1, 1),
+        "{output}"
+    );
+    let line = team
+        .device
+        .run(&["status", "--line", &photos], TIMEOUT_SECS)
+        .ok();
     assert_eq!(line.stdout, "1 dead mount\n");
     signal(mounted.id(), libc::SIGCONT);
     mounted.stop();
@@ -328,12 +446,20 @@ fn all_projects_can_be_remounted_offline() {
     let mounted = team.mount();
     assert_eq!(read(&team.file("photos/f")).as_deref(), Some("read before"));
     mounted.stop();
-    let Team { env, server, device, .. } = team;
+    let Team {
+        env,
+        server,
+        device,
+        ..
+    } = team;
     let address = server.address();
     server.stop();
     let again = device.mount_project(&format!("http://{address}/"));
     let again = again.unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
-    assert_eq!(read(&device.mount_point().join("photos/f")).as_deref(), Some("read before"));
+    assert_eq!(
+        read(&device.mount_point().join("photos/f")).as_deref(),
+        Some("read before")
+    );
     again.stop();
     env.assert_no_panic();
     device.assert_no_panic();

@@ -33,11 +33,36 @@ struct Workload {
 }
 
 static WORKLOADS: [Workload; 5] = [
-    Workload { name: "members", perform: add, actual: projects, expected: expected_projects },
-    Workload { name: "roles", perform: change_role, actual: role, expected: expected_role },
-    Workload { name: "invitations", perform: invite, actual: invitations, expected: expected_invitations },
-    Workload { name: "share links", perform: share, actual: shares, expected: expected_shares },
-    Workload { name: "uploads", perform: upload, actual: uploads, expected: expected_uploads },
+    Workload {
+        name: "members",
+        perform: add,
+        actual: projects,
+        expected: expected_projects,
+    },
+    Workload {
+        name: "roles",
+        perform: change_role,
+        actual: role,
+        expected: expected_role,
+    },
+    Workload {
+        name: "invitations",
+        perform: invite,
+        actual: invitations,
+        expected: expected_invitations,
+    },
+    Workload {
+        name: "share links",
+        perform: share,
+        actual: shares,
+        expected: expected_shares,
+    },
+    Workload {
+        name: "uploads",
+        perform: upload,
+        actual: uploads,
+        expected: expected_uploads,
+    },
 ];
 
 /// The clients of one thread.
@@ -50,13 +75,17 @@ struct Clients {
 
 impl Clients {
     fn new(server: &Server) -> Clients {
-        Clients { owner: server.client(), anna: Client::new(server.address(), "anna", PASSWORD) }
+        Clients {
+            owner: server.client(),
+            anna: Client::new(server.address(), "anna", PASSWORD),
+        }
     }
 
     /// Sends a create request with the idempotency key `key`. Repeating the key returns the same response.
     fn create(&mut self, path: &str, key: &str, body: &Value) -> io::Result<TestResponse> {
         let headers = [JSON, ("Idempotency-Key", key)];
-        self.owner.send("POST", path, &headers, body.to_string().as_bytes())
+        self.owner
+            .send("POST", path, &headers, body.to_string().as_bytes())
     }
 
     /// Sends a create request, and returns one field of the response.
@@ -82,7 +111,9 @@ impl Clients {
     #[track_caller]
     fn list_field(&mut self, path: &str, field: &str) -> Vec<String> {
         let list = self.read(&format!("{path}?limit=1000"));
-        let items = list["items"].as_array().unwrap_or_else(|| panic!("{path}: no list"));
+        let items = list["items"]
+            .as_array()
+            .unwrap_or_else(|| panic!("{path}: no list"));
         let mut values: Vec<String> = items.iter().map(|item| text(&item[field])).collect();
         values.sort_unstable();
         values
@@ -90,7 +121,9 @@ impl Clients {
 }
 
 fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// Even-numbered operations add a project, and odd-numbered operations add a member to it.
@@ -99,7 +132,10 @@ fn add(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
     let (path, body) = if number.is_multiple_of(2) {
         ("/api/projects".to_owned(), json!({ "name": project }))
     } else {
-        (format!("/api/projects/{project}/members"), json!({ "user": "anna", "role": "editor" }))
+        (
+            format!("/api/projects/{project}/members"),
+            json!({ "user": "anna", "role": "editor" }),
+        )
     };
     clients.create(&path, &format!("addition-{number}"), &body)
 }
@@ -111,27 +147,46 @@ fn projects(clients: &mut Clients, _: u64) -> Value {
         let members = clients.list_field(&format!("/api/projects/{name}/members"), "user");
         (name, json!(members))
     };
-    Value::Object(names.into_iter().filter(|name| name.starts_with('p')).map(members).collect())
+    Value::Object(
+        names
+            .into_iter()
+            .filter(|name| name.starts_with('p'))
+            .map(members)
+            .collect(),
+    )
 }
 
 fn expected_projects(ops_done: u64) -> Value {
     let members = |project: u64| {
         let is_added = 2 * project + 1 < ops_done;
-        if is_added { json!(["admin", "anna"]) } else { json!(["admin"]) }
+        if is_added {
+            json!(["admin", "anna"])
+        } else {
+            json!(["admin"])
+        }
     };
-    let projects = (0..ops_done.div_ceil(2)).map(|project| (format!("p{project}"), members(project)));
+    let projects =
+        (0..ops_done.div_ceil(2)).map(|project| (format!("p{project}"), members(project)));
     Value::Object(projects.collect())
 }
 
 fn change_role(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
     let body = json!({ "role": expected_role(number + 1) }).to_string();
-    clients.owner.send("PATCH", "/api/projects/roles/members/anna", &[JSON], body.as_bytes())
+    clients.owner.send(
+        "PATCH",
+        "/api/projects/roles/members/anna",
+        &[JSON],
+        body.as_bytes(),
+    )
 }
 
 fn role(clients: &mut Clients, _: u64) -> Value {
     let members = clients.read("/api/projects/roles/members");
     let mut members = members["items"].as_array().expect("there is a list").iter();
-    members.find(|member| member["user"] == "anna").expect("anna is a member")["role"].clone()
+    members
+        .find(|member| member["user"] == "anna")
+        .expect("anna is a member")["role"]
+        .clone()
 }
 
 fn expected_role(ops_done: u64) -> Value {
@@ -149,12 +204,21 @@ fn invite(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
         1 => {
             let token = clients.create_and_get_field(path, &key, &body, "token")?;
             let headers = [("Idempotency-Key", key.as_str())];
-            clients.anna.send("POST", &format!("/api/invites/{token}/accept"), &headers, b"")
+            clients.anna.send(
+                "POST",
+                &format!("/api/invites/{token}/accept"),
+                &headers,
+                b"",
+            )
         }
-        2 => clients.owner.send("DELETE", "/api/projects/invited/members/anna", &[], b""),
+        2 => clients
+            .owner
+            .send("DELETE", "/api/projects/invited/members/anna", &[], b""),
         _ => {
             let id = clients.create_and_get_field(path, &key, &body, "id")?;
-            clients.owner.send("DELETE", &format!("{path}/{id}"), &[], b"")
+            clients
+                .owner
+                .send("DELETE", &format!("{path}/{id}"), &[], b"")
         }
     }
 }
@@ -162,7 +226,10 @@ fn invite(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
 /// Returns how many users can still join with each invitation, and who has joined.
 fn invitations(clients: &mut Clients, _: u64) -> Value {
     let uses = clients.list_field("/api/projects/invited/invites", "uses");
-    json!([uses, clients.list_field("/api/projects/invited/members", "user")])
+    json!([
+        uses,
+        clients.list_field("/api/projects/invited/members", "user")
+    ])
 }
 
 fn expected_invitations(ops_done: u64) -> Value {
@@ -184,7 +251,9 @@ fn share(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
         return clients.create(path, &key, &body);
     }
     let id = clients.create_and_get_field(path, &key, &body, "id")?;
-    clients.owner.send("DELETE", &format!("{path}/{id}"), &[], b"")
+    clients
+        .owner
+        .send("DELETE", &format!("{path}/{id}"), &[], b"")
 }
 
 fn shares(clients: &mut Clients, _: u64) -> Value {
@@ -222,10 +291,17 @@ fn upload(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
     let [upload, step] = [number / (CHUNKS + 1), number % (CHUNKS + 1)];
     let path = upload_path(clients, upload)?;
     if step == 0 {
-        return clients.owner.send("GET", &format!("{path}/progress"), &[], b"");
+        return clients
+            .owner
+            .send("GET", &format!("{path}/progress"), &[], b"");
     }
     let bytes = [("Content-Type", "application/octet-stream")];
-    clients.owner.send("POST", &format!("{path}/chunk/{}", step - 1), &bytes, &chunk(upload))
+    clients.owner.send(
+        "POST",
+        &format!("{path}/chunk/{}", step - 1),
+        &bytes,
+        &chunk(upload),
+    )
 }
 
 /// Returns the content of each chunk of an upload. It is the same for all its chunks.
@@ -241,20 +317,39 @@ fn uploads(clients: &mut Clients, ops_done: u64) -> Value {
     if step > 0 {
         let path = upload_path(clients, upload).expect("the server responds");
         // Resuming publishes the file if the server was killed after the last chunk but before publishing.
-        let resumed = clients.owner.ok("POST", &format!("{path}/resume"), &[JSON], b"{}").json();
-        chunks = resumed["completed_chunks"].as_u64().expect("the value is a number") % CHUNKS;
+        let resumed = clients
+            .owner
+            .ok("POST", &format!("{path}/resume"), &[JSON], b"{}")
+            .json();
+        chunks = resumed["completed_chunks"]
+            .as_u64()
+            .expect("the value is a number")
+            % CHUNKS;
     }
-    let file = clients.owner.send("GET", "/dav/home/uploaded", &[], b"").expect("the server responds");
+    let file = clients
+        .owner
+        .send("GET", "/dav/home/uploaded", &[], b"")
+        .expect("the server responds");
     if file.status == 404 {
         return json!([0, true, chunks]);
     }
     let versions = clients.read("/api/projects/home/versions?path=uploaded&limit=1");
-    let versions = versions["items"][0]["number"].as_u64().expect("the value is a number");
-    json!([versions, file.body == chunk(versions - 1).repeat(CHUNKS as usize), chunks])
+    let versions = versions["items"][0]["number"]
+        .as_u64()
+        .expect("the value is a number");
+    json!([
+        versions,
+        file.body == chunk(versions - 1).repeat(CHUNKS as usize),
+        chunks
+    ])
 }
 
 fn expected_uploads(ops_done: u64) -> Value {
-    json!([ops_done / (CHUNKS + 1), true, (ops_done % (CHUNKS + 1)).saturating_sub(1)])
+    json!([
+        ops_done / (CHUNKS + 1),
+        true,
+        (ops_done % (CHUNKS + 1)).saturating_sub(1)
+    ])
 }
 
 /// Checks that each acknowledged operation took effect exactly once. The next, unacknowledged operation may
@@ -264,20 +359,36 @@ fn check(server: &Server, ops_done: &[u64]) {
     let mut clients = Clients::new(server);
     for (workload, ops_done) in WORKLOADS.iter().zip(ops_done) {
         let actual = (workload.actual)(&mut clients, *ops_done);
-        let is_expected =
-            [*ops_done, ops_done + 1].iter().any(|ops_done| actual == (workload.expected)(*ops_done));
-        assert!(is_expected, "{}: after {ops_done} operations: {actual}", workload.name);
+        let is_expected = [*ops_done, ops_done + 1]
+            .iter()
+            .any(|ops_done| actual == (workload.expected)(*ops_done));
+        assert!(
+            is_expected,
+            "{}: after {ops_done} operations: {actual}",
+            workload.name
+        );
     }
 }
 
 /// Performs operations of one kind until the server is gone. The first operation may be a retry. Returns the
 /// total number of acknowledged operations.
-fn perform(workload: &Workload, mut clients: Clients, ops_done: u64, acknowledged: &mpsc::Sender<()>) -> u64 {
+fn perform(
+    workload: &Workload,
+    mut clients: Clients,
+    ops_done: u64,
+    acknowledged: &mpsc::Sender<()>,
+) -> u64 {
     let mut number = ops_done;
     while let Ok(response) = (workload.perform)(&mut clients, number) {
         // Retrying a removal that already took effect returns 404.
         let is_done = response.is_success() || (number == ops_done && response.status == 404);
-        assert!(is_done, "{}: operation {number}: {} {}", workload.name, response.status, response.text());
+        assert!(
+            is_done,
+            "{}: operation {number}: {} {}",
+            workload.name,
+            response.status,
+            response.text()
+        );
         number += 1;
         // The receiver may stop listening once it has seen enough operations.
         let _ = acknowledged.send(());
@@ -304,7 +415,10 @@ fn run_until_killed(server: Server, ops_done: &[u64], op_count: u64) -> Vec<u64>
             acks.recv().expect("an acknowledgment arrives");
         }
         server.kill();
-        workers.into_iter().map(|workers| workers.join().expect("every operation succeeds")).collect()
+        workers
+            .into_iter()
+            .map(|workers| workers.join().expect("every operation succeeds"))
+            .collect()
     })
 }
 
@@ -315,10 +429,16 @@ fn acknowledged_operations_apply_exactly_once_across_kills() {
     let mut server = env.start();
     let mut owner = server.client();
     for (path, body) in [
-        ("/api/users", json!({ "name": "anna", "password": PASSWORD })),
+        (
+            "/api/users",
+            json!({ "name": "anna", "password": PASSWORD }),
+        ),
         ("/api/projects", json!({ "name": "invited" })),
         ("/api/projects", json!({ "name": "roles" })),
-        ("/api/projects/roles/members", json!({ "user": "anna", "role": ROLES[0] })),
+        (
+            "/api/projects/roles/members",
+            json!({ "user": "anna", "role": ROLES[0] }),
+        ),
     ] {
         owner.ok("POST", path, &[JSON], body.to_string().as_bytes());
     }

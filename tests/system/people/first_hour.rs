@@ -27,10 +27,17 @@ fn user_command(env: &TestEnv, arguments: &[&str]) -> Command {
     std::fs::create_dir_all(&bin_dir).expect("the folder is created");
     let systemctl = bin_dir.join("systemctl");
     std::fs::write(&systemctl, SYSTEMCTL).expect("the script is written");
-    std::fs::set_permissions(&systemctl, PermissionsExt::from_mode(0o755)).expect("it can be executed");
+    std::fs::set_permissions(&systemctl, PermissionsExt::from_mode(0o755))
+        .expect("it can be executed");
     let mut command = Command::new(binary());
-    command.args(arguments).env("HOME", env.path("home")).env("LARDER", binary());
-    command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin_dir.display()));
+    command
+        .args(arguments)
+        .env("HOME", env.path("home"))
+        .env("LARDER", binary());
+    command.env(
+        "PATH",
+        format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin_dir.display()),
+    );
     for variable in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "NOTIFY_SOCKET"] {
         command.env_remove(variable);
     }
@@ -50,30 +57,58 @@ fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
     std::fs::create_dir_all(&shared).expect("the folder is created");
     let _watchdog = Watchdog::start(&shared, 300);
 
-    let non_interactive =
-        process::run(&mut user_command(&device, &["login", &address, "--user", "admin"]), TIMEOUT_SECS);
+    let non_interactive = process::run(
+        &mut user_command(&device, &["login", &address, "--user", "admin"]),
+        TIMEOUT_SECS,
+    );
     assert!(
-        non_interactive.code() == 1 && non_interactive.stderr.contains("larder login --fingerprint sha256:"),
+        non_interactive.code() == 1
+            && non_interactive
+                .stderr
+                .contains("larder login --fingerprint sha256:"),
         "{non_interactive}"
     );
 
     let mount = user_command(&device, &["mount", &address]);
     let answers = format!("y\nadmin\n{PASSWORD}\n");
-    let output = process::start(&mut on_terminal(&mount)).feed(answers.as_bytes()).finish(TIMEOUT_SECS).ok();
-    for expected in ["sha256:", "Trust this certificate?", "User name", "Mounted", "systemctl --user disable"]
-    {
+    let output = process::start(&mut on_terminal(&mount))
+        .feed(answers.as_bytes())
+        .finish(TIMEOUT_SECS)
+        .ok();
+    for expected in [
+        "sha256:",
+        "Trust this certificate?",
+        "User name",
+        "Mounted",
+        "systemctl --user disable",
+    ] {
         assert!(output.stdout.contains(expected), "{expected}: {output}");
     }
     std::fs::write(shared.join("home/letter.txt"), "x").expect("the file is written");
-    assert!(eventually(|| env.run(&["versions", "/letter.txt"], TIMEOUT_SECS).code() == 0), "{}", env.log());
+    assert!(
+        eventually(|| env.run(&["versions", "/letter.txt"], TIMEOUT_SECS).code() == 0),
+        "{}",
+        env.log()
+    );
 
     // Pass a path, because commands without one also see the mounts of other tests.
     let shared = shared.display().to_string();
-    let status = || process::run(&mut user_command(&device, &["status", &shared]), TIMEOUT_SECS).ok().stdout;
+    let status = || {
+        process::run(
+            &mut user_command(&device, &["status", &shared]),
+            TIMEOUT_SECS,
+        )
+        .ok()
+        .stdout
+    };
     // The server has the file before the device receives the response to its commit.
     let is_settled = |text: &str| text.contains(", connected") && text.contains("all sent");
     assert!(eventually(|| is_settled(&status())), "{}", status());
-    process::run(&mut user_command(&device, &["umount", &shared]), TIMEOUT_SECS).ok();
+    process::run(
+        &mut user_command(&device, &["umount", &shared]),
+        TIMEOUT_SECS,
+    )
+    .ok();
     server.stop();
 }
 
@@ -81,14 +116,29 @@ fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
 fn mount_with_swapped_arguments_creates_no_drive() {
     let env = TestEnv::new();
     let [empty, photos] = ["empty", "photos"].map(|name| env.path(name).display().to_string());
-    [&empty, &photos].iter().for_each(|folder| std::fs::create_dir(folder).expect("it is created"));
+    [&empty, &photos]
+        .iter()
+        .for_each(|folder| std::fs::create_dir(folder).expect("it is created"));
     std::fs::write(env.path("photos/beach.jpg"), "sand").expect("the file is written");
     let url = "https://127.0.0.1:1/home";
-    let swapped = process::run(&mut user_command(&env, &["mount", &empty, url]), TIMEOUT_SECS);
-    assert!(swapped.code() == 2 && swapped.stderr.contains(&format!("mount {url} {empty}`")), "{swapped}");
-    let ordinary = process::run(&mut user_command(&env, &["mount", &photos, &empty]), TIMEOUT_SECS);
-    assert!(ordinary.code() == 2 && ordinary.stderr.contains("an ordinary folder"), "{ordinary}");
-    let names = [empty, photos].map(|folder| std::fs::read_dir(folder).expect("it is listed").count());
+    let swapped = process::run(
+        &mut user_command(&env, &["mount", &empty, url]),
+        TIMEOUT_SECS,
+    );
+    assert!(
+        swapped.code() == 2 && swapped.stderr.contains(&format!("mount {url} {empty}`")),
+        "{swapped}"
+    );
+    let ordinary = process::run(
+        &mut user_command(&env, &["mount", &photos, &empty]),
+        TIMEOUT_SECS,
+    );
+    assert!(
+        ordinary.code() == 2 && ordinary.stderr.contains("an ordinary folder"),
+        "{ordinary}"
+    );
+    let names =
+        [empty, photos].map(|folder| std::fs::read_dir(folder).expect("it is listed").count());
     assert_eq!(names, [0, 1]);
 }
 
@@ -98,12 +148,27 @@ fn two_urls_of_one_server_share_a_login() {
     let server = env.start();
     let device = TestEnv::new();
     let port = server.address().port();
-    let urls = [format!("https://127.0.0.1:{port}"), format!("https://localhost:{port}")];
-    let stderr = process::run(&mut user_command(&device, &["login", &urls[0]]), TIMEOUT_SECS).stderr;
-    let fingerprint =
-        &stderr[stderr.rfind("sha256:").expect("the fingerprint is printed")..][.."sha256:".len() + 64];
+    let urls = [
+        format!("https://127.0.0.1:{port}"),
+        format!("https://localhost:{port}"),
+    ];
+    let stderr = process::run(
+        &mut user_command(&device, &["login", &urls[0]]),
+        TIMEOUT_SECS,
+    )
+    .stderr;
+    let fingerprint = &stderr[stderr.rfind("sha256:").expect("the fingerprint is printed")..]
+        [.."sha256:".len() + 64];
     for url in &urls {
-        let login = ["login", url, "--user", "admin", "--password-stdin", "--fingerprint", fingerprint];
+        let login = [
+            "login",
+            url,
+            "--user",
+            "admin",
+            "--password-stdin",
+            "--fingerprint",
+            fingerprint,
+        ];
         process::start(&mut user_command(&device, &login))
             .feed(PASSWORD.as_bytes())
             .finish(TIMEOUT_SECS)
@@ -111,7 +176,13 @@ fn two_urls_of_one_server_share_a_login() {
     }
     let notes = device.path("notes");
     std::fs::create_dir(&notes).expect("the folder is created");
-    process::run(user_command(&device, &["sync"]).arg(&notes).arg("home/notes"), TIMEOUT_SECS).ok();
+    process::run(
+        user_command(&device, &["sync"])
+            .arg(&notes)
+            .arg("home/notes"),
+        TIMEOUT_SECS,
+    )
+    .ok();
     server.stop();
 }
 
@@ -119,22 +190,45 @@ fn two_urls_of_one_server_share_a_login() {
 fn commands_print_the_numbers_users_expect() {
     let Some(world) = World::new() else { return };
     let stats = world.server_env.run(&["admin", "stats"], TIMEOUT_SECS).ok();
-    assert!(!stats.stdout.lines().any(|line| line.starts_with("Files") && line.ends_with('1')), "{stats}");
+    assert!(
+        !stats
+            .stdout
+            .lines()
+            .any(|line| line.starts_with("Files") && line.ends_with('1')),
+        "{stats}"
+    );
     let mut client = world.server().client();
     for folder in ["trip", "films"] {
         client.ok("MKCOL", &format!("/dav/home/{folder}"), &[], b"");
-        client.ok("PUT", &format!("/dav/home/{folder}/one"), &[], &world.random_bytes(3 * MIB));
+        client.ok(
+            "PUT",
+            &format!("/dav/home/{folder}/one"),
+            &[],
+            &world.random_bytes(3 * MIB),
+        );
     }
     client.ok("DELETE", "/dav/home/trip", &[], b"");
     let deleted = world.server_env.run(&["deleted"], TIMEOUT_SECS).ok();
-    assert!(deleted.stdout.contains("trip") && !deleted.stdout.contains("0 B"), "{deleted}");
+    assert!(
+        deleted.stdout.contains("trip") && !deleted.stdout.contains("0 B"),
+        "{deleted}"
+    );
     let users = world.server_env.run(&["user", "list"], TIMEOUT_SECS).ok();
     assert!(!users.stdout.contains("0 B"), "{users}");
 
     let device = world.device();
     let mount = device.env.mount_point().display().to_string();
-    device.env.run(&["limit", &mount, "--down", "1KiB/s"], TIMEOUT_SECS).ok();
-    let pinned = device.env.run(&["pin", &device.path("films").display().to_string()], TIMEOUT_SECS).ok();
+    device
+        .env
+        .run(&["limit", &mount, "--down", "1KiB/s"], TIMEOUT_SECS)
+        .ok();
+    let pinned = device
+        .env
+        .run(
+            &["pin", &device.path("films").display().to_string()],
+            TIMEOUT_SECS,
+        )
+        .ok();
     assert!(pinned.stdout.contains("MiB will be fetched"), "{pinned}");
     // With only one mount and one project, these commands need no arguments.
     for command in ["pause", "resume"] {

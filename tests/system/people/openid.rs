@@ -23,7 +23,14 @@ fn env(provider: &Provider, extra_args: &[&str]) -> TestEnv {
     std::fs::write(&file, format!("{secret}\n")).expect("the secret is written");
     let file = file.display().to_string();
     provider_env
-        .with_args(&["--public-url", PUBLIC_URL, "--oidc-issuer", provider.url(), "--oidc-client-id", id])
+        .with_args(&[
+            "--public-url",
+            PUBLIC_URL,
+            "--oidc-issuer",
+            provider.url(),
+            "--oidc-client-id",
+            id,
+        ])
         .with_args(&["--oidc-client-secret", &file, "--oidc-label", "Club & Co"])
         .with_args(extra_args)
 }
@@ -31,7 +38,11 @@ fn env(provider: &Provider, extra_args: &[&str]) -> TestEnv {
 /// Returns the browser's logged-in user, or `null`.
 fn user(browser: &mut Browser) -> Value {
     let me = browser.open("/api/me");
-    if me.status == 401 { Value::Null } else { me.json()["user"].clone() }
+    if me.status == 401 {
+        Value::Null
+    } else {
+        me.json()["user"].clone()
+    }
 }
 
 /// Returns a login form body for `admin` with this password.
@@ -46,9 +57,15 @@ fn user_links_a_provider_once_and_then_logs_in_with_it() {
     let server = env.start();
     let mut browser = Browser::new(server.address());
     let offered = browser.open("/api/server").json()["provider"].clone();
-    assert_eq!(offered, json!({ "name": "Club & Co", "url": format!("{PUBLIC_URL}/oidc/start") }));
+    assert_eq!(
+        offered,
+        json!({ "name": "Club & Co", "url": format!("{PUBLIC_URL}/oidc/start") })
+    );
     let offered = browser.open("/api/auth/provider").json();
-    assert_eq!(offered, json!({ "label": "Club & Co", "url": format!("{PUBLIC_URL}/oidc/start") }));
+    assert_eq!(
+        offered,
+        json!({ "label": "Club & Co", "url": format!("{PUBLIC_URL}/oidc/start") })
+    );
 
     let callback = browser.authorize(&provider, "/dav/home/");
     let link_page = browser.open(&callback);
@@ -57,27 +74,59 @@ fn user_links_a_provider_once_and_then_logs_in_with_it() {
         "{}",
         link_page.text()
     );
-    assert!(!link_page.text().contains("Sign up"), "only the operator adds users");
+    assert!(
+        !link_page.text().contains("Sign up"),
+        "only the operator adds users"
+    );
     assert_eq!(browser.submit(&callback, "name=eve").status, 403);
-    assert_eq!(browser.submit(&callback, &credentials("wrong password")).status, 403);
+    assert_eq!(
+        browser
+            .submit(&callback, &credentials("wrong password"))
+            .status,
+        403
+    );
     assert_eq!(browser.session(), None);
     let linked = browser.submit(&callback, &credentials(PASSWORD));
-    assert_eq!((redirect_path(&linked), user(&mut browser)), ("/dav/home/".to_owned(), json!("admin")));
-    assert_eq!(browser.submit(&callback, &credentials(PASSWORD)).status, 400, "the form works once");
+    assert_eq!(
+        (redirect_path(&linked), user(&mut browser)),
+        ("/dav/home/".to_owned(), json!("admin"))
+    );
+    assert_eq!(
+        browser.submit(&callback, &credentials(PASSWORD)).status,
+        400,
+        "the form works once"
+    );
 
-    let session = browser.session().expect("the caller has a session").to_owned();
+    let session = browser
+        .session()
+        .expect("the caller has a session")
+        .to_owned();
     let mut other = Browser::with_session(server.address(), &session);
-    for foreign in ["//evil.example/x", "https://evil.example", "/%5Cevil.example"] {
+    for foreign in [
+        "//evil.example/x",
+        "https://evil.example",
+        "/%5Cevil.example",
+    ] {
         redirect_path(&other.log_in(&provider, foreign));
     }
     assert_eq!(user(&mut other), "admin");
-    assert_ne!(other.session(), Some(&session[..]), "a login never reuses an earlier session");
+    assert_ne!(
+        other.session(),
+        Some(&session[..]),
+        "a login never reuses an earlier session"
+    );
 
     let mut admin = server.client();
     let list = admin.ok("GET", "/api/auth/identities", &[], b"").json();
-    let id = list["items"][0]["id"].as_str().expect("there is an id").to_owned();
+    let id = list["items"][0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
     admin.ok("DELETE", &format!("/api/auth/identities/{id}"), &[], b"");
-    assert_eq!([user(&mut browser), user(&mut other)], [Value::Null, Value::Null]);
+    assert_eq!(
+        [user(&mut browser), user(&mut other)],
+        [Value::Null, Value::Null]
+    );
     let events = env.json(&["admin", "audit"], TIMEOUT_SECS)["events"].clone();
     let names: Vec<&str> = events
         .as_array()
@@ -85,9 +134,15 @@ fn user_links_a_provider_once_and_then_logs_in_with_it() {
         .iter()
         .filter_map(|event| event["event"].as_str())
         .collect();
-    assert!(names.contains(&"identity-linked") && names.contains(&"identity-unlinked"), "{names:?}");
+    assert!(
+        names.contains(&"identity-linked") && names.contains(&"identity-unlinked"),
+        "{names:?}"
+    );
     for name in names {
-        assert!(GUIDE.contains(&format!("\n| `{name}` |")), "{name} is not in the guide");
+        assert!(
+            GUIDE.contains(&format!("\n| `{name}` |")),
+            "{name} is not in the guide"
+        );
     }
     server.stop();
     env.assert_no_panic();
@@ -98,7 +153,10 @@ fn rejects_invalid_provider_responses() {
     let provider = Provider::start();
     let env = env(&provider, &["--oidc-link-by-email"]);
     let server = env.start();
-    env.json(&["user", "add", "ann", "--email", "ann@example.com"], TIMEOUT_SECS);
+    env.json(
+        &["user", "add", "ann", "--email", "ann@example.com"],
+        TIMEOUT_SECS,
+    );
     // Unused claims may have any type.
     let verified =
         json!({ "email": "Ann@example.com", "email_verified": true, "acr": 0, "phone_number": 49 });
@@ -147,15 +205,30 @@ fn rejects_invalid_provider_responses() {
     let mut other_subject = verified.clone();
     other_subject["sub"] = json!("another");
     provider.change(|behavior| behavior.userinfo = other_subject);
-    assert_eq!(log_in(), (200, Value::Null), "the email address belongs to someone else");
+    assert_eq!(
+        log_in(),
+        (200, Value::Null),
+        "the email address belongs to someone else"
+    );
     provider.change(|behavior| behavior.access_token = "x\ny");
-    assert_eq!(log_in(), (403, Value::Null), "the token is not a valid header value");
+    assert_eq!(
+        log_in(),
+        (403, Value::Null),
+        "the token is not a valid header value"
+    );
     provider.change(|behavior| behavior.access_token = "x");
     let info = json!({ "email": "Ann@example.com", "email_verified": true });
     provider.change(|behavior| behavior.userinfo = info);
     check_login_is_bound_to_its_browser(&provider, &server);
-    assert_eq!([log_in(), log_in_with_azp("larder")], [(303, json!("ann")), (303, json!("ann"))]);
-    env.run(&["user", "change", "ann", "--disabled", "true"], TIMEOUT_SECS).ok();
+    assert_eq!(
+        [log_in(), log_in_with_azp("larder")],
+        [(303, json!("ann")), (303, json!("ann"))]
+    );
+    env.run(
+        &["user", "change", "ann", "--disabled", "true"],
+        TIMEOUT_SECS,
+    )
+    .ok();
     assert_eq!(log_in(), (403, Value::Null));
     server.stop();
     env.assert_no_panic();
@@ -166,12 +239,23 @@ fn check_login_is_bound_to_its_browser(provider: &Provider, server: &Server) {
     let [mut browser, mut other] = [(); 2].map(|()| Browser::new(server.address()));
     let callback = browser.authorize(provider, "/");
     other.authorize(provider, "/");
-    assert_eq!(other.open(&callback).status, 400, "the login started in another browser");
+    assert_eq!(
+        other.open(&callback).status,
+        400,
+        "the login started in another browser"
+    );
     let (code, _) = callback.split_once("&state=").expect("the URL has a state");
     assert_eq!(browser.open(&format!("{code}&state=another")).status, 400);
     assert_eq!(browser.open(&callback).status, 303);
-    assert_eq!(browser.open(&callback).status, 400, "the callback was already used");
-    assert_eq!([user(&mut browser), user(&mut other)], [json!("ann"), Value::Null]);
+    assert_eq!(
+        browser.open(&callback).status,
+        400,
+        "the callback was already used"
+    );
+    assert_eq!(
+        [user(&mut browser), user(&mut other)],
+        [json!("ann"), Value::Null]
+    );
 }
 
 #[test]
@@ -192,10 +276,19 @@ fn provider_cannot_redirect_the_server_to_other_urls() {
         behavior.discovery = internal_keys;
     });
     // The server retries discovery only after a delay.
-    assert!(eventually(|| start() == 503 && provider.discovery_requests() > 0), "discovery was not retried");
-    assert!(eventually(|| env.log().contains("169.254.169.254")), "the rejection is not in the log");
+    assert!(
+        eventually(|| start() == 503 && provider.discovery_requests() > 0),
+        "discovery was not retried"
+    );
+    assert!(
+        eventually(|| env.log().contains("169.254.169.254")),
+        "the rejection is not in the log"
+    );
     provider.change(|behavior| behavior.discovery = json!({}));
-    assert!(eventually(|| start() == 303), "the provider is not used again");
+    assert!(
+        eventually(|| start() == 303),
+        "the provider is not used again"
+    );
 
     let mut browser = Browser::new(server.address());
     let callback = browser.authorize(&provider, "/");
@@ -206,7 +299,11 @@ fn provider_cannot_redirect_the_server_to_other_urls() {
     let key = TokenKey::rsa(&env.path("key"));
     provider.change(|behavior| behavior.key = key);
     let mut later = Browser::new(server.address());
-    assert_eq!(later.log_in(&provider, "/").status, 303, "the new key is fetched immediately");
+    assert_eq!(
+        later.log_in(&provider, "/").status,
+        303,
+        "the new key is fetched immediately"
+    );
     assert_eq!(user(&mut later), "ben");
     server.stop();
     env.assert_no_panic();
@@ -217,7 +314,10 @@ fn applications_can_be_authorized_after_a_provider_login() {
     let provider = Provider::start();
     let env = env(&provider, &["--oidc-link-by-email"]);
     let server = env.start();
-    env.json(&["user", "add", "ann", "--email", "ann@example.com"], TIMEOUT_SECS);
+    env.json(
+        &["user", "add", "ann", "--email", "ann@example.com"],
+        TIMEOUT_SECS,
+    );
     // Unlike the server's setting, the provider's issuer URL has a trailing slash.
     let issuer = format!("{}/", provider.url());
     let verified = json!({ "iss": issuer, "email": "ann@example.com", "email_verified": true });
@@ -225,39 +325,71 @@ fn applications_can_be_authorized_after_a_provider_login() {
         behavior.claims = verified;
         behavior.discovery = json!({ "issuer": issuer });
     });
-    let flow = Client::anonymous(server.address()).ok("POST", "/index.php/login/v2", &[], b"").json();
+    let flow = Client::anonymous(server.address())
+        .ok("POST", "/index.php/login/v2", &[], b"")
+        .json();
     let page = flow["login"]
         .as_str()
         .and_then(|url| url.strip_prefix(PUBLIC_URL))
         .expect("the page is below the public URL");
     let mut browser = Browser::new(server.address());
-    assert!(browser.open(page).text().contains(&format!("/oidc/start?to={page}\"")));
+    assert!(
+        browser
+            .open(page)
+            .text()
+            .contains(&format!("/oidc/start?to={page}\""))
+    );
     assert_eq!(redirect_path(&browser.log_in(&provider, page)), page);
     let html = browser.open(page).text();
-    assert!(html.contains("<button>Allow access as ann</button>"), "{html}");
-    let token = html.split("name=\"csrf_token\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
+    assert!(
+        html.contains("<button>Allow access as ann</button>"),
+        "{html}"
+    );
+    let token = html
+        .split("name=\"csrf_token\" value=\"")
+        .nth(1)
+        .and_then(|rest| rest.split('"').next());
     let token = token.expect("the token is created").to_owned();
     assert_eq!(browser.submit(page, "csrf_token=another").status, 403);
-    assert_eq!(browser.submit(page, &format!("csrf_token={token}")).status, 200);
-    let poll = format!("token={}", flow["poll"]["token"].as_str().expect("there is a token"));
+    assert_eq!(
+        browser.submit(page, &format!("csrf_token={token}")).status,
+        200
+    );
+    let poll = format!(
+        "token={}",
+        flow["poll"]["token"].as_str().expect("there is a token")
+    );
     let mut client = Client::anonymous(server.address());
     let granted = client.ok("POST", "/index.php/login/v2/poll", &[], poll.as_bytes());
-    let password = granted.json()["appPassword"].as_str().expect("there is a password").to_owned();
+    let password = granted.json()["appPassword"]
+        .as_str()
+        .expect("there is a password")
+        .to_owned();
     Client::new(server.address(), "ann", &password).ok("PROPFIND", "/dav/", &[("Depth", "0")], b"");
 
     let url = format!("http://{}", server.address());
     let stderr = env.path("said");
     let mut command = env.command(&["login", "--browser", "--device", "laptop", &url]);
-    let device =
-        LineProcess::start(command.stderr(std::fs::File::create(&stderr).expect("the file is created")));
+    let device = LineProcess::start(
+        command.stderr(std::fs::File::create(&stderr).expect("the file is created")),
+    );
     let page = || {
         let stderr = std::fs::read_to_string(&stderr).expect("the file is text");
-        stderr.lines().find_map(|line| line.strip_prefix(PUBLIC_URL)).map(str::to_owned)
+        stderr
+            .lines()
+            .find_map(|line| line.strip_prefix(PUBLIC_URL))
+            .map(str::to_owned)
     };
-    assert!(eventually(|| page().is_some_and(|page| page.len() > 60)), "no page is shown");
+    assert!(
+        eventually(|| page().is_some_and(|page| page.len() > 60)),
+        "no page is shown"
+    );
     let page = page().expect("the page arrives");
     assert!(browser.open(&page).text().contains("<code>laptop</code>"));
-    assert_eq!(browser.submit(&page, &format!("csrf_token={token}")).status, 200);
+    assert_eq!(
+        browser.submit(&page, &format!("csrf_token={token}")).status,
+        200
+    );
     assert!(device.exit_status().success());
     let devices = env.json(&["access", "list"], TIMEOUT_SECS);
     assert!(devices.to_string().contains("laptop"), "{devices}");

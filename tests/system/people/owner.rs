@@ -49,7 +49,13 @@ impl Sharing {
         fs::create_dir_all(folder.join("2026")).expect("the folder is created");
         let video = Random::seeded().bytes(video_bytes);
         fs::write(folder.join("2026/film"), &video).expect("the file is written");
-        Sharing { server, server_env, owner, folder, video }
+        Sharing {
+            server,
+            server_env,
+            owner,
+            folder,
+            video,
+        }
     }
 
     /// Publishes the folder, and waits until the process is ready.
@@ -59,12 +65,19 @@ impl Sharing {
 
     /// Returns true if others see a file at `path`.
     fn has_file(&self, path: &str) -> bool {
-        self.server.client().send("HEAD", path, &[], b"").is_ok_and(|response| response.is_success())
+        self.server
+            .client()
+            .send("HEAD", path, &[], b"")
+            .is_ok_and(|response| response.is_success())
     }
 
     /// Returns the response body for `path`: the file's content, or an error message.
     fn read(&self, path: &str) -> Vec<u8> {
-        self.server.client().send("GET", path, &[], b"").map(|response| response.body).unwrap_or_default()
+        self.server
+            .client()
+            .send("GET", path, &[], b"")
+            .map(|response| response.body)
+            .unwrap_or_default()
     }
 
     /// Returns the video's metadata.
@@ -90,7 +103,8 @@ fn stored_bytes(folder: &Path) -> u64 {
 fn pause_around(days_ahead: i64) -> String {
     // January 1, 1970 was a Thursday.
     let today = Clock::system().now().secs() / DAY_SECS + 3;
-    let name = |day: i64| ["mon", "tue", "wed", "thu", "fri", "sat", "sun"][day.rem_euclid(7) as usize];
+    let name =
+        |day: i64| ["mon", "tue", "wed", "thu", "fri", "sat", "sun"][day.rem_euclid(7) as usize];
     let days = [-1, 0, 1].map(|offset| name(today + days_ahead + offset));
     format!("0 {} 00:00-24:00", days.join(","))
 }
@@ -98,53 +112,98 @@ fn pause_around(days_ahead: i64) -> String {
 #[test]
 fn members_read_a_published_folder_from_its_owner() {
     let sharing = Sharing::with_video(64 << 20);
-    let Sharing { server, server_env, owner, folder, video } = &sharing;
+    let Sharing {
+        server,
+        server_env,
+        owner,
+        folder,
+        video,
+    } = &sharing;
     fs::write(folder.join("notes"), "to do").expect("the file is written");
     let before_bytes = stored_bytes(&server_env.data_dir());
     let publisher = sharing.publish();
 
     // All files are listed, and only what is opened leaves the device.
-    assert!(eventually(|| sharing.has_file(VIDEO) && sharing.has_file("/dav/home/shared/notes")));
-    assert!(eventually(|| sharing.read("/dav/home/shared/notes") == b"to do"));
+    assert!(eventually(
+        || sharing.has_file(VIDEO) && sharing.has_file("/dav/home/shared/notes")
+    ));
+    assert!(eventually(
+        || sharing.read("/dav/home/shared/notes") == b"to do"
+    ));
     let grown_bytes = stored_bytes(&server_env.data_dir()).saturating_sub(before_bytes);
-    assert!(grown_bytes < video.len() as u64 / 50, "{grown_bytes} bytes were stored");
+    assert!(
+        grown_bytes < video.len() as u64 / 50,
+        "{grown_bytes} bytes were stored"
+    );
     assert_eq!(sharing.video_meta()["residency"], "online-only");
-    let page = String::from_utf8(sharing.read("/dav/home/shared/2026/")).expect("the text is UTF-8");
-    let device = sharing.video_meta()["held_by"][0]["name"].as_str().expect("there is a name").to_owned();
-    assert!(page.contains(&format!("Online-only, hosted by {device}<")), "{page}");
-    assert_eq!(sharing.video_meta()["hash"], ChunkId::from_body(video).to_string());
+    let page =
+        String::from_utf8(sharing.read("/dav/home/shared/2026/")).expect("the text is UTF-8");
+    let device = sharing.video_meta()["held_by"][0]["name"]
+        .as_str()
+        .expect("there is a name")
+        .to_owned();
+    assert!(
+        page.contains(&format!("Online-only, hosted by {device}<")),
+        "{page}"
+    );
+    assert_eq!(
+        sharing.video_meta()["hash"],
+        ChunkId::from_body(video).to_string()
+    );
     assert!(sharing.read(VIDEO) == *video);
 
     // An edit is visible to others, and so is a new file.
     fs::write(folder.join("notes"), "done").expect("the file is written");
     fs::write(folder.join("later"), "kept here").expect("the file is written");
-    assert!(eventually(|| sharing.read("/dav/home/shared/notes") == b"done"));
+    assert!(eventually(
+        || sharing.read("/dav/home/shared/notes") == b"done"
+    ));
     assert!(eventually(|| sharing.has_file("/dav/home/shared/later")));
 
     // While the owner is offline, the file is still listed, and the error tells a reader which device hosts
     // it.
     drop(publisher);
-    let get_offline_file =
-        || server.client().send("GET", "/api/projects/home/files/shared/later", &[], b"").ok();
-    assert!(eventually(|| get_offline_file().is_some_and(|response| response.status == 503)));
+    let get_offline_file = || {
+        server
+            .client()
+            .send("GET", "/api/projects/home/files/shared/later", &[], b"")
+            .ok()
+    };
+    assert!(eventually(
+        || get_offline_file().is_some_and(|response| response.status == 503)
+    ));
     let rejected = get_offline_file().expect("the server responds");
     let reason = rejected.text();
-    assert!(rejected.header("retry-after").is_some() && reason.contains("last seen"), "{reason}");
+    assert!(
+        rejected.header("retry-after").is_some() && reason.contains("last seen"),
+        "{reason}"
+    );
 
     // Guests learn nothing about the device.
     let created = server_env.json(&["share", "create", "home/shared"], 60);
-    let (_, secret) = created["link"].as_str().and_then(|url| url.split_once("/s/")).expect("it is a link");
+    let (_, secret) = created["link"]
+        .as_str()
+        .and_then(|url| url.split_once("/s/"))
+        .expect("it is a link");
     let path = format!("/s/{}/later", secret.trim_end_matches('/'));
     for accept in ["*/*", "application/problem+json"] {
-        let response = Client::anonymous(server.address()).send("GET", &path, &[("Accept", accept)], b"");
+        let response =
+            Client::anonymous(server.address()).send("GET", &path, &[("Accept", accept)], b"");
         let reason = response.expect("the server responds").text();
-        assert!(reason.contains("temporarily unavailable") && !reason.contains("last seen"), "{reason}");
+        assert!(
+            reason.contains("temporarily unavailable") && !reason.contains("last seen"),
+            "{reason}"
+        );
     }
 
     // When the owner comes back, no file is read and hashed again.
     let _publisher = sharing.publish();
-    assert!(eventually(|| sharing.read("/dav/home/shared/later") == b"kept here"));
-    assert!(eventually(|| owner.json(&["status"], 60)["published"]["complete"] == true));
+    assert!(eventually(
+        || sharing.read("/dav/home/shared/later") == b"kept here"
+    ));
+    assert!(eventually(
+        || owner.json(&["status"], 60)["published"]["complete"] == true
+    ));
     assert_eq!(owner.json(&["status"], 60)["published"]["read_bytes"], 0);
 }
 
@@ -161,24 +220,37 @@ fn read_survives_a_host_crash_and_pause() {
     stream.read_exact(first).expect("the first bytes are read");
     drop(publisher);
     // A reader gets chunks before the server has stored them, so wait for the server to catch up.
-    assert!(eventually(|| sharing.video_meta()["residency"] == "partial"), "{}", sharing.video_meta());
+    assert!(
+        eventually(|| sharing.video_meta()["residency"] == "partial"),
+        "{}",
+        sharing.video_meta()
+    );
     let _publisher = sharing.publish();
     for command in ["pause", "resume"] {
         sharing.owner.run(&[command, "--up"], 60).ok();
     }
-    stream.read_exact(rest).expect("the remaining bytes are read");
+    stream
+        .read_exact(rest)
+        .expect("the remaining bytes are read");
     assert!(body == sharing.video);
 }
 
 #[test]
 fn published_files_stay_readable_after_a_new_login() {
     let sharing = Sharing::with_video(1000);
-    let Sharing { server, owner, video, .. } = &sharing;
+    let Sharing {
+        server,
+        owner,
+        video,
+        ..
+    } = &sharing;
     let publisher = sharing.publish();
     assert!(eventually(|| sharing.has_file(VIDEO)));
     drop(publisher);
     // After a new login, the server sees this machine as a different device.
-    owner.run(&["logout", &format!("http://{}", server.address())], 60).ok();
+    owner
+        .run(&["logout", &format!("http://{}", server.address())], 60)
+        .ok();
     owner.log_in(server.address());
     let _publisher = sharing.publish();
     assert!(eventually(|| sharing.read(VIDEO) == *video));
@@ -187,18 +259,37 @@ fn published_files_stay_readable_after_a_new_login() {
 #[test]
 fn renamed_files_and_folders_are_not_read_again() {
     let sharing = Sharing::with_video(1 << 20);
-    let Sharing { owner, folder, video, .. } = &sharing;
-    if fs::metadata(folder).and_then(|metadata| metadata.created()).is_err() {
+    let Sharing {
+        owner,
+        folder,
+        video,
+        ..
+    } = &sharing;
+    if fs::metadata(folder)
+        .and_then(|metadata| metadata.created())
+        .is_err()
+    {
         return skip("the file system does not record creation times");
     }
     fs::write(folder.join("notes"), "to do").expect("the file is written");
     let _publisher = sharing.publish();
     let published = || owner.json(&["status"], 60)["published"].clone();
-    assert!(eventually(|| published()["complete"] == true && sharing.has_file(VIDEO)));
-    let read_bytes = || published()["read_bytes"].as_u64().expect("the value is a number");
+    assert!(eventually(
+        || published()["complete"] == true && sharing.has_file(VIDEO)
+    ));
+    let read_bytes = || {
+        published()["read_bytes"]
+            .as_u64()
+            .expect("the value is a number")
+    };
     let before = read_bytes();
-    fs::set_permissions(folder.join("2026"), fs::Permissions::from_mode(0o700)).expect("the mode is changed");
-    for [from, to] in [["2026", "old"], ["notes", "old/notes"], ["old/film", "film"]] {
+    fs::set_permissions(folder.join("2026"), fs::Permissions::from_mode(0o700))
+        .expect("the mode is changed");
+    for [from, to] in [
+        ["2026", "old"],
+        ["notes", "old/notes"],
+        ["old/film", "film"],
+    ] {
         fs::rename(folder.join(from), folder.join(to)).expect("it is renamed");
         let [from, to] = [from, to].map(|name| format!("/dav/home/shared/{name}"));
         assert!(
@@ -206,9 +297,16 @@ fn renamed_files_and_folders_are_not_read_again() {
             "{from} is not renamed to {to}"
         );
     }
-    assert!(read_bytes() - before < video.len() as u64, "the video is not read again");
-    assert!(eventually(|| sharing.read("/dav/home/shared/film") == *video));
-    assert!(eventually(|| sharing.read("/dav/home/shared/old/notes") == b"to do"));
+    assert!(
+        read_bytes() - before < video.len() as u64,
+        "the video is not read again"
+    );
+    assert!(eventually(
+        || sharing.read("/dav/home/shared/film") == *video
+    ));
+    assert!(eventually(
+        || sharing.read("/dav/home/shared/old/notes") == b"to do"
+    ));
 }
 
 #[test]
@@ -221,8 +319,11 @@ fn folders_are_published_with_their_permissions() {
     fs::create_dir(&copy).expect("the folder is created");
     // Check what others see by syncing a copy of the folder.
     let arrives = |name: &str, mode: u32| {
-        owner.run(&["sync", &copy.display().to_string(), "home/shared"], 60).ok();
-        fs::metadata(copy.join(name)).is_ok_and(|metadata| metadata.permissions().mode() & 0o777 == mode)
+        owner
+            .run(&["sync", &copy.display().to_string(), "home/shared"], 60)
+            .ok();
+        fs::metadata(copy.join(name))
+            .is_ok_and(|metadata| metadata.permissions().mode() & 0o777 == mode)
     };
     let [old, new] = ["2026", "old"].map(|name| folder.join(name));
     fs::set_permissions(&old, fs::Permissions::from_mode(0o750)).expect("the mode is changed");
@@ -240,9 +341,16 @@ fn readers_learn_that_the_owner_has_paused() {
     let is_online = || sharing.video_meta()["held_by"][0]["online"] == true;
     assert!(eventually(is_online), "{}", sharing.video_meta());
     sharing.owner.run(&["pause", "--up"], 60).ok();
-    assert!(eventually(|| !is_online()), "the server does not learn of the pause");
+    assert!(
+        eventually(|| !is_online()),
+        "the server does not learn of the pause"
+    );
     let path = "/api/projects/home/files/shared/2026/film";
-    let rejected = sharing.server.client().send("GET", path, &[], b"").expect("the server responds");
+    let rejected = sharing
+        .server
+        .client()
+        .send("GET", path, &[], b"")
+        .expect("the server responds");
     assert_eq!(rejected.status, 503);
     assert!(rejected.text().contains("paused"), "{}", rejected.text());
     sharing.owner.run(&["resume", "--up"], 60).ok();
@@ -255,13 +363,22 @@ fn owner_sends_nothing_while_the_rate_limit_is_zero() {
         return skip(&reason);
     }
     let mut sharing = Sharing::with_video(8 << 20);
-    let (clock, owner) = MachineClock::install(std::mem::replace(&mut sharing.owner, TestEnv::new()));
+    let (clock, owner) =
+        MachineClock::install(std::mem::replace(&mut sharing.owner, TestEnv::new()));
     sharing.owner = owner;
     fs::write(sharing.folder.join("notes"), "to do").expect("the file is written");
     let _publisher = sharing.publish();
-    assert!(eventually(|| sharing.has_file(VIDEO) && sharing.has_file("/dav/home/shared/notes")));
+    assert!(eventually(
+        || sharing.has_file(VIDEO) && sharing.has_file("/dav/home/shared/notes")
+    ));
     // Limit the rate, so that most of the video is still unsent when the pause begins.
-    sharing.owner.run(&["limit", "--up", &pause_around(3), "--total", "2MiB/s"], 60).ok();
+    sharing
+        .owner
+        .run(
+            &["limit", "--up", &pause_around(3), "--total", "2MiB/s"],
+            60,
+        )
+        .ok();
     let (mut stream, _) = sharing.server.client().open(&format!("GET {VIDEO}"), "");
     let mut body = vec![0; sharing.video.len()];
     let (first, rest) = body.split_at_mut(1 << 20);
@@ -271,23 +388,49 @@ fn owner_sends_nothing_while_the_rate_limit_is_zero() {
     let is_online = || sharing.video_meta()["held_by"][0]["online"] == true;
     assert!(eventually(|| !is_online()), "the pause does not begin");
     let path = "/api/projects/home/files/shared/notes";
-    let rejected = sharing.server.client().send("GET", path, &[], b"").expect("the server responds");
-    let wait_secs = rejected.header("retry-after").and_then(|wait| wait.parse::<i64>().ok());
-    assert!(rejected.status == 503 && wait_secs > Some(3600), "{wait_secs:?}");
-    assert!(rejected.text().contains("paused sending until"), "{}", rejected.text());
+    let rejected = sharing
+        .server
+        .client()
+        .send("GET", path, &[], b"")
+        .expect("the server responds");
+    let wait_secs = rejected
+        .header("retry-after")
+        .and_then(|wait| wait.parse::<i64>().ok());
+    assert!(
+        rejected.status == 503 && wait_secs > Some(3600),
+        "{wait_secs:?}"
+    );
+    assert!(
+        rejected.text().contains("paused sending until"),
+        "{}",
+        rejected.text()
+    );
     clock.set(0);
-    stream.read_exact(rest).expect("the remaining bytes are read");
+    stream
+        .read_exact(rest)
+        .expect("the remaining bytes are read");
     assert!(body == sharing.video);
 
     // Changes are also held back during the pause.
     clock.set(3 * DAY_SECS);
-    assert!(eventually(|| !is_online()), "the pause does not begin again");
+    assert!(
+        eventually(|| !is_online()),
+        "the pause does not begin again"
+    );
     fs::write(sharing.folder.join("later"), "kept here").expect("the file is written");
     let unsent = || sharing.owner.json(&["status"], 60)["unsent"].clone();
-    assert!(eventually(|| unsent()["error"].to_string().contains("larder limit")), "{}", unsent());
+    assert!(
+        eventually(|| unsent()["error"].to_string().contains("larder limit")),
+        "{}",
+        unsent()
+    );
     assert!(!sharing.has_file("/dav/home/shared/later"));
     clock.set(0);
-    assert!(eventually(|| sharing.read("/dav/home/shared/later") == b"kept here"), "{}", unsent());
+    assert!(
+        eventually(|| sharing.read("/dav/home/shared/later") == b"kept here"),
+        "{}",
+        unsent()
+    );
 }
 
 #[test]
@@ -321,7 +464,11 @@ fn server_honors_the_keep_at_server_option() {
         let grown_bytes = stored_bytes(&sharing.server_env.data_dir()).saturating_sub(before_bytes);
         // Compare roughly, because the log had already allocated space for its next records.
         let eighths = grown_bytes * 8 / sharing.video.len() as u64;
-        let is_kept = if keep == "always" { eighths >= 7 } else { eighths == 0 };
+        let is_kept = if keep == "always" {
+            eighths >= 7
+        } else {
+            eighths == 0
+        };
         assert!(is_kept, "{keep}: {grown_bytes} bytes were stored");
     }
 }
@@ -331,11 +478,18 @@ fn a_pinned_folder_is_published_without_its_content() {
     let sharing = Sharing::with_video(8 << 20);
     let _publisher = sharing.publish();
     assert!(eventually(|| sharing.has_file(VIDEO)));
-    sharing.owner.run(&["rules", "add", "pin", "shared"], 60).ok();
+    sharing
+        .owner
+        .run(&["rules", "add", "pin", "shared"], 60)
+        .ok();
     // With this rule, a mount on the same device would fetch the video immediately. The publisher must not do
     // so, or the content would be uploaded to the server.
     let is_uploaded = || sharing.video_meta()["residency"] != "online-only";
-    assert!(!within(Duration::from_secs(3), is_uploaded), "{}", sharing.video_meta());
+    assert!(
+        !within(Duration::from_secs(3), is_uploaded),
+        "{}",
+        sharing.video_meta()
+    );
 }
 
 #[test]
@@ -352,22 +506,39 @@ fn mounts_are_neither_published_nor_synced() {
     let project = format!("http://{}/home", sharing.server.address());
     let mounted = LineProcess::start(device.command(&["mount", &project]).arg(&mount_point));
     while !mounted.line(60).starts_with("Ready") {}
-    sharing.server.client().ok("PUT", "/dav/home/letter", &[], b"at the server");
+    sharing
+        .server
+        .client()
+        .ok("PUT", "/dav/home/letter", &[], b"at the server");
     assert!(eventually(|| mount_point.join("letter").exists()));
 
     let [inner, folder] = [&mount_point, &sharing.folder].map(|path| path.display().to_string());
     for command in ["publish", "sync"] {
         let rejected = sharing.owner.run(&[command, &inner, "home/again"], 60);
-        assert!(rejected.code() > 0 && rejected.stderr.contains("mount"), "{rejected}");
+        assert!(
+            rejected.code() > 0 && rejected.stderr.contains("mount"),
+            "{rejected}"
+        );
     }
     let _publisher = sharing.publish();
-    assert!(eventually(|| sharing.owner.json(&["status"], 60)["published"]["complete"] == true));
+    assert!(eventually(
+        || sharing.owner.json(&["status"], 60)["published"]["complete"] == true
+    ));
     sharing.owner.run(&["push", "--wait"], 60).ok();
     let synced = sharing.owner.run(&["sync", &folder, "home/plain"], 60);
-    assert!(synced.code() == 1 && synced.stdout.contains("Skipped: drive"), "{synced}");
+    assert!(
+        synced.code() == 1 && synced.stdout.contains("Skipped: drive"),
+        "{synced}"
+    );
     for copy in ["shared", "plain"] {
-        assert!(sharing.has_file(&format!("/dav/home/{copy}/2026/film")), "{copy}");
-        assert!(!sharing.has_file(&format!("/dav/home/{copy}/drive")), "{copy} contains a mount");
+        assert!(
+            sharing.has_file(&format!("/dav/home/{copy}/2026/film")),
+            "{copy}"
+        );
+        assert!(
+            !sharing.has_file(&format!("/dav/home/{copy}/drive")),
+            "{copy} contains a mount"
+        );
     }
     signal(mounted.id(), libc::SIGTERM);
     assert!(mounted.exit_status().success());
@@ -405,7 +576,10 @@ fn owner_edits_do_not_overwrite_changes_by_others() {
     assert_eq!(sharing.read(path), b"by others");
     let before = read_bytes();
     ["c", "d"].into_iter().for_each(publish_later);
-    assert!(read_bytes() - before < local_text.len() as u64, "a skipped file is read only once");
+    assert!(
+        read_bytes() - before < local_text.len() as u64,
+        "a skipped file is read only once"
+    );
     fs::remove_file(&notes).expect("the file is removed");
     ["e", "f"].into_iter().for_each(publish_later);
     assert_eq!(sharing.read(path), b"by others");

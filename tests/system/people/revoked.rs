@@ -39,15 +39,26 @@ impl InFlightRequest {
             response.starts_with("HTTP/1.1 1") || response.starts_with("HTTP/1.1 2"),
             "{line}: {response}"
         );
-        InFlightRequest { line: line.to_owned(), reader: thread::spawn(move || wait_for_close(stream)) }
+        InFlightRequest {
+            line: line.to_owned(),
+            reader: thread::spawn(move || wait_for_close(stream)),
+        }
     }
 
     /// Returns how long after `revoked_at` the connection closed. Panics if that took far too long.
     #[track_caller]
     pub(super) fn closed_after(self, revoked_at: Instant) -> Duration {
-        let elapsed = self.reader.join().expect("no panic").saturating_duration_since(revoked_at);
+        let elapsed = self
+            .reader
+            .join()
+            .expect("no panic")
+            .saturating_duration_since(revoked_at);
         println!("{} ended after {elapsed:?}", self.line);
-        assert!(elapsed < REVOCATION_TIMEOUT, "{} ended after {elapsed:?}", self.line);
+        assert!(
+            elapsed < REVOCATION_TIMEOUT,
+            "{} ended after {elapsed:?}",
+            self.line
+        );
         elapsed
     }
 }
@@ -61,8 +72,13 @@ fn wait_for_close(mut stream: BufReader<TcpStream>) -> Instant {
 
 /// Returns a client with the token of a device.
 pub(super) fn device_client(device: &TestEnv, address: SocketAddr) -> Client {
-    let mut logins = fs::read_dir(device.path("home/.config/larder/servers")).expect("the folder is listed");
-    let login = logins.next().expect("the device is logged in").expect("the entry is readable").path();
+    let mut logins =
+        fs::read_dir(device.path("home/.config/larder/servers")).expect("the folder is listed");
+    let login = logins
+        .next()
+        .expect("the device is logged in")
+        .expect("the entry is readable")
+        .path();
     let login: Value = serde_json::from_slice(&fs::read(login).expect("the login is read"))
         .expect("the content is valid JSON");
     Client::bearer(address, login["token"].as_str().expect("there is a token"))
@@ -71,7 +87,9 @@ pub(super) fn device_client(device: &TestEnv, address: SocketAddr) -> Client {
 /// Revokes a device that is using every kind of access, and returns how long the last of them keeps working.
 /// Returns zero without testing anything if this machine cannot mount.
 fn remove_busy_device() -> Duration {
-    let Some(world) = RemoteWorld::new() else { return Duration::ZERO };
+    let Some(world) = RemoteWorld::new() else {
+        return Duration::ZERO;
+    };
     world.put("big", &world.random_bytes(64 * MIB));
     world.put("unread", &world.random_bytes(MIB));
     let device = world.mount();
@@ -83,7 +101,10 @@ fn remove_busy_device() -> Duration {
     let notifications = format!("GET /api/v1/projects/home/news?after={cursor}");
     client.ok("MKCOL", "/remote.php/dav/uploads/admin/film", &[], b"");
     // Limit the rate, or the download would finish before the revocation.
-    world.server_env.run(&["limit", "--user", "admin", "--down", "1MiB/s"], 60).ok();
+    world
+        .server_env
+        .run(&["limit", "--user", "admin", "--down", "1MiB/s"], 60)
+        .ok();
     let running = [
         ("GET /dav/home/big", ""),
         ("PUT /dav/home/new", UPLOAD_HEADERS),
@@ -93,14 +114,26 @@ fn remove_busy_device() -> Duration {
         ("HEAD /dav/home/unread", ""),
     ]
     .map(|(line, headers)| InFlightRequest::start(&client, line, headers));
-    let id =
-        world.server_env.json(&["access", "list"], 60)[0]["id"].as_str().expect("there is an id").to_owned();
-    assert!(running.iter().all(|request| !request.reader.is_finished()), "a connection ended too early");
+    let id = world.server_env.json(&["access", "list"], 60)[0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
+    assert!(
+        running.iter().all(|request| !request.reader.is_finished()),
+        "a connection ended too early"
+    );
 
-    world.server().client().ok("DELETE", &format!("/api/tokens/{id}"), &[], b"");
+    world
+        .server()
+        .client()
+        .ok("DELETE", &format!("/api/tokens/{id}"), &[], b"");
     let revoked_at = Instant::now();
     let is_denied = || errno(world.read("unread")) == Some(Errno::ACCESS.raw_os_error());
-    assert!(within(REVOCATION_TIMEOUT, is_denied), "{}", world.device.log());
+    assert!(
+        within(REVOCATION_TIMEOUT, is_denied),
+        "{}",
+        world.device.log()
+    );
     let mount_delay = revoked_at.elapsed();
     println!("the mount lost access after {mount_delay:?}");
     let close_delays = running.map(|request| request.closed_after(revoked_at));
@@ -119,17 +152,27 @@ fn every_kind_of_revocation_aborts_in_flight_requests() {
     let server = env.start();
     let mut admin = server.client();
     let mut change = |line: &str, body: &Value| {
-        let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-        let response = admin.ok(method, path, &[JSON], body.to_string().as_bytes()).text();
+        let (method, path) = line
+            .split_once(' ')
+            .expect("the line has a method and a path");
+        let response = admin
+            .ok(method, path, &[JSON], body.to_string().as_bytes())
+            .text();
         serde_json::from_str::<Value>(&response).unwrap_or_default()
     };
     change("POST /api/projects", &json!({ "name": "photos" }));
     let causes = [
         ("PATCH /api/users/NAME", json!({ "disabled": true })),
-        ("PATCH /api/users/NAME", json!({ "password": "another one" })),
+        (
+            "PATCH /api/users/NAME",
+            json!({ "password": "another one" }),
+        ),
         ("DELETE /api/users/NAME", Value::Null),
         ("DELETE /api/projects/photos/members/NAME", Value::Null),
-        ("PATCH /api/projects/photos/members/NAME", json!({ "role": "viewer" })),
+        (
+            "PATCH /api/projects/photos/members/NAME",
+            json!({ "role": "viewer" }),
+        ),
     ];
     let mut users = 0;
     for (line, body) in causes {
@@ -137,7 +180,10 @@ fn every_kind_of_revocation_aborts_in_flight_requests() {
             users += 1;
             let name = format!("user{users}");
             let added = change("POST /api/users", &json!({ "name": name }));
-            change("POST /api/projects/photos/members", &json!({ "user": name, "role": "editor" }));
+            change(
+                "POST /api/projects/photos/members",
+                &json!({ "user": name, "role": "editor" }),
+            );
             let password = added["password"].as_str().expect("there is a password");
             let client = Client::new(server.address(), &name, password);
             let upload = InFlightRequest::start(&client, "PUT /dav/photos/new", UPLOAD_HEADERS);

@@ -74,7 +74,8 @@ impl Machine {
         let binary = env.copy_binary();
         for folder in [env.path(""), env.path("home"), env.mount_point()] {
             chown(&folder, Some(user), Some(user)).expect("the owner is changed");
-            fs::set_permissions(folder, Permissions::from_mode(0o755)).expect("the mode is changed");
+            fs::set_permissions(folder, Permissions::from_mode(0o755))
+                .expect("the mode is changed");
         }
         let url = format!("http://{}", world.server().address());
         let larder = |arguments: &[&str]| {
@@ -83,11 +84,19 @@ impl Machine {
             command
         };
         let login = &mut larder(&["login", &url, "--user", name, "--password-stdin"]);
-        process::start(login).feed(PASSWORD.as_bytes()).finish(60).ok();
+        process::start(login)
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
+            .ok();
         let mut mounting = larder(&["mount", &format!("{url}/home")]);
         let mount = LineProcess::start(mounting.arg(env.mount_point()).args(arguments));
         while !mount.line(60).starts_with("Ready") {}
-        Machine { env, binary, user, _mount: mount }
+        Machine {
+            env,
+            binary,
+            user,
+            _mount: mount,
+        }
     }
 
     /// Runs a script in the mount as this user of the machine.
@@ -95,7 +104,10 @@ impl Machine {
         let rejected = "refused() { if \"$@\"; then exit 1; fi; }";
         let script = format!("set -eux; {rejected}; cd \"$0\"; {script}");
         let mut command = command_as(&self.env, user);
-        command.args(["sh", "-c", &script]).arg(self.env.mount_point()).arg(self.env.path("source"));
+        command
+            .args(["sh", "-c", &script])
+            .arg(self.env.mount_point())
+            .arg(self.env.path("source"));
         process::run(&mut command, TIMEOUT_SECS)
     }
 
@@ -106,7 +118,9 @@ impl Machine {
     /// Runs `larder …` as the user who mounted.
     fn larder(&self, arguments: &[&str]) -> ProcessOutput {
         let mut command = command_as(&self.env, self.user);
-        command.arg(&self.binary).args(self.env.command(arguments).get_args());
+        command
+            .arg(&self.binary)
+            .args(self.env.command(arguments).get_args());
         process::run(&mut command, TIMEOUT_SECS)
     }
 }
@@ -115,7 +129,9 @@ impl Machine {
 fn command_as(env: &TestEnv, user: u32) -> Command {
     let id = user.to_string();
     let mut command = Command::new("setpriv");
-    command.args(["--reuid", &id, "--regid", &id, "--clear-groups"]).current_dir("/");
+    command
+        .args(["--reuid", &id, "--regid", &id, "--clear-groups"])
+        .current_dir("/");
     command.env("HOME", env.path("home"));
     command
 }
@@ -131,7 +147,10 @@ fn world() -> Option<World> {
     let world = World::start_in(TestEnv::new().with_mount(TIMEOUT_SECS));
     for (name, role) in [("ed", "editor"), ("vic", "viewer")] {
         let add = ["user", "add", name, "--role", role, "--password-stdin"];
-        process::start(&mut world.server_env.command(&add)).feed(PASSWORD.as_bytes()).finish(60).ok();
+        process::start(&mut world.server_env.command(&add))
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
+            .ok();
     }
     Some(world)
 }
@@ -152,13 +171,18 @@ fn mount_access_depends_on_the_role_not_on_owners_and_modes() {
     let Some(world) = world() else { return };
     create_private_folder(&world);
     let viewer = Machine::start(&world, (VIEWER_UID, "vic"), &[]);
-    viewer.run("grep private closed/file; refused touch new; refused rm -r closed; refused [ -w . ]").ok();
+    viewer
+        .run("grep private closed/file; refused touch new; refused rm -r closed; refused [ -w . ]")
+        .ok();
     let editor = Machine::start(&world, (EDITOR_UID, "ed"), &[]);
     editor.run(CHANGE_SCRIPT).ok();
     editor.run("install -m 751 /dev/null new").ok();
     let mount = editor.env.mount_point().display().to_string();
-    editor.larder(&["push", &mount, "--wait", "--timeout", "60"]).ok();
-    let stored = fs::metadata(world.server_env.mount_point().join("new")).expect("the server has the file");
+    editor
+        .larder(&["push", &mount, "--wait", "--timeout", "60"])
+        .ok();
+    let stored =
+        fs::metadata(world.server_env.mount_point().join("new")).expect("the server has the file");
     // The editor's uid means nothing on the server.
     assert_eq!((stored.mode() & 0o777, stored.uid()), (0o751, 0));
     assert!(!world.server_env.mount_point().join("closed").exists());
@@ -167,13 +191,19 @@ fn mount_access_depends_on_the_role_not_on_owners_and_modes() {
 #[test]
 fn attribute_preserving_tools_work_in_a_mount() {
     let Some(world) = world() else { return };
-    for (user, options) in [(EDITOR_UID, &[][..]), (0, &["-o", "default_permissions"]), (0, &[])] {
+    for (user, options) in [
+        (EDITOR_UID, &[][..]),
+        (0, &["-o", "default_permissions"]),
+        (0, &[]),
+    ] {
         let machine = Machine::start(&world, (user, "ed"), options);
         let create_script = r#"mkdir -p "$1/locked"; cd "$1"; echo text >locked/file; chmod 444 locked/file
             chmod 555 locked; printf '#!/bin/sh\n' >script; chmod 755 script; ln -s script link
             if [ $(id -u) = 0 ]; then chown -R 5:6 .; fi"#;
         machine.run(create_script).ok();
-        machine.run(&format!("cd $(mktemp -d ./XXXXXX); {COPY_SCRIPT}")).ok();
+        machine
+            .run(&format!("cd $(mktemp -d ./XXXXXX); {COPY_SCRIPT}"))
+            .ok();
     }
 }
 
@@ -182,9 +212,17 @@ fn root_shares_a_mount_only_on_request() {
     let Some(world) = world() else { return };
     create_private_folder(&world);
     let own = Machine::start(&world, (0, "ed"), &[]);
-    assert_ne!(own.run_as(EDITOR_UID, "ls").code(), 0, "other local users can use root's mount");
+    assert_ne!(
+        own.run_as(EDITOR_UID, "ls").code(),
+        0,
+        "other local users can use root's mount"
+    );
     drop(own);
-    let shared = Machine::start(&world, (0, "ed"), &["-o", "allow_other,default_permissions"]);
+    let shared = Machine::start(
+        &world,
+        (0, "ed"),
+        &["-o", "allow_other,default_permissions"],
+    );
     shared
         .run_as(
             EDITOR_UID,
@@ -193,7 +231,8 @@ fn root_shares_a_mount_only_on_request() {
         .ok();
     drop(shared);
     let open = Machine::start(&world, (0, "ed"), &["-o", "allow_other"]);
-    open.run_as(EDITOR_UID, "cat closed/file; touch new; rm -r closed").ok();
+    open.run_as(EDITOR_UID, "cat closed/file; touch new; rm -r closed")
+        .ok();
 }
 
 #[test]
@@ -205,5 +244,8 @@ fn status_and_doctor_report_when_a_user_cannot_write() {
         output.map(|output| output.contains("you cannot create files here"))
     };
     assert_eq!(reports_problem(&[]), [false, false]);
-    assert_eq!(reports_problem(&["-o", "default_permissions"]), [true, true]);
+    assert_eq!(
+        reports_problem(&["-o", "default_permissions"]),
+        [true, true]
+    );
 }

@@ -36,7 +36,9 @@ fn on_both_mounts(programs: &[&str], test: impl Fn(&Desktop<'_>)) {
     });
     let device = new_env();
     device.log_in(world.server().address());
-    let process = device.mount_home(world.server().address()).expect("the device mounts");
+    let process = device
+        .mount_home(world.server().address())
+        .expect("the device mounts");
     test(&Desktop {
         world: &world,
         env: &device,
@@ -57,9 +59,17 @@ impl Desktop<'_> {
             fs::create_dir_all(folder).expect("the folder is created");
         }
         let script = format!("dav() {{ curl -fsS -u 'admin:{PASSWORD}' \"$@\"; }}; {script}");
-        let url = format!("http://{}/dav/home/{}", self.world.server().address(), self.folder);
+        let url = format!(
+            "http://{}/dav/home/{}",
+            self.world.server().address(),
+            self.folder
+        );
         run(
-            Command::new("sh").args(["-ec", &script]).current_dir(folder).env("HOME", home).env("URL", url),
+            Command::new("sh")
+                .args(["-ec", &script])
+                .current_dir(folder)
+                .env("HOME", home)
+                .env("URL", url),
             200,
         )
         .ok();
@@ -67,13 +77,18 @@ impl Desktop<'_> {
     }
 
     fn api(&self, method: &str, path: &str) -> String {
-        self.world.server().client().ok(method, &format!("/api/{path}"), &[], b"").text()
+        self.world
+            .server()
+            .client()
+            .ok(method, &format!("/api/{path}"), &[], b"")
+            .text()
     }
 
     /// Restores all deleted files, of which there must be `count`.
     fn restore_deleted(&self, count: usize) {
         let deleted = self.api("GET", "projects/home/trash?recursive=true");
-        let deleted: serde_json::Value = serde_json::from_str(&deleted).expect("the response is JSON");
+        let deleted: serde_json::Value =
+            serde_json::from_str(&deleted).expect("the response is JSON");
         let items = deleted["items"].as_array().expect("there is a list");
         assert_eq!(items.len(), count, "{deleted}");
         for item in items {
@@ -85,10 +100,23 @@ impl Desktop<'_> {
     /// Creates, stars and shares a file. Returns the path of the link.
     fn share(&self, name: &str) -> String {
         self.run(&format!("echo old >{name}"));
-        let meta = self.api("GET", &format!("projects/home/files/{}/{name}?meta", self.folder));
+        let meta = self.api(
+            "GET",
+            &format!("projects/home/files/{}/{name}?meta", self.folder),
+        );
         let meta: serde_json::Value = serde_json::from_str(&meta).expect("the response is JSON");
-        self.api("PUT", &format!("projects/home/stars/{}", meta["id"].as_str().expect("there is an id")));
-        share(&self.world.server_env, &[&format!("home/{}/{name}", self.folder)]).1
+        self.api(
+            "PUT",
+            &format!(
+                "projects/home/stars/{}",
+                meta["id"].as_str().expect("there is an id")
+            ),
+        );
+        share(
+            &self.world.server_env,
+            &[&format!("home/{}/{name}", self.folder)],
+        )
+        .1
     }
 
     /// Returns what a guest downloads, followed by the status.
@@ -100,8 +128,16 @@ impl Desktop<'_> {
     fn check_save(&self, name: &str, script: &str) {
         let link = self.share(name);
         self.run(&format!("F={name}; {script}"));
-        assert!(self.download(&link, name).ends_with("new\n200"), "{}: {script}", self.folder);
-        assert!(self.api("GET", "stars").contains(&format!("{}/{name}\"", self.folder)), "{script}");
+        assert!(
+            self.download(&link, name).ends_with("new\n200"),
+            "{}: {script}",
+            self.folder
+        );
+        assert!(
+            self.api("GET", "stars")
+                .contains(&format!("{}/{name}\"", self.folder)),
+            "{script}"
+        );
     }
 }
 
@@ -133,7 +169,10 @@ fn editors_keep_links_and_stars() {
 #[ignore = "LibreOffice is large; tests/run soak runs it"]
 fn libreoffice_keeps_links_and_stars() {
     on_both_mounts(&["soffice", "curl"], |desktop| {
-        desktop.check_save("letter.txt", "echo new >~/$F; soffice --headless --convert-to txt:Text ~/$F");
+        desktop.check_save(
+            "letter.txt",
+            "echo new >~/$F; soffice --headless --convert-to txt:Text ~/$F",
+        );
     });
 }
 
@@ -143,13 +182,25 @@ fn trashed_files_are_deleted_and_can_be_restored() {
         desktop.run("mkdir album");
         let links = ["a.txt", "album/a.txt"].map(|name| desktop.share(name));
         desktop.run("gio trash a.txt album");
-        let trash = desktop.mount.join(format!(".Trash-{}", rustix::process::geteuid().as_raw()));
+        let trash = desktop
+            .mount
+            .join(format!(".Trash-{}", rustix::process::geteuid().as_raw()));
         let leftovers = ["files/a.txt", "files/album", "info/a.txt.trashinfo"];
-        assert!(eventually(|| leftovers.iter().all(|name| !trash.join(name).exists())));
-        assert!(links.iter().all(|link| desktop.download(link, "a.txt").ends_with("404")));
+        assert!(eventually(|| leftovers
+            .iter()
+            .all(|name| !trash.join(name).exists())));
+        assert!(
+            links
+                .iter()
+                .all(|link| desktop.download(link, "a.txt").ends_with("404"))
+        );
 
         desktop.restore_deleted(2);
-        assert!(links.iter().all(|link| desktop.download(link, "a.txt") == "old\n200"));
+        assert!(
+            links
+                .iter()
+                .all(|link| desktop.download(link, "a.txt") == "old\n200")
+        );
     });
 }
 
@@ -162,13 +213,20 @@ fn files_trashed_with_unsent_changes_can_be_restored() {
         desktop.run("mkdir album");
         let link = desktop.share("album/a.txt");
         desktop.env.run(&["pause", "--up"], 60).ok();
-        Desktop { push: &|| {}, ..*desktop }.run("echo new | tee album/a.txt >b.txt; gio trash album b.txt");
+        Desktop {
+            push: &|| {},
+            ..*desktop
+        }
+        .run("echo new | tee album/a.txt >b.txt; gio trash album b.txt");
         desktop.env.run(&["resume", "--up"], 60).ok();
         (desktop.push)();
         assert!(desktop.download(&link, "a.txt").ends_with("404"));
         desktop.restore_deleted(2);
         assert_eq!(desktop.download(&link, "a.txt"), "new\n200");
-        assert_eq!(desktop.api("GET", "projects/home/files/device/b.txt"), "new\n");
+        assert_eq!(
+            desktop.api("GET", "projects/home/files/device/b.txt"),
+            "new\n"
+        );
     });
 }
 
@@ -186,22 +244,34 @@ fn doubtful_moves_to_a_trash_keep_the_file() {
         ];
         let check = |trash: &str, name: &str| {
             let path = format!("{}/{trash}/files/{name}", desktop.folder);
-            let path = path.split_once("../").map_or(path.as_str(), |(_, rest)| rest);
-            assert_eq!(desktop.api("GET", &format!("projects/home/files/{path}")), "text\n");
+            let path = path
+                .split_once("../")
+                .map_or(path.as_str(), |(_, rest)| rest);
+            assert_eq!(
+                desktop.api("GET", &format!("projects/home/files/{path}")),
+                "text\n"
+            );
         };
         for (number, (source, trash, suffix)) in cases.iter().enumerate() {
             let name = format!("{}{number}", desktop.folder);
-            let run = |script: &str| desktop.run(&format!("T={trash}; S={source}; F={name}; {script}"));
-            run(&format!("mkdir -p $S $T/files $T/info; echo text >$S/$F; echo >$T/info/$F.{suffix}"));
+            let run =
+                |script: &str| desktop.run(&format!("T={trash}; S={source}; F={name}; {script}"));
+            run(&format!(
+                "mkdir -p $S $T/files $T/info; echo text >$S/$F; echo >$T/info/$F.{suffix}"
+            ));
             run("mv $S/$F $T/files/");
             check(trash, &name);
         }
         if desktop.folder == "device" {
-            desktop.run(&format!("mkdir unsent; echo old >unsent/a; echo >{own}/info/unsent.trashinfo"));
+            desktop.run(&format!(
+                "mkdir unsent; echo old >unsent/a; echo >{own}/info/unsent.trashinfo"
+            ));
             desktop.env.run(&["pause", "--up"], 60).ok();
-            fs::write(desktop.mount.join("device/unsent/a"), "text\n").expect("the file is written");
+            fs::write(desktop.mount.join("device/unsent/a"), "text\n")
+                .expect("the file is written");
             let trashed = desktop.mount.join(format!(".Trash-{uid}/files/unsent"));
-            fs::rename(desktop.mount.join("device/unsent"), trashed).expect("the folder is trashed");
+            fs::rename(desktop.mount.join("device/unsent"), trashed)
+                .expect("the folder is trashed");
             desktop.env.run(&["resume", "--up"], 60).ok();
             (desktop.push)();
             check(&own, "unsent/a");

@@ -17,30 +17,48 @@ const TIMEOUT_S: u64 = 500;
 #[track_caller]
 fn send_json(client: &mut Client, method: &str, path: &str, body: &Value) -> u16 {
     let response = client.send(method, path, &[JSON], body.to_string().as_bytes());
-    response.unwrap_or_else(|error| panic!("{method} {path}: {error}")).status
+    response
+        .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+        .status
 }
 
 /// Adds a project that belongs to `owner`, adds `member` to it, and returns the project's id.
 #[track_caller]
 pub(super) fn add_project(owner: &mut Client, name: &str, member: &Value) -> String {
     let body = json!({ "name": name }).to_string();
-    let added = owner.ok("POST", "/api/projects", &[JSON], body.as_bytes()).json();
+    let added = owner
+        .ok("POST", "/api/projects", &[JSON], body.as_bytes())
+        .json();
     let id = added["id"].as_str().expect("there is an id").to_owned();
-    assert_eq!(send_json(owner, "POST", &format!("/api/projects/{id}/members"), member), 201);
+    assert_eq!(
+        send_json(
+            owner,
+            "POST",
+            &format!("/api/projects/{id}/members"),
+            member
+        ),
+        201
+    );
     id
 }
 
 /// Adds a user, who is an editor in `home`, and returns the password.
 #[track_caller]
 pub(crate) fn add_user(env: &TestEnv, name: &str) -> String {
-    env.json(&["user", "add", name], TIMEOUT_S)["password"].as_str().expect("there is a password").to_owned()
+    env.json(&["user", "add", name], TIMEOUT_S)["password"]
+        .as_str()
+        .expect("there is a password")
+        .to_owned()
 }
 
 /// Returns the paths in a listing.
 #[track_caller]
 fn list_paths(client: &mut Client, path: &str) -> Vec<String> {
     let listing = client.ok("PROPFIND", path, &[("Depth", "1")], b"").text();
-    let paths = listing.split("<D:href>").skip(1).filter_map(|rest| rest.split('<').next());
+    let paths = listing
+        .split("<D:href>")
+        .skip(1)
+        .filter_map(|rest| rest.split('<').next());
     paths.map(str::to_owned).collect()
 }
 
@@ -49,7 +67,15 @@ fn list_paths(client: &mut Client, path: &str) -> Vec<String> {
 pub(super) fn observable(response: TestResponse) -> (u16, Vec<(String, String)>, String) {
     let text = response.text();
     let differs = |name: &str| ["date", "x-request-id"].contains(&name);
-    (response.status, response.headers.into_iter().filter(|(name, _)| !differs(name)).collect(), text)
+    (
+        response.status,
+        response
+            .headers
+            .into_iter()
+            .filter(|(name, _)| !differs(name))
+            .collect(),
+        text,
+    )
 }
 
 #[test]
@@ -62,16 +88,27 @@ fn only_members_can_see_a_project() {
     let id = add_project(&mut server.client(), "Fotos für Anna", &member);
     assert_eq!(
         list_paths(&mut anna, "/dav/"),
-        ["/dav/", "/dav/Fotos%20f%C3%BCr%20Anna/", "/dav/home/", "/dav/private/"]
+        [
+            "/dav/",
+            "/dav/Fotos%20f%C3%BCr%20Anna/",
+            "/dav/home/",
+            "/dav/private/"
+        ]
     );
-    assert_eq!(list_paths(&mut eve, "/dav/"), ["/dav/", "/dav/home/", "/dav/private/"]);
+    assert_eq!(
+        list_paths(&mut eve, "/dav/"),
+        ["/dav/", "/dav/home/", "/dav/private/"]
+    );
 
     // The project can be addressed by its name in NFC (as on most systems), by its name in NFD (as on a Mac),
     // or by its id.
     let spellings = ["Fotos%20f%C3%BCr%20Anna", "Fotos%20fu%CC%88r%20Anna", &id];
     anna.ok("PUT", &format!("/dav/{id}/f"), &[], b"for members");
     for name in spellings {
-        assert_eq!(anna.ok("GET", &format!("/dav/{name}/f"), &[], b"").text(), "for members");
+        assert_eq!(
+            anna.ok("GET", &format!("/dav/{name}/f"), &[], b"").text(),
+            "for members"
+        );
         let [folder, file] = [format!("/dav/{name}/"), format!("/dav/{name}/f")];
         assert_eq!(list_paths(&mut anna, &folder), [folder.clone(), file]);
     }
@@ -91,11 +128,19 @@ fn only_members_can_see_a_project() {
     ] {
         let mut request = |project: &str| {
             let to = format!("/dav/{project}/g");
-            let response = eve.send(method, &path.replace("PROJECT", project), &[("Destination", &to)], b"");
+            let response = eve.send(
+                method,
+                &path.replace("PROJECT", project),
+                &[("Destination", &to)],
+                b"",
+            );
             observable(response.expect("the server responds"))
         };
         let missing_project = request("nothing");
-        assert!((400..600).contains(&missing_project.0), "{method} {path}: {missing_project:?}");
+        assert!(
+            (400..600).contains(&missing_project.0),
+            "{method} {path}: {missing_project:?}"
+        );
         for name in spellings {
             assert_eq!(request(name), missing_project, "{method} {path} {name}");
         }
@@ -109,20 +154,43 @@ fn a_viewer_can_set_favorites_but_no_other_property() {
     let env = TestEnv::new();
     let server = env.start();
     let password = add_user(&env, "vic");
-    add_project(&mut server.client(), "photos", &json!({ "user": "vic", "role": "viewer" }));
+    add_project(
+        &mut server.client(),
+        "photos",
+        &json!({ "user": "vic", "role": "viewer" }),
+    );
     server.client().ok("PUT", "/dav/photos/f", &[], b"seen");
-    let token = env.json(&["access", "create", "backup", "--scope", "read"], TIMEOUT_S);
-    let reader = Client::new(server.address(), "admin", token["token"].as_str().expect("there is a token"));
+    let token = env.json(
+        &["access", "create", "backup", "--scope", "read"],
+        TIMEOUT_S,
+    );
+    let reader = Client::new(
+        server.address(),
+        "admin",
+        token["token"].as_str().expect("there is a token"),
+    );
 
     let patch = |mut client: Client, path: &str, others: &str| {
         let props = format!("<favorite xmlns='http://owncloud.org/ns'>1</favorite>{others}");
-        let body = format!("<propertyupdate xmlns='DAV:'><set><prop>{props}</prop></set></propertyupdate>");
-        client.send("PROPPATCH", path, &[], body.as_bytes()).expect("the server responds").status
+        let body = format!(
+            "<propertyupdate xmlns='DAV:'><set><prop>{props}</prop></set></propertyupdate>"
+        );
+        client
+            .send("PROPPATCH", path, &[], body.as_bytes())
+            .expect("the server responds")
+            .status
     };
     let vic = || Client::new(server.address(), "vic", &password);
     let starred = || vic().ok("GET", "/api/stars", &[], b"").json()["items"][0]["path"].clone();
-    assert_eq!(patch(reader, "/dav/photos/f", ""), 403, "the app password is read-only");
-    assert_eq!(patch(vic(), "/dav/photos/f", "<displayname>mine</displayname>"), 403);
+    assert_eq!(
+        patch(reader, "/dav/photos/f", ""),
+        403,
+        "the app password is read-only"
+    );
+    assert_eq!(
+        patch(vic(), "/dav/photos/f", "<displayname>mine</displayname>"),
+        403
+    );
     assert!(starred().is_null());
     assert_eq!(patch(vic(), "/remote.php/dav/files/vic/photos/f", ""), 207);
     assert_eq!(starred(), "f");
@@ -137,31 +205,72 @@ fn every_frontend_rejects_writes_by_a_viewer() {
     let server = env.start();
     let mut owner = server.client();
     let password = add_user(&env, "vic");
-    add_project(&mut owner, "photos", &json!({ "user": "vic", "role": "viewer" }));
+    add_project(
+        &mut owner,
+        "photos",
+        &json!({ "user": "vic", "role": "viewer" }),
+    );
     owner.ok("PUT", "/dav/photos/f", &[], b"seen");
 
     let mut vic = Client::new(server.address(), "vic", &password);
     assert_eq!(vic.ok("GET", "/dav/photos/f", &[], b"").text(), "seen");
-    vic.ok("COPY", "/dav/photos/f", &[("Destination", "/dav/home/f")], b"");
-    for method in ["PUT", "DELETE", "MKCOL", "PROPPATCH", "LOCK", "MOVE", "COPY"] {
-        let rejected = vic.send(method, "/dav/photos/f", &[("Destination", "/dav/photos/g")], b"");
-        assert_eq!(rejected.expect("the server responds").status, 403, "{method}");
+    vic.ok(
+        "COPY",
+        "/dav/photos/f",
+        &[("Destination", "/dav/home/f")],
+        b"",
+    );
+    for method in [
+        "PUT",
+        "DELETE",
+        "MKCOL",
+        "PROPPATCH",
+        "LOCK",
+        "MOVE",
+        "COPY",
+    ] {
+        let rejected = vic.send(
+            method,
+            "/dav/photos/f",
+            &[("Destination", "/dav/photos/g")],
+            b"",
+        );
+        assert_eq!(
+            rejected.expect("the server responds").status,
+            403,
+            "{method}"
+        );
     }
     for (method, path, body) in [
         ("PATCH", "/api/projects/photos", json!({ "name": "mine" })),
-        ("POST", "/api/projects/photos/members", json!({ "user": "vic", "role": "owner" })),
+        (
+            "POST",
+            "/api/projects/photos/members",
+            json!({ "user": "vic", "role": "owner" }),
+        ),
     ] {
-        assert_eq!(send_json(&mut vic, method, path, &body), 403, "{method} {path}");
+        assert_eq!(
+            send_json(&mut vic, method, path, &body),
+            403,
+            "{method} {path}"
+        );
     }
 
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in_as(server.address(), ["vic", &password]);
     let mounted = mount(&device, server.address(), "photos");
-    assert_eq!(fs::read(device.mount_point().join("f")).expect("the file is readable"), b"seen");
-    let rejected = fs::write(device.mount_point().join("f"), b"mine").expect_err("the mount is read-only");
+    assert_eq!(
+        fs::read(device.mount_point().join("f")).expect("the file is readable"),
+        b"seen"
+    );
+    let rejected =
+        fs::write(device.mount_point().join("f"), b"mine").expect_err("the mount is read-only");
     assert_eq!(rejected.raw_os_error(), Some(libc::EROFS));
     mounted.stop();
-    assert_eq!(list_paths(&mut owner, "/dav/photos/"), ["/dav/photos/", "/dav/photos/f"]);
+    assert_eq!(
+        list_paths(&mut owner, "/dav/photos/"),
+        ["/dav/photos/", "/dav/photos/f"]
+    );
     server.stop();
     env.assert_no_panic();
     device.assert_no_panic();
@@ -176,31 +285,56 @@ fn mount_becomes_read_only_when_its_user_is_demoted() {
     let server = env.start();
     let mut owner = server.client();
     let password = add_user(&env, "ed");
-    add_project(&mut owner, "photos", &json!({ "user": "ed", "role": "editor" }));
+    add_project(
+        &mut owner,
+        "photos",
+        &json!({ "user": "ed", "role": "editor" }),
+    );
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in_as(server.address(), ["ed", &password]);
     let mounted = mount(&device, server.address(), "photos");
     let created = Cell::new(0);
     let create_folder = || {
         created.set(created.get() + 1);
-        errno(fs::create_dir(device.mount_point().join(created.get().to_string())))
+        errno(fs::create_dir(
+            device.mount_point().join(created.get().to_string()),
+        ))
     };
     assert_eq!(create_folder(), None);
     let mount_point = device.mount_point().display().to_string();
-    device.run(&["push", &mount_point, "--wait"], TIMEOUT_S).ok();
+    device
+        .run(&["push", &mount_point, "--wait"], TIMEOUT_S)
+        .ok();
 
     let set_role = |owner: &mut Client, role: &str| {
-        send_json(owner, "PATCH", "/api/projects/photos/members/ed", &json!({ "role": role }))
+        send_json(
+            owner,
+            "PATCH",
+            "/api/projects/photos/members/ed",
+            &json!({ "role": role }),
+        )
     };
     assert_eq!(set_role(&mut owner, "viewer"), 200);
     // The device learns of its new role when the server first rejects a change.
-    assert!(eventually(|| create_folder() == Some(libc::EROFS)), "{}", device.log());
-    assert_eq!(list_paths(&mut owner, "/dav/photos/"), ["/dav/photos/", "/dav/photos/1/"]);
+    assert!(
+        eventually(|| create_folder() == Some(libc::EROFS)),
+        "{}",
+        device.log()
+    );
+    assert_eq!(
+        list_paths(&mut owner, "/dav/photos/"),
+        ["/dav/photos/", "/dav/photos/1/"]
+    );
     assert_eq!(set_role(&mut owner, "editor"), 200);
     assert!(eventually(|| create_folder().is_none()), "{}", device.log());
-    device.run(&["push", &mount_point, "--wait"], TIMEOUT_S).ok();
+    device
+        .run(&["push", &mount_point, "--wait"], TIMEOUT_S)
+        .ok();
     let last = format!("/dav/photos/{}/", created.get());
-    assert!(list_paths(&mut owner, "/dav/photos/").contains(&last), "{last}");
+    assert!(
+        list_paths(&mut owner, "/dav/photos/").contains(&last),
+        "{last}"
+    );
     mounted.stop();
     server.stop();
     env.assert_no_panic();
@@ -228,7 +362,8 @@ fn df_on_a_device_shows_the_project_quota() {
         [usage.f_blocks, usage.f_bavail].map(|blocks| blocks * usage.f_frsize / MIB)
     };
     assert!(eventually(|| shown() == [10, 9]), "{:?}", shown());
-    fs::write(device.mount_point().join("g"), vec![2_u8; 2 * MIB as usize]).expect("the file is written");
+    fs::write(device.mount_point().join("g"), vec![2_u8; 2 * MIB as usize])
+        .expect("the file is written");
     assert!(eventually(|| shown() == [10, 7]), "{:?}", shown());
     mounted.stop();
     server.stop();
@@ -241,15 +376,37 @@ fn only_the_payer_sees_their_remaining_quota() {
     let server = env.start();
     let mut owner = server.client();
     let mut vic = Client::new(server.address(), "vic", &add_user(&env, "vic"));
-    add_project(&mut owner, "photos", &json!({ "user": "vic", "role": "viewer" }));
-    assert_eq!(send_json(&mut owner, "PATCH", "/api/users/admin", &json!({ "quota": 1 })), 200);
+    add_project(
+        &mut owner,
+        "photos",
+        &json!({ "user": "vic", "role": "viewer" }),
+    );
+    assert_eq!(
+        send_json(
+            &mut owner,
+            "PATCH",
+            "/api/users/admin",
+            &json!({ "quota": 1 })
+        ),
+        200
+    );
     let available_bytes = |client: &mut Client| {
-        let response = client.ok("PROPFIND", "/dav/photos/", &[("Depth", "0")], b"").text();
-        let (_, rest) = response.split_once("<D:quota-available-bytes>").expect("the property is there");
-        rest.split('<').next().and_then(|bytes| bytes.parse::<u64>().ok()).expect("the text has a number")
+        let response = client
+            .ok("PROPFIND", "/dav/photos/", &[("Depth", "0")], b"")
+            .text();
+        let (_, rest) = response
+            .split_once("<D:quota-available-bytes>")
+            .expect("the property is there");
+        rest.split('<')
+            .next()
+            .and_then(|bytes| bytes.parse::<u64>().ok())
+            .expect("the text has a number")
     };
     assert_eq!(available_bytes(&mut owner), 1);
-    assert!(available_bytes(&mut vic) > 1, "other members should see the disk's free space, not the quota");
+    assert!(
+        available_bytes(&mut vic) > 1,
+        "other members should see the disk's free space, not the quota"
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -270,8 +427,16 @@ fn mount_has_its_projects_files_and_rules() {
     let server = env.start();
     let mut owner = server.client();
     add_user(&env, "anna");
-    add_project(&mut owner, "Our photos", &json!({ "user": "anna", "role": "editor" }));
-    for path in ["/dav/home/at-home", "/dav/Our%20photos/seen", "/dav/Our%20photos/hidden"] {
+    add_project(
+        &mut owner,
+        "Our photos",
+        &json!({ "user": "anna", "role": "editor" }),
+    );
+    for path in [
+        "/dav/home/at-home",
+        "/dav/Our%20photos/seen",
+        "/dav/Our%20photos/hidden",
+    ] {
         owner.ok("PUT", path, &[], path.as_bytes());
     }
     let device = TestEnv::new().with_mount(TIMEOUT_S);
@@ -281,12 +446,29 @@ fn mount_has_its_projects_files_and_rules() {
     let mount_point = point.display().to_string();
     assert_eq!(names(&point), ["hidden", "seen"]);
     fs::write(point.join("new"), b"from the device").expect("the mount is writable");
-    device.run(&["push", &mount_point, "--wait"], TIMEOUT_S).ok();
-    assert_eq!(owner.ok("GET", "/dav/Our%20photos/new", &[], b"").text(), "from the device");
-    assert_eq!(list_paths(&mut owner, "/dav/home/"), ["/dav/home/", "/dav/home/at-home"]);
+    device
+        .run(&["push", &mount_point, "--wait"], TIMEOUT_S)
+        .ok();
+    assert_eq!(
+        owner.ok("GET", "/dav/Our%20photos/new", &[], b"").text(),
+        "from the device"
+    );
+    assert_eq!(
+        list_paths(&mut owner, "/dav/home/"),
+        ["/dav/home/", "/dav/home/at-home"]
+    );
 
-    device.run(&["rules", "--in", &mount_point, "add", "exclude", "hidden"], TIMEOUT_S).ok();
-    assert!(eventually(|| names(&point) == ["new", "seen"]), "{:?}", names(&point));
+    device
+        .run(
+            &["rules", "--in", &mount_point, "add", "exclude", "hidden"],
+            TIMEOUT_S,
+        )
+        .ok();
+    assert!(
+        eventually(|| names(&point) == ["new", "seen"]),
+        "{:?}",
+        names(&point)
+    );
     mounted.stop();
     server.stop();
     env.assert_no_panic();
@@ -299,8 +481,20 @@ fn every_frontend_rejects_over_quota_uploads_up_front() {
     let server = env.start();
     let mut owner = server.client();
     add_user(&env, "anna");
-    add_project(&mut owner, "photos", &json!({ "user": "anna", "role": "editor" }));
-    assert_eq!(send_json(&mut owner, "PATCH", "/api/projects/photos", &json!({ "quota": 1000 })), 200);
+    add_project(
+        &mut owner,
+        "photos",
+        &json!({ "user": "anna", "role": "editor" }),
+    );
+    assert_eq!(
+        send_json(
+            &mut owner,
+            "PATCH",
+            "/api/projects/photos",
+            &json!({ "quota": 1000 })
+        ),
+        200
+    );
     // Only the headers are sent, never the body.
     let first_line = |path: &str, bytes: u64| {
         let fields = format!("Content-Length: {bytes}\r\nExpect: 100-continue\r\n");
@@ -310,29 +504,58 @@ fn every_frontend_rejects_over_quota_uploads_up_front() {
     owner.ok("MKCOL", "/remote.php/dav/uploads/admin/new", &to, b"");
     let part = "/remote.php/dav/uploads/admin/new/1";
     let link = br#"{"path":"","kind":"upload"}"#;
-    let link = owner.ok("POST", "/api/projects/photos/shares", &[JSON], link).json();
-    let link = format!("/s/{}/new", link["token"].as_str().expect("there is a secret"));
-    for path in ["/dav/photos/new", "/remote.php/dav/files/admin/photos/new", part, &link] {
+    let link = owner
+        .ok("POST", "/api/projects/photos/shares", &[JSON], link)
+        .json();
+    let link = format!(
+        "/s/{}/new",
+        link["token"].as_str().expect("there is a secret")
+    );
+    for path in [
+        "/dav/photos/new",
+        "/remote.php/dav/files/admin/photos/new",
+        part,
+        &link,
+    ] {
         let responses = [1000, 1001].map(|bytes| first_line(path, bytes));
         assert_eq!(responses, ["HTTP/1.1 100", "HTTP/1.1 507"], "{path}");
     }
     let upload = json!({ "project": "photos", "file_name": "new", "total_size": 1001 });
-    assert_eq!(send_json(&mut owner, "POST", "/api/sync/upload/start", &upload), 507);
-    let tus = [("Tus-Resumable", "1.0.0"), ("Upload-Length", "1001"), ("Upload-Metadata", "filename bmV3")];
-    let rejected = owner.send("POST", "/api/tus?project=photos", &tus, b"").expect("the server responds");
+    assert_eq!(
+        send_json(&mut owner, "POST", "/api/sync/upload/start", &upload),
+        507
+    );
+    let tus = [
+        ("Tus-Resumable", "1.0.0"),
+        ("Upload-Length", "1001"),
+        ("Upload-Metadata", "filename bmV3"),
+    ];
+    let rejected = owner
+        .send("POST", "/api/tus?project=photos", &tus, b"")
+        .expect("the server responds");
     assert_eq!(rejected.status, 507, "{}", rejected.text());
-    let laptop = owner.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
-    let mut laptop = Client::bearer(server.address(), laptop["token"].as_str().expect("there is a token"));
+    let laptop = owner
+        .ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#)
+        .json();
+    let mut laptop = Client::bearer(
+        server.address(),
+        laptop["token"].as_str().expect("there is a token"),
+    );
     let binary = [("Content-Type", "application/octet-stream")];
     for (growth, status) in [(1000, 200), (1001, 507)] {
         let path = format!("/api/v1/projects/photos/chunks?growth={growth}");
-        let response = laptop.send("POST", &path, &binary, b"").expect("the server responds");
+        let response = laptop
+            .send("POST", &path, &binary, b"")
+            .expect("the server responds");
         assert_eq!(response.status, status, "{}", response.text());
     }
     // A small file is sent inline in its request.
-    let added = json!({ "deltas": [{ "op": "add", "path": "new", "content": base64(&[7; 1001]) }] });
+    let added =
+        json!({ "deltas": [{ "op": "add", "path": "new", "content": base64(&[7; 1001]) }] });
     let path = "/api/projects/photos/files/update";
-    let results = owner.ok("POST", path, &[JSON], added.to_string().as_bytes()).json();
+    let results = owner
+        .ok("POST", path, &[JSON], added.to_string().as_bytes())
+        .json();
     assert_eq!(results["results"][0]["status"], 507, "{results}");
     assert_eq!(list_paths(&mut owner, "/dav/photos/"), ["/dav/photos/"]);
     server.stop();
@@ -347,7 +570,9 @@ fn device_does_not_upload_a_large_file_over_quota() {
     let env = TestEnv::new();
     let server = env.start();
     let photos = json!({ "name": "photos", "quota": 10 * MIB }).to_string();
-    server.client().ok("POST", "/api/projects", &[JSON], photos.as_bytes());
+    server
+        .client()
+        .ok("POST", "/api/projects", &[JSON], photos.as_bytes());
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in(server.address());
     let mounted = mount(&device, server.address(), "photos");
@@ -357,13 +582,22 @@ fn device_does_not_upload_a_large_file_over_quota() {
 
     let mount_point = point.display().to_string();
     let state = || device.json(&["push", &mount_point], TIMEOUT_S);
-    let is_rejected = || state()["error"].as_str().is_some_and(|reason| reason.contains("has no space"));
+    let is_rejected = || {
+        state()["error"]
+            .as_str()
+            .is_some_and(|reason| reason.contains("has no space"))
+    };
     assert!(eventually(is_rejected), "{}", state());
     assert_eq!(state()["sent_bytes"], 0);
     fs::remove_file(point.join("film")).expect("the file is removed");
     fs::write(point.join("picture"), vec![7_u8; 9 * MIB as usize]).expect("the file is written");
-    device.run(&["push", &mount_point, "--wait"], TIMEOUT_S).ok();
-    assert_eq!(list_paths(&mut server.client(), "/dav/photos/"), ["/dav/photos/", "/dav/photos/picture"]);
+    device
+        .run(&["push", &mount_point, "--wait"], TIMEOUT_S)
+        .ok();
+    assert_eq!(
+        list_paths(&mut server.client(), "/dav/photos/"),
+        ["/dav/photos/", "/dav/photos/picture"]
+    );
     mounted.stop();
     server.stop();
     env.assert_no_panic();
@@ -388,13 +622,19 @@ fn mount_keeps_its_project_when_the_name_is_reused() {
     let point = device.mount_point();
     assert_eq!(names(&point), ["old"]);
 
-    let renamed =
-        send_json(&mut owner, "PATCH", &format!("/api/projects/{first}"), &json!({ "name": "albums" }));
+    let renamed = send_json(
+        &mut owner,
+        "PATCH",
+        &format!("/api/projects/{first}"),
+        &json!({ "name": "albums" }),
+    );
     assert_eq!(renamed, 200);
     add_project(&mut owner, "photos", &anna);
     owner.ok("PUT", "/dav/photos/other", &[], b"in the second project");
     fs::write(point.join("new"), b"from the device").expect("the mount is writable");
-    device.run(&["push", &point.display().to_string(), "--wait"], TIMEOUT_S).ok();
+    device
+        .run(&["push", &point.display().to_string(), "--wait"], TIMEOUT_S)
+        .ok();
     mounted.stop();
     let mounted = mount(&device, server.address(), "photos");
     assert_eq!(names(&point), ["new", "old"]);
@@ -403,7 +643,10 @@ fn mount_keeps_its_project_when_the_name_is_reused() {
         list_paths(&mut owner, "/dav/albums/"),
         ["/dav/albums/", "/dav/albums/new", "/dav/albums/old"]
     );
-    assert_eq!(list_paths(&mut owner, "/dav/photos/"), ["/dav/photos/", "/dav/photos/other"]);
+    assert_eq!(
+        list_paths(&mut owner, "/dav/photos/"),
+        ["/dav/photos/", "/dav/photos/other"]
+    );
     server.stop();
     env.assert_no_panic();
     device.assert_no_panic();

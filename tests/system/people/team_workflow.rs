@@ -12,7 +12,9 @@ use crate::support::remote::errno;
 use crate::support::server::{Server, TestEnv};
 use crate::support::upload::{CHUNK_BYTES, Upload};
 use crate::support::websocket::HANDSHAKE;
-use crate::support::{copy_toolchain, eventually, is_scaled_up, missing_requirement, scaled, skip, within};
+use crate::support::{
+    copy_toolchain, eventually, is_scaled_up, missing_requirement, scaled, skip, within,
+};
 use larder_testkit::Random;
 use serde_json::json;
 use std::fs::{self, File};
@@ -21,8 +23,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-const REQUIRED_TOOLS: [&str; 8] =
-    ["fusermount3", "rustc", "rsync", "diff", "nextcloudcmd", "rclone", "curl", "unzip"];
+const REQUIRED_TOOLS: [&str; 8] = [
+    "fusermount3",
+    "rustc",
+    "rsync",
+    "diff",
+    "nextcloudcmd",
+    "rclone",
+    "curl",
+    "unzip",
+];
 /// Names and passwords.
 const EDITOR: [&str; 2] = ["ed", "an editor's password"];
 const VIEWER: [&str; 2] = ["vic", "a viewer's password"];
@@ -47,11 +57,18 @@ impl World {
     fn new() -> World {
         let server_env = TestEnv::new();
         let server = server_env.start();
-        server.client().ok("POST", "/api/projects", &[JSON], br#"{"name":"tools"}"#);
+        server
+            .client()
+            .ok("POST", "/api/projects", &[JSON], br#"{"name":"tools"}"#);
         for (role, [name, password]) in [("editor", EDITOR), ("viewer", VIEWER)] {
-            let invited = server_env.json(&["invite", "create", "tools", "--role", role], timeout_secs());
-            let accept =
-                format!("/api/invites/{}/accept", invited["token"].as_str().expect("there is a secret"));
+            let invited = server_env.json(
+                &["invite", "create", "tools", "--role", role],
+                timeout_secs(),
+            );
+            let accept = format!(
+                "/api/invites/{}/accept",
+                invited["token"].as_str().expect("there is a secret")
+            );
             let account = json!({ "name": name, "password": password }).to_string();
             Client::anonymous(server.address()).ok("POST", &accept, &[JSON], account.as_bytes());
         }
@@ -59,7 +76,13 @@ impl World {
         let device = TestEnv::new().with_mount(4 * timeout_secs());
         device.log_in_as(proxy.address(), EDITOR);
         let mounted = mount(&device, proxy.address(), "tools");
-        World { server_env, server, proxy, device, mounted }
+        World {
+            server_env,
+            server,
+            proxy,
+            device,
+            mounted,
+        }
     }
 
     fn client(&self, [name, password]: [&str; 2]) -> Client {
@@ -75,27 +98,56 @@ impl World {
     #[track_caller]
     fn wait_for_file_in_mount(&self, name: &str, content: &[u8]) {
         let has_arrived = || fs::read(self.file(name)).is_ok_and(|found| found == content);
-        assert!(eventually(has_arrived), "{name} is not in the mount\n{}", self.device.log());
+        assert!(
+            eventually(has_arrived),
+            "{name} is not in the mount\n{}",
+            self.device.log()
+        );
     }
 
     /// The editor copies the tree `source` into the mount, and writes a file through each frontend. Every
     /// frontend must show all files.
     fn write_through_each_frontend(&self, source: &Path) {
-        run(Command::new("cp").arg("-r").arg(source).arg(self.file("toolchain")));
+        run(Command::new("cp")
+            .arg("-r")
+            .arg(source)
+            .arg(self.file("toolchain")));
         fs::write(self.file("mount"), "mount").expect("the mount is writable");
         self.device
-            .run(&["push", &self.device.mount_point().display().to_string(), "--wait"], timeout_secs())
+            .run(
+                &[
+                    "push",
+                    &self.device.mount_point().display().to_string(),
+                    "--wait",
+                ],
+                timeout_secs(),
+            )
             .ok();
         let mut editor = self.client(EDITOR);
         editor.ok("PUT", "/dav/tools/webdav", &[], b"webdav");
-        let added = json!({ "deltas": [{ "op": "add", "path": "rest", "content": base64(b"rest") }] });
         let added =
-            editor.ok("POST", "/api/projects/tools/files/update", &[JSON], added.to_string().as_bytes());
+            json!({ "deltas": [{ "op": "add", "path": "rest", "content": base64(b"rest") }] });
+        let added = editor.ok(
+            "POST",
+            "/api/projects/tools/files/update",
+            &[JSON],
+            added.to_string().as_bytes(),
+        );
         let added = added.json();
         assert_eq!(added["results"][0]["status"], 201, "{added}");
         for name in ["mount", "webdav", "rest"] {
-            for folder in ["/dav/tools", "/api/projects/tools/files", "/remote.php/dav/files/ed/tools"] {
-                assert_eq!(editor.ok("GET", &format!("{folder}/{name}"), &[], b"").text(), name, "{folder}");
+            for folder in [
+                "/dav/tools",
+                "/api/projects/tools/files",
+                "/remote.php/dav/files/ed/tools",
+            ] {
+                assert_eq!(
+                    editor
+                        .ok("GET", &format!("{folder}/{name}"), &[], b"")
+                        .text(),
+                    name,
+                    "{folder}"
+                );
             }
             self.wait_for_file_in_mount(name, name.as_bytes());
         }
@@ -107,8 +159,11 @@ impl World {
         let change = r#"{"deltas":[{"op":"delete","path":"mount"}]}"#;
         let upload = r#"{"project":"tools","file_name":"mount","total_size":4}"#;
         // The tus metadata is the file name `mount` in Base64.
-        let tus =
-            [("Tus-Resumable", "1.0.0"), ("Upload-Length", "4"), ("Upload-Metadata", "filename bW91bnQ=")];
+        let tus = [
+            ("Tus-Resumable", "1.0.0"),
+            ("Upload-Length", "4"),
+            ("Upload-Metadata", "filename bW91bnQ="),
+        ];
         for (line, headers, body) in [
             ("POST /api/projects/tools/files/update", &[JSON][..], change),
             ("POST /api/sync/upload/start", &[JSON], upload),
@@ -116,8 +171,12 @@ impl World {
             ("PUT /remote.php/dav/files/vic/tools/mount", &[], "mine"),
             ("POST /api/tus?project=tools", &tus, ""),
         ] {
-            let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-            let rejected = viewer.send(method, path, headers, body.as_bytes()).expect("the server responds");
+            let (method, path) = line
+                .split_once(' ')
+                .expect("the line has a method and a path");
+            let rejected = viewer
+                .send(method, path, headers, body.as_bytes())
+                .expect("the server responds");
             assert_eq!(rejected.status, 403, "{line}: {}", rejected.text());
         }
         let device = TestEnv::new().with_mount(timeout_secs());
@@ -128,7 +187,10 @@ impl World {
         assert_eq!(fs::read(&file).expect("the file is readable"), b"mount");
         mounted.stop();
         device.assert_no_panic();
-        assert_eq!(viewer.ok("GET", "/dav/tools/mount", &[], b"").text(), "mount");
+        assert_eq!(
+            viewer.ok("GET", "/dav/tools/mount", &[], b"").text(),
+            "mount"
+        );
     }
 
     /// Two clients sync the project in both directions, while an application on the device reads the largest
@@ -136,11 +198,20 @@ impl World {
     fn sync(&self, source: &Path, large: &[u8]) {
         let mut open_file = File::open(self.file("large")).expect("the file is in the mount");
         let mut bytes_read = vec![0; large.len() / 2];
-        open_file.read_exact(&mut bytes_read).expect("the first half is read");
+        open_file
+            .read_exact(&mut bytes_read)
+            .expect("the first half is read");
 
         let synced = self.server_env.path("synced");
         fs::create_dir(&synced).expect("the folder is created");
-        let sync = || run(&mut sync_command("nextcloudcmd", &self.server_env, self.server.address(), EDITOR));
+        let sync = || {
+            run(&mut sync_command(
+                "nextcloudcmd",
+                &self.server_env,
+                self.server.address(),
+                EDITOR,
+            ))
+        };
         sync();
         assert_same(source, &synced.join("tools/toolchain"));
         fs::write(synced.join("tools/nextcloudcmd"), "nextcloudcmd").expect("the file is written");
@@ -148,32 +219,52 @@ impl World {
         self.wait_for_file_in_mount("nextcloudcmd", b"nextcloudcmd");
 
         let copy = self.server_env.path("copy");
-        run(self.rclone().arg("copy").arg(":webdav:toolchain").arg(&copy));
+        run(self
+            .rclone()
+            .arg("copy")
+            .arg(":webdav:toolchain")
+            .arg(&copy));
         assert_same(source, &copy);
         fs::write(copy.join("rclone"), "rclone").expect("the file is written");
-        run(self.rclone().arg("copy").arg(copy.join("rclone")).arg(":webdav:"));
+        run(self
+            .rclone()
+            .arg("copy")
+            .arg(copy.join("rclone"))
+            .arg(":webdav:"));
         self.wait_for_file_in_mount("rclone", b"rclone");
 
-        open_file.read_to_end(&mut bytes_read).expect("the second half is read");
+        open_file
+            .read_to_end(&mut bytes_read)
+            .expect("the second half is read");
         assert!(bytes_read == large, "the open file has the wrong content");
     }
 
     fn rclone(&self) -> Command {
         let password = process::ok("rclone", &["obscure", EDITOR[1]], timeout_secs()).stdout;
         let mut command = Command::new("rclone");
-        command.args(["--config", "/dev/null"]).env("RCLONE_WEBDAV_VENDOR", "other");
-        command.env("RCLONE_WEBDAV_URL", format!("http://{}/dav/tools", self.server.address()));
-        command.env("RCLONE_WEBDAV_USER", EDITOR[0]).env("RCLONE_WEBDAV_PASS", password.trim());
+        command
+            .args(["--config", "/dev/null"])
+            .env("RCLONE_WEBDAV_VENDOR", "other");
+        command.env(
+            "RCLONE_WEBDAV_URL",
+            format!("http://{}/dav/tools", self.server.address()),
+        );
+        command
+            .env("RCLONE_WEBDAV_USER", EDITOR[0])
+            .env("RCLONE_WEBDAV_PASS", password.trim());
         command
     }
 
     /// People without an account download a folder as an archive, if they have the password.
     fn share_folder(&self) {
         let (created, link) = share(&self.server_env, &["tools/toolchain", "--password"]);
-        let password = created["generated_password"].as_str().expect("there is a password");
+        let password = created["generated_password"]
+            .as_str()
+            .expect("there is a password");
         let link = format!("{link}/?zip");
         let archive = self.server_env.path("toolchain.zip").display().to_string();
-        let download = |login: &str| curl(&self.server, &link, &["-u", login, "-o", &archive]).stdout;
+        let download =
+            |login: &str| curl(&self.server, &link, &["-u", login, "-o", &archive]).stdout;
         assert_eq!(download(":a wrong password"), "401");
         assert_eq!(download(&format!(":{password}")), "200");
         process::ok("unzip", &["-t", &archive], timeout_secs());
@@ -183,28 +274,48 @@ impl World {
     fn revoke_device(&self) {
         let mut editor = self.client(EDITOR);
         editor.ok("PUT", "/dav/tools/unread", &[], &vec![7; CHUNK_BYTES]);
-        assert!(eventually(|| self.file("unread").exists()), "{}", self.device.log());
+        assert!(
+            eventually(|| self.file("unread").exists()),
+            "{}",
+            self.device.log()
+        );
         let address = self.server.address();
         let mut device = device_client(&self.device, address);
-        let running = [("GET /api/projects/tools/ws", HANDSHAKE), ("PUT /dav/tools/new", UPLOAD_HEADERS)]
-            .map(|(line, fields)| InFlightRequest::start(&device, line, fields));
+        let running = [
+            ("GET /api/projects/tools/ws", HANDSHAKE),
+            ("PUT /dav/tools/new", UPLOAD_HEADERS),
+        ]
+        .map(|(line, fields)| InFlightRequest::start(&device, line, fields));
 
         let tokens = editor.ok("GET", "/api/tokens", &[], b"").json();
         // Look for the device's token specifically, because a client may have created an app password for
         // itself.
         let mut tokens = tokens["items"].as_array().expect("there is a list").iter();
-        let token = tokens.find(|token| token["kind"] == "device").expect("the device is listed");
+        let token = tokens
+            .find(|token| token["kind"] == "device")
+            .expect("the device is listed");
         let id = token["id"].as_str().expect("there is an id");
         editor.ok("DELETE", &format!("/api/tokens/{id}"), &[], b"");
         let removed_at = Instant::now();
         let is_denied = || errno(fs::read(self.file("unread"))) == Some(libc::EACCES);
-        assert!(within(REVOCATION_TIMEOUT, is_denied), "{}", self.device.log());
+        assert!(
+            within(REVOCATION_TIMEOUT, is_denied),
+            "{}",
+            self.device.log()
+        );
         for request in running {
             request.closed_after(removed_at);
         }
-        for path in ["/dav/tools/mount", "/api/projects/tools", "/api/v1/projects/tools"] {
+        for path in [
+            "/dav/tools/mount",
+            "/api/projects/tools",
+            "/api/v1/projects/tools",
+        ] {
             assert_eq!(
-                device.send("GET", path, &[], b"").expect("the server responds").status,
+                device
+                    .send("GET", path, &[], b"")
+                    .expect("the server responds")
+                    .status,
                 401,
                 "{path}"
             );

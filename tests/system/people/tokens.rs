@@ -10,8 +10,7 @@ use std::fs;
 
 const DAY_S: i64 = 86_400;
 const FILE: &str = "/dav/home/letter";
-const LOCK_BODY: &str =
-    "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
+const LOCK_BODY: &str = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
 /// The page of the guide that lists the events of the audit log.
 const GUIDE: &str = include_str!("../../../docs/guide/access.md");
 
@@ -23,19 +22,27 @@ fn create(env: &TestEnv, arguments: &[&str]) -> Value {
 
 #[track_caller]
 fn text<'a>(response: &'a Value, field: &str) -> &'a str {
-    response[field].as_str().unwrap_or_else(|| panic!("no {field} in {response}"))
+    response[field]
+        .as_str()
+        .unwrap_or_else(|| panic!("no {field} in {response}"))
 }
 
 /// Returns two clients that use the app password in `created`. One sends it as the user's password, and the
 /// other as a bearer token.
 fn clients(server: &Server, created: &Value) -> [Client; 2] {
     let token = text(created, "token");
-    [Client::new(server.address(), text(created, "user"), token), Client::bearer(server.address(), token)]
+    [
+        Client::new(server.address(), text(created, "user"), token),
+        Client::bearer(server.address(), token),
+    ]
 }
 
 fn status(client: &mut Client, method: &str, path: &str) -> u16 {
     let headers = [("Destination", "/dav/home/other"), JSON];
-    client.send(method, path, &headers, b"{}").expect("the server responds").status
+    client
+        .send(method, path, &headers, b"{}")
+        .expect("the server responds")
+        .status
 }
 
 #[test]
@@ -47,7 +54,12 @@ fn last_use_is_stored_at_shutdown() {
     for name in ["first-client", "second-client"] {
         let is_listed = || env.json(&["access", "list"], 60).to_string().contains(name);
         let [_, mut client] = clients(&server, &created);
-        client.ok("PROPFIND", "/dav/home/", &[("Depth", "0"), ("User-Agent", name)], b"");
+        client.ok(
+            "PROPFIND",
+            "/dav/home/",
+            &[("Depth", "0"), ("User-Agent", name)],
+            b"",
+        );
         assert!(eventually(is_listed));
         assert!(server.stop().success());
         server = env.start();
@@ -67,13 +79,27 @@ fn read_only_app_password_cannot_write() {
     let created = create(&env, &["backup", "--scope", "read", "--expires", "90d"]);
     for mut client in clients(&server, &created) {
         assert_eq!(client.ok("GET", FILE, &[], b"").text(), "dear");
-        let listed = client.ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"").text();
+        let listed = client
+            .ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"")
+            .text();
         assert!(listed.contains(FILE), "{listed}");
-        for method in ["PUT", "DELETE", "MKCOL", "PROPPATCH", "COPY", "MOVE", "LOCK"] {
+        for method in [
+            "PUT",
+            "DELETE",
+            "MKCOL",
+            "PROPPATCH",
+            "COPY",
+            "MOVE",
+            "LOCK",
+        ] {
             assert_eq!(status(&mut client, method, FILE), 403, "{method}");
         }
         let unlocked = client.send("UNLOCK", "/dav/home/locked", &[("Lock-Token", lock)], b"");
-        assert_eq!(unlocked.expect("the server responds").status, 403, "a lock of its user");
+        assert_eq!(
+            unlocked.expect("the server responds").status,
+            403,
+            "a lock of its user"
+        );
     }
     let [_, mut client] = clients(&server, &created);
     for (method, path, expected) in [
@@ -83,7 +109,11 @@ fn read_only_app_password_cannot_write() {
         ("POST", "/api/devices", 403),
         ("PUT", "/api/me/password", 403),
     ] {
-        assert_eq!(status(&mut client, method, path), expected, "{method} {path}");
+        assert_eq!(
+            status(&mut client, method, path),
+            expected,
+            "{method} {path}"
+        );
     }
     assert_eq!(owner.ok("GET", FILE, &[], b"").text(), "dear");
     server.stop();
@@ -95,7 +125,8 @@ fn app_password_is_limited_by_its_users_role() {
     let env = TestEnv::new();
     let server = env.start();
     server.client().ok("PUT", FILE, &[], b"dear");
-    env.run(&["user", "add", "vic", "--role", "viewer"], 60).ok();
+    env.run(&["user", "add", "vic", "--role", "viewer"], 60)
+        .ok();
     let viewer_token = create(&env, &["--user", "vic", "--scope", "admin"]);
     let owner_token = create(&env, &["--scope", "write"]);
     for (created, expected) in [(&viewer_token, 403), (&owner_token, 204)] {
@@ -114,10 +145,21 @@ fn app_password_is_limited_by_its_users_role() {
     let secret = text(&owner_token, "token");
     let mut stored = env.log().into_bytes();
     for entry in fs::read_dir(env.path("data/segments")).expect("the folder is listed") {
-        stored.extend(fs::read(entry.expect("the entry is readable").path()).expect("the segment is read"));
+        stored.extend(
+            fs::read(entry.expect("the entry is readable").path()).expect("the segment is read"),
+        );
     }
-    assert!(!stored.windows(secret.len()).any(|window| window == secret.as_bytes()));
-    assert!(!env.run(&["access", "list", "--json"], 60).ok().stdout.contains(secret));
+    assert!(
+        !stored
+            .windows(secret.len())
+            .any(|window| window == secret.as_bytes())
+    );
+    assert!(
+        !env.run(&["access", "list", "--json"], 60)
+            .ok()
+            .stdout
+            .contains(secret)
+    );
 }
 
 #[test]
@@ -132,12 +174,20 @@ fn app_password_stops_working_when_expired_or_revoked() {
     let permanent = create(&env, &[]);
     let mut expiring = clients(&server, &expiring);
     let mut others = clients(&server, &permanent);
-    let statuses = |pair: &mut [Client; 2]| pair.each_mut().map(|client| status(client, "GET", FILE));
+    let statuses =
+        |pair: &mut [Client; 2]| pair.each_mut().map(|client| status(client, "GET", FILE));
     clock.set(89 * DAY_S);
-    assert_eq!((statuses(&mut expiring), statuses(&mut others)), ([200; 2], [200; 2]));
+    assert_eq!(
+        (statuses(&mut expiring), statuses(&mut others)),
+        ([200; 2], [200; 2])
+    );
     clock.set(91 * DAY_S);
-    assert_eq!((statuses(&mut expiring), statuses(&mut others)), ([401; 2], [200; 2]));
-    env.run(&["access", "remove", text(&permanent, "id")], 60).ok();
+    assert_eq!(
+        (statuses(&mut expiring), statuses(&mut others)),
+        ([401; 2], [200; 2])
+    );
+    env.run(&["access", "remove", text(&permanent, "id")], 60)
+        .ok();
     assert_eq!(statuses(&mut others), [401; 2]);
     server.stop();
     env.assert_no_panic();
@@ -152,7 +202,10 @@ fn app_passwords_and_devices_are_listed_and_renamed() {
     let mut created = create(&env, &["backup", "--user", "ann", "--expires", "2w"]);
     env.log_in(server.address());
     let [mut client, _] = clients(&server, &created);
-    created.as_object_mut().expect("there is an object").remove("token");
+    created
+        .as_object_mut()
+        .expect("there is an object")
+        .remove("token");
     let list = |arguments: &[&str]| env.json(&[&["access", "list"], arguments].concat(), 60);
     assert_eq!(list(&["--user", "ann"]), json!([created]));
     let all = list(&[]);
@@ -165,7 +218,10 @@ fn app_passwords_and_devices_are_listed_and_renamed() {
     let id = text(&created, "id");
     env.run(&["access", "rename", id, "old backup"], 60).ok();
     let shown = env.run(&["access", "list"], 60).ok().stdout;
-    assert!(shown.contains("old backup") && shown.contains("from 127.0.0.1"), "{shown}");
+    assert!(
+        shown.contains("old backup") && shown.contains("from 127.0.0.1"),
+        "{shown}"
+    );
 
     for (arguments, code) in [
         (&["create", "--user", "eve"][..], 1),
@@ -194,7 +250,10 @@ fn audit_event_names_match_the_guide() {
     let added = env.json(&["user", "add", "ann"], 60);
     let created = create(&env, &["--user", "ann"]);
     let id = text(&created, "id");
-    for arguments in [&["access", "rename", id, "x"][..], &["access", "remove", id]] {
+    for arguments in [
+        &["access", "rename", id, "x"][..],
+        &["access", "remove", id],
+    ] {
         env.run(arguments, 60).ok();
     }
     let mut ann = Client::new(server.address(), "ann", text(&added, "password"));
@@ -205,7 +264,10 @@ fn audit_event_names_match_the_guide() {
     let audit = |arguments: &[&str]| env.json(&[&["admin", "audit"], arguments].concat(), 60);
     // Ignore `password-used` events, which are recorded asynchronously after the response.
     let events = |response: &Value| {
-        let mut events = response["events"].as_array().expect("there is a list").clone();
+        let mut events = response["events"]
+            .as_array()
+            .expect("there is a list")
+            .clone();
         events.retain(|event| event["event"] != "password-used");
         events
     };
@@ -225,10 +287,19 @@ fn audit_event_names_match_the_guide() {
         ]
     );
     for name in names {
-        assert!(GUIDE.contains(&format!("\n| `{name}` |")), "{name} is not in the guide");
+        assert!(
+            GUIDE.contains(&format!("\n| `{name}` |")),
+            "{name} is not in the guide"
+        );
     }
-    assert_eq!((text(&all[0], "actor"), text(&all[0], "object")), ("(operator)", "ann"));
-    assert_eq!((&all[0]["address"], text(&all[3], "object")), (&Value::Null, id));
+    assert_eq!(
+        (text(&all[0], "actor"), text(&all[0], "object")),
+        ("(operator)", "ann")
+    );
+    assert_eq!(
+        (&all[0]["address"], text(&all[3], "object")),
+        (&Value::Null, id)
+    );
     let by_ann = events(&audit(&["--user", "ann"]));
     assert_eq!(by_ann, all[2..3]);
     assert_eq!(text(&by_ann[0], "address"), "127.0.0.1");
@@ -237,7 +308,11 @@ fn audit_event_names_match_the_guide() {
     let rest = audit(&["--after", text(&first, "next")]);
     assert_eq!([events(&first), events(&rest)].concat(), all);
     assert_eq!(rest["next"], Value::Null);
-    for invalid in [["--limit", "0"], ["--after", "here"], ["--since", "sometime"]] {
+    for invalid in [
+        ["--limit", "0"],
+        ["--after", "here"],
+        ["--since", "sometime"],
+    ] {
         let rejected = env.run(&[&["admin", "audit"], &invalid[..]].concat(), 60);
         assert_eq!(rejected.code(), 2, "{rejected}");
     }

@@ -24,17 +24,33 @@ const BATCH_SIZE: usize = 200;
 /// Raises this process's open file limit to the hard limit.
 fn raise_open_file_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let raised = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    );
     raised.expect("the limit can be raised to its maximum");
 }
 
 /// Adds a viewer of `home`, and returns an app password.
 fn add_viewer(server: &Server, name: &str) -> String {
     let user = json!({ "name": name, "password": PASSWORD, "role": "viewer" }).to_string();
-    server.client().ok("POST", "/api/users", &[JSON], user.as_bytes());
+    server
+        .client()
+        .ok("POST", "/api/users", &[JSON], user.as_bytes());
     let mut user = Client::new(server.address(), name, PASSWORD);
-    let created = user.ok("POST", "/api/tokens", &[JSON], br#"{"name":"watcher","scopes":"read"}"#);
-    created.json()["token"].as_str().expect("there is a token").to_owned()
+    let created = user.ok(
+        "POST",
+        "/api/tokens",
+        &[JSON],
+        br#"{"name":"watcher","scopes":"read"}"#,
+    );
+    created.json()["token"]
+        .as_str()
+        .expect("there is a token")
+        .to_owned()
 }
 
 #[test]
@@ -44,7 +60,9 @@ fn idle_watchers_use_little_memory_and_miss_no_events() {
     let env = TestEnv::new();
     let server = env.start();
     let users = watchers.div_ceil(PER_USER);
-    let tokens: Vec<String> = (0..users).map(|user| add_viewer(&server, &format!("user{user}"))).collect();
+    let tokens: Vec<String> = (0..users)
+        .map(|user| add_viewer(&server, &format!("user{user}")))
+        .collect();
     server.stop();
     // Measure a fresh server, which has not used any memory for password checks.
     let server = env.start();
@@ -62,8 +80,14 @@ fn idle_watchers_use_little_memory_and_miss_no_events() {
     let added = (watchers - users) as u64;
     let watcher_kib = || server.status_kib("VmRSS:").saturating_sub(before_kib) / added;
     println!("{} KiB for each of {watchers} watchers", watcher_kib());
-    let is_within_budget = within(MEMORY_RELEASE_TIMEOUT, || watcher_kib() <= MAX_KIB_PER_WATCHER);
-    assert!(is_within_budget, "{} KiB for each of {watchers} watchers", watcher_kib());
+    let is_within_budget = within(MEMORY_RELEASE_TIMEOUT, || {
+        watcher_kib() <= MAX_KIB_PER_WATCHER
+    });
+    assert!(
+        is_within_budget,
+        "{} KiB for each of {watchers} watchers",
+        watcher_kib()
+    );
 
     sockets.iter_mut().for_each(WebSocket::pong);
     server.client().ok("PUT", "/dav/home/new", &[], b"new");

@@ -20,7 +20,11 @@ fn tree(env: &TestEnv) -> PathBuf {
     std::fs::write(root.join("big"), Random::new(1).bytes(3_000_000)).expect("the file is written");
     std::fs::write(root.join("sub dir/ä & b#?%41.txt"), "hello").expect("the file is written");
     std::fs::write(root.join("sub dir/deep/empty"), "").expect("the file is written");
-    process::ok("touch", &["-d", "2020-02-03 04:05:06 UTC", path_str(&root.join("big"))], TIMEOUT_SECS);
+    process::ok(
+        "touch",
+        &["-d", "2020-02-03 04:05:06 UTC", path_str(&root.join("big"))],
+        TIMEOUT_SECS,
+    );
     root
 }
 
@@ -34,7 +38,11 @@ fn url(server: &Server) -> String {
 
 #[track_caller]
 fn assert_same(one: &Path, other: &Path) {
-    process::ok("diff", &["-r", path_str(one), path_str(other)], TIMEOUT_SECS);
+    process::ok(
+        "diff",
+        &["-r", path_str(one), path_str(other)],
+        TIMEOUT_SECS,
+    );
 }
 
 fn start_or_skip(mount: bool, programs: &[&str]) -> Option<(TestEnv, Server)> {
@@ -47,24 +55,58 @@ fn start_or_skip(mount: bool, programs: &[&str]) -> Option<(TestEnv, Server)> {
     Some((env, server))
 }
 
-fn rclone(env: &TestEnv, server: &Server, vendor: &str, arguments: &[&str]) -> process::ProcessOutput {
+fn rclone(
+    env: &TestEnv,
+    server: &Server,
+    vendor: &str,
+    arguments: &[&str],
+) -> process::ProcessOutput {
     let obscured = process::ok("rclone", &["obscure", PASSWORD], TIMEOUT_SECS).stdout;
     let mut command = Command::new("rclone");
-    command.args(arguments).env("HOME", env.path("home")).env("RCLONE_CONFIG", "/dev/null");
-    command.env("RCLONE_WEBDAV_URL", url(server)).env("RCLONE_WEBDAV_VENDOR", vendor);
-    command.env("RCLONE_WEBDAV_USER", "admin").env("RCLONE_WEBDAV_PASS", obscured.trim());
+    command
+        .args(arguments)
+        .env("HOME", env.path("home"))
+        .env("RCLONE_CONFIG", "/dev/null");
+    command
+        .env("RCLONE_WEBDAV_URL", url(server))
+        .env("RCLONE_WEBDAV_VENDOR", vendor);
+    command
+        .env("RCLONE_WEBDAV_USER", "admin")
+        .env("RCLONE_WEBDAV_PASS", obscured.trim());
     process::run(&mut command, TIMEOUT_SECS).ok()
 }
 
 #[test]
 fn rclone_round_trips_a_tree() {
-    let Some((env, server)) = start_or_skip(false, &["rclone"]) else { return };
+    let Some((env, server)) = start_or_skip(false, &["rclone"]) else {
+        return;
+    };
     let tree = tree(&env);
-    rclone(&env, &server, "other", &["copy", path_str(&tree), ":webdav:plain"]);
-    rclone(&env, &server, "other", &["check", "--download", path_str(&tree), ":webdav:plain"]);
-    rclone(&env, &server, "other", &["copy", ":webdav:plain", path_str(&env.path("back"))]);
+    rclone(
+        &env,
+        &server,
+        "other",
+        &["copy", path_str(&tree), ":webdav:plain"],
+    );
+    rclone(
+        &env,
+        &server,
+        "other",
+        &["check", "--download", path_str(&tree), ":webdav:plain"],
+    );
+    rclone(
+        &env,
+        &server,
+        "other",
+        &["copy", ":webdav:plain", path_str(&env.path("back"))],
+    );
     assert_same(&tree, &env.path("back"));
-    rclone(&env, &server, "other", &["moveto", ":webdav:plain/big", ":webdav:plain/moved"]);
+    rclone(
+        &env,
+        &server,
+        "other",
+        &["moveto", ":webdav:plain/big", ":webdav:plain/moved"],
+    );
     rclone(&env, &server, "other", &["purge", ":webdav:plain"]);
     server.stop();
     env.assert_no_panic();
@@ -72,33 +114,76 @@ fn rclone_round_trips_a_tree() {
 
 #[test]
 fn rclone_compares_checksums_and_keeps_times() {
-    let Some((env, server)) = start_or_skip(false, &["rclone"]) else { return };
+    let Some((env, server)) = start_or_skip(false, &["rclone"]) else {
+        return;
+    };
     let tree = tree(&env);
-    rclone(&env, &server, "owncloud", &["copy", "--checksum", path_str(&tree), ":webdav:sums"]);
-    let listed = rclone(&env, &server, "owncloud", &["lsjson", "--hash", "-R", ":webdav:sums"]).stdout;
+    rclone(
+        &env,
+        &server,
+        "owncloud",
+        &["copy", "--checksum", path_str(&tree), ":webdav:sums"],
+    );
+    let listed = rclone(
+        &env,
+        &server,
+        "owncloud",
+        &["lsjson", "--hash", "-R", ":webdav:sums"],
+    )
+    .stdout;
     let listed: serde_json::Value = serde_json::from_str(&listed).expect("the text is valid JSON");
-    let big = listed.as_array().and_then(|all| all.iter().find(|entry| entry["Path"] == "big"));
+    let big = listed
+        .as_array()
+        .and_then(|all| all.iter().find(|entry| entry["Path"] == "big"));
     let big = big.expect("the file is listed");
     let sum = process::ok("sha1sum", &[path_str(&tree.join("big"))], TIMEOUT_SECS).stdout;
-    assert_eq!(big["Hashes"]["sha1"].as_str(), sum.split_whitespace().next(), "{big}");
-    assert!(big["ModTime"].as_str().is_some_and(|time| time.starts_with("2020-02-03T04:05:06")), "{big}");
-    let again = rclone(&env, &server, "owncloud", &["copy", "-v", path_str(&tree), ":webdav:sums"]);
+    assert_eq!(
+        big["Hashes"]["sha1"].as_str(),
+        sum.split_whitespace().next(),
+        "{big}"
+    );
+    assert!(
+        big["ModTime"]
+            .as_str()
+            .is_some_and(|time| time.starts_with("2020-02-03T04:05:06")),
+        "{big}"
+    );
+    let again = rclone(
+        &env,
+        &server,
+        "owncloud",
+        &["copy", "-v", path_str(&tree), ":webdav:sums"],
+    );
     assert!(!again.stderr.contains("Copied"), "{again}");
     // With `--checksum`, rclone detects a change that affects neither size nor modification time.
     let odd = tree.join("sub dir/ä & b#?%41.txt");
-    let time = std::fs::metadata(&odd).and_then(|meta| meta.modified()).expect("the time is readable");
+    let time = std::fs::metadata(&odd)
+        .and_then(|meta| meta.modified())
+        .expect("the time is readable");
     std::fs::write(&odd, "HELLO").expect("the file is written");
     std::fs::File::options()
         .write(true)
         .open(&odd)
         .and_then(|file| file.set_modified(time))
         .expect("times were set");
-    let changed =
-        rclone(&env, &server, "owncloud", &["copy", "-v", "--checksum", path_str(&tree), ":webdav:sums"]);
+    let changed = rclone(
+        &env,
+        &server,
+        "owncloud",
+        &["copy", "-v", "--checksum", path_str(&tree), ":webdav:sums"],
+    );
     assert_eq!(changed.stderr.matches("Copied").count(), 1, "{changed}");
-    let checked = rclone(&env, &server, "owncloud", &["check", path_str(&tree), ":webdav:sums"]);
+    let checked = rclone(
+        &env,
+        &server,
+        "owncloud",
+        &["check", path_str(&tree), ":webdav:sums"],
+    );
     assert!(checked.stderr.contains("0 differences"), "{checked}");
-    assert!(!checked.stderr.contains("could not be checked"), "{checked}");
+    assert!(
+        !checked.stderr.contains("could not be checked"),
+        "{checked}"
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -119,7 +204,12 @@ fn copies_made_by_any_client_share_their_chunks() {
     client.ok("PUT", "/dav/home/film", &[], &content);
     client.ok("MKCOL", "/dav/home/many", &[], b"");
     for number in 0..300 {
-        client.ok("PUT", &format!("/dav/home/many/{number}"), &[], format!("file {number}").as_bytes());
+        client.ok(
+            "PUT",
+            &format!("/dav/home/many/{number}"),
+            &[],
+            format!("file {number}").as_bytes(),
+        );
     }
     let disk_usage = || {
         let stats = env.json(&["admin", "stats"], TIMEOUT_SECS);
@@ -136,19 +226,41 @@ fn copies_made_by_any_client_share_their_chunks() {
         }
     };
     let copy = |from: &str, to: &str| {
-        process::ok("cp", &["-r", path_str(&mount.join(from)), path_str(&mount.join(to))], TIMEOUT_SECS);
+        process::ok(
+            "cp",
+            &["-r", path_str(&mount.join(from)), path_str(&mount.join(to))],
+            TIMEOUT_SECS,
+        );
     };
     copy("film", "by cp");
     assert_deduplicated("cp");
-    rclone(&env, &server, "owncloud", &["copyto", ":webdav:film", ":webdav:by rclone"]);
+    rclone(
+        &env,
+        &server,
+        "owncloud",
+        &["copyto", ":webdav:film", ":webdav:by rclone"],
+    );
     assert_deduplicated("rclone");
-    client.ok("MOVE", "/dav/home/film", &[("Destination", "/dav/home/many/film")], b"");
-    client.ok("COPY", "/dav/home/many", &[("Destination", "/dav/home/folder")], b"");
+    client.ok(
+        "MOVE",
+        "/dav/home/film",
+        &[("Destination", "/dav/home/many/film")],
+        b"",
+    );
+    client.ok(
+        "COPY",
+        "/dav/home/many",
+        &[("Destination", "/dav/home/folder")],
+        b"",
+    );
     assert_deduplicated("COPY of a folder");
     copy("many", "folder by cp");
     assert_deduplicated("cp -r");
     for path in ["by cp", "by rclone", "folder/film", "folder by cp/film"] {
-        assert!(std::fs::read(mount.join(path)).expect("the file is read") == content, "{path}");
+        assert!(
+            std::fs::read(mount.join(path)).expect("the file is read") == content,
+            "{path}"
+        );
     }
     assert_same(&mount.join("many"), &mount.join("folder"));
     assert_same(&mount.join("many"), &mount.join("folder by cp"));
@@ -158,32 +270,53 @@ fn copies_made_by_any_client_share_their_chunks() {
 
 #[test]
 fn curl_reads_ranges_and_resumes() {
-    let Some((env, server)) = start_or_skip(false, &["curl"]) else { return };
+    let Some((env, server)) = start_or_skip(false, &["curl"]) else {
+        return;
+    };
     let tree = tree(&env);
     let content = std::fs::read(tree.join("big")).expect("the file is read");
     let user = format!("admin:{PASSWORD}");
     let url = format!("{}/big", url(&server));
-    let curl =
-        |arguments: &[&str]| process::ok("curl", &[&["-sSf", "-u", &user], arguments].concat(), TIMEOUT_SECS);
+    let curl = |arguments: &[&str]| {
+        process::ok(
+            "curl",
+            &[&["-sSf", "-u", &user], arguments].concat(),
+            TIMEOUT_SECS,
+        )
+    };
     curl(&["-T", path_str(&tree.join("big")), &url]);
     let downloaded = env.path("got");
-    for (range, expected) in
-        [("0-99", &content[..100]), ("2999990-", &content[2_999_990..]), ("-10", &content[2_999_990..])]
-    {
+    for (range, expected) in [
+        ("0-99", &content[..100]),
+        ("2999990-", &content[2_999_990..]),
+        ("-10", &content[2_999_990..]),
+    ] {
         curl(&["-r", range, "-o", path_str(&downloaded), &url]);
-        assert!(std::fs::read(&downloaded).expect("the file is read") == expected, "{range}");
+        assert!(
+            std::fs::read(&downloaded).expect("the file is read") == expected,
+            "{range}"
+        );
     }
     std::fs::write(&downloaded, &content[..1_234_567]).expect("the file is written");
     curl(&["-C", "-", "-o", path_str(&downloaded), &url]);
-    assert!(std::fs::read(&downloaded).expect("the file is read") == content, "resumed");
+    assert!(
+        std::fs::read(&downloaded).expect("the file is read") == content,
+        "resumed"
+    );
     // An interrupted upload resumes where it stopped.
     let part = env.path("part");
     std::fs::write(&part, &content[..1_000_000]).expect("the file is written");
     curl(&["-T", path_str(&part), &url]);
     curl(&["-C", "1000000", "-T", path_str(&tree.join("big")), &url]);
     curl(&["-o", path_str(&downloaded), &url]);
-    assert!(std::fs::read(&downloaded).expect("the file is read") == content, "upload resumed");
-    let rejected = process::run(Command::new("curl").args(["-sf", "-u", "admin:wrong", &url]), TIMEOUT_SECS);
+    assert!(
+        std::fs::read(&downloaded).expect("the file is read") == content,
+        "upload resumed"
+    );
+    let rejected = process::run(
+        Command::new("curl").args(["-sf", "-u", "admin:wrong", &url]),
+        TIMEOUT_SECS,
+    );
     assert_ne!(rejected.code(), 0);
     server.stop();
     env.assert_no_panic();
@@ -191,12 +324,18 @@ fn curl_reads_ranges_and_resumes() {
 
 #[test]
 fn cadaver_works_through_a_session() {
-    let Some((env, server)) = start_or_skip(false, &["cadaver"]) else { return };
+    let Some((env, server)) = start_or_skip(false, &["cadaver"]) else {
+        return;
+    };
     let tree = tree(&env);
     let secrets = env.path("home").join(".netrc");
-    std::fs::write(&secrets, format!("machine 127.0.0.1 login admin password \"{PASSWORD}\"\n"))
-        .expect("the file is written");
-    std::fs::set_permissions(&secrets, std::fs::Permissions::from_mode(0o600)).expect("the mode is changed");
+    std::fs::write(
+        &secrets,
+        format!("machine 127.0.0.1 login admin password \"{PASSWORD}\"\n"),
+    )
+    .expect("the file is written");
+    std::fs::set_permissions(&secrets, std::fs::Permissions::from_mode(0o600))
+        .expect("the mode is changed");
     let big = tree.join("big");
     let downloaded = env.path("got");
     let session = format!(
@@ -208,8 +347,14 @@ fn cadaver_works_through_a_session() {
         path_str(&downloaded)
     );
     let mut command = Command::new("cadaver");
-    command.arg(format!("{}/", url(&server))).env("HOME", env.path("home")).current_dir(env.path("home"));
-    let output = process::start(&mut command).feed(session.as_bytes()).finish(TIMEOUT_SECS).ok();
+    command
+        .arg(format!("{}/", url(&server)))
+        .env("HOME", env.path("home"))
+        .current_dir(env.path("home"));
+    let output = process::start(&mut command)
+        .feed(session.as_bytes())
+        .finish(TIMEOUT_SECS)
+        .ok();
     assert!(!output.stdout.contains("failed"), "{}", output.stdout);
     assert!(output.stdout.contains("blue"), "{}", output.stdout);
     assert_same(&big, &downloaded);
@@ -222,7 +367,9 @@ fn davfs2_mounts_the_drive() {
     if !is_root() {
         return skip("mount.davfs needs root");
     }
-    let Some((env, server)) = start_or_skip(true, &["mount.davfs"]) else { return };
+    let Some((env, server)) = start_or_skip(true, &["mount.davfs"]) else {
+        return;
+    };
     let tree = tree(&env);
     let point = env.path("davfs");
     let cache = env.path("cache");
@@ -241,26 +388,48 @@ fn davfs2_mounts_the_drive() {
         path_str(&cache)
     );
     std::fs::write(&config, settings).expect("the file is written");
-    std::fs::write(&secrets, format!("{} admin \"{PASSWORD}\"\n", url(&server))).expect("it is written");
-    std::fs::set_permissions(&secrets, std::fs::Permissions::from_mode(0o600)).expect("the mode is changed");
+    std::fs::write(&secrets, format!("{} admin \"{PASSWORD}\"\n", url(&server)))
+        .expect("it is written");
+    std::fs::set_permissions(&secrets, std::fs::Permissions::from_mode(0o600))
+        .expect("the mode is changed");
     let watchdog = Watchdog::start(&point, TIMEOUT_SECS * 2);
     let option = format!("conf={}", path_str(&config));
-    process::ok("mount.davfs", &["-o", &option, &url(&server), path_str(&point)], TIMEOUT_SECS);
-    let remote_dir = point.join("there");
-    process::ok("cp", &["-r", path_str(&tree), path_str(&remote_dir)], TIMEOUT_SECS);
     process::ok(
-        "mv",
-        &[path_str(&remote_dir.join("sub dir")), path_str(&remote_dir.join("renamed"))],
+        "mount.davfs",
+        &["-o", &option, &url(&server), path_str(&point)],
         TIMEOUT_SECS,
     );
-    process::ok("rm", &[path_str(&remote_dir.join("renamed/deep/empty"))], TIMEOUT_SECS);
+    let remote_dir = point.join("there");
+    process::ok(
+        "cp",
+        &["-r", path_str(&tree), path_str(&remote_dir)],
+        TIMEOUT_SECS,
+    );
+    process::ok(
+        "mv",
+        &[
+            path_str(&remote_dir.join("sub dir")),
+            path_str(&remote_dir.join("renamed")),
+        ],
+        TIMEOUT_SECS,
+    );
+    process::ok(
+        "rm",
+        &[path_str(&remote_dir.join("renamed/deep/empty"))],
+        TIMEOUT_SECS,
+    );
     process::ok("df", &[path_str(&point)], TIMEOUT_SECS);
     process::ok("umount", &[path_str(&point)], TIMEOUT_SECS);
     // The server has what davfs2 wrote.
     let mut client = server.client();
     let back = client.ok("GET", "/dav/home/there/big", &[], b"");
     assert!(back.body == std::fs::read(tree.join("big")).expect("the file is read"));
-    let odd = client.ok("GET", "/dav/home/there/renamed/%C3%A4%20%26%20b%23%3F%2541.txt", &[], b"");
+    let odd = client.ok(
+        "GET",
+        "/dav/home/there/renamed/%C3%A4%20%26%20b%23%3F%2541.txt",
+        &[],
+        b"",
+    );
     assert_eq!(odd.body, b"hello");
     let deleted = client.send("GET", "/dav/home/there/renamed/deep/empty", &[], b"");
     assert_eq!(deleted.expect("the server responds").status, 404);
@@ -274,7 +443,9 @@ fn gvfs_mounts_the_drive() {
     if !Path::new("/usr/libexec/gvfsd-dav").exists() {
         return skip("gvfsd-dav is not installed");
     }
-    let Some((env, server)) = start_or_skip(false, &["gio", "dbus-run-session"]) else { return };
+    let Some((env, server)) = start_or_skip(false, &["gio", "dbus-run-session"]) else {
+        return;
+    };
     let tree = tree(&env);
     let location = format!("dav://admin@{}/dav/home", server.address());
     let script = format!(
@@ -286,26 +457,47 @@ fn gvfs_mounts_the_drive() {
         tree = path_str(&tree)
     );
     let mut command = Command::new("dbus-run-session");
-    command.args(["--", "bash", "-c", &script]).env("HOME", env.path("home")).env("GVFS_DISABLE_FUSE", "1");
-    command.env("XDG_RUNTIME_DIR", env.path("home")).env_remove("XDG_CACHE_HOME").env_remove("DISPLAY");
+    command
+        .args(["--", "bash", "-c", &script])
+        .env("HOME", env.path("home"))
+        .env("GVFS_DISABLE_FUSE", "1");
+    command
+        .env("XDG_RUNTIME_DIR", env.path("home"))
+        .env_remove("XDG_CACHE_HOME")
+        .env_remove("DISPLAY");
     let output = process::run(&mut command, TIMEOUT_SECS).ok();
-    assert!(output.stdout.contains("two") && output.stdout.contains("filesystem::free"), "{output}");
+    assert!(
+        output.stdout.contains("two") && output.stdout.contains("filesystem::free"),
+        "{output}"
+    );
     server.stop();
     env.assert_no_panic();
 }
 
 #[test]
 fn lftp_uploads_renames_and_deletes() {
-    let Some((env, server)) = start_or_skip(false, &["lftp"]) else { return };
+    let Some((env, server)) = start_or_skip(false, &["lftp"]) else {
+        return;
+    };
     let script = format!(
         "set cmd:fail-exit yes; open -u 'admin,{PASSWORD}' {}/; \
          mkdir d; put {1} -o d/a; put {1} -o d/b; set http:use-propfind yes; mv d/a d/c; rm d/c; rm -r d",
         url(&server),
         tree(&env).join("big").display(),
     );
-    process::run(Command::new("lftp").args(["-c", &script]).env("HOME", env.path("home")), TIMEOUT_SECS).ok();
+    process::run(
+        Command::new("lftp")
+            .args(["-c", &script])
+            .env("HOME", env.path("home")),
+        TIMEOUT_SECS,
+    )
+    .ok();
     assert_eq!(
-        server.client().send("GET", "/dav/home/d/", &[], b"").expect("the server responds").status,
+        server
+            .client()
+            .send("GET", "/dav/home/d/", &[], b"")
+            .expect("the server responds")
+            .status,
         404
     );
     server.stop();
@@ -313,17 +505,48 @@ fn lftp_uploads_renames_and_deletes() {
 
 #[test]
 fn spellings_of_common_http_libraries_are_accepted() {
-    let Some((_env, server)) = start_or_skip(false, &[]) else { return };
+    let Some((_env, server)) = start_or_skip(false, &[]) else {
+        return;
+    };
     let mut admin = server.client();
     admin.ok("MKCOL", "//dav/home/new", &[], b"");
     let destination = format!("http://{}//dav/home/My%20C++", server.address());
-    admin.ok("MOVE", "//dav/home/new", &[("Destination", &destination)], b"");
-    admin.ok("GET", "/api/projects/home/entries?path=My+C%2B%2B", &[], b"");
-    admin.ok("GET", "/api/audit?since=2026-01-01T00:00:00+01:00", &[], b"");
-    admin.ok("POST", "/api/users", &[JSON], br#"{"name": "jo", "password": "aus-Ko\u0308ln-1"}"#);
-    for pair in ["jo:aus-K\u{f6}ln-1".as_bytes(), "jo:aus-Ko\u{308}ln-1".as_bytes(), b"jo:aus-K\xf6ln-1"] {
+    admin.ok(
+        "MOVE",
+        "//dav/home/new",
+        &[("Destination", &destination)],
+        b"",
+    );
+    admin.ok(
+        "GET",
+        "/api/projects/home/entries?path=My+C%2B%2B",
+        &[],
+        b"",
+    );
+    admin.ok(
+        "GET",
+        "/api/audit?since=2026-01-01T00:00:00+01:00",
+        &[],
+        b"",
+    );
+    admin.ok(
+        "POST",
+        "/api/users",
+        &[JSON],
+        br#"{"name": "jo", "password": "aus-Ko\u0308ln-1"}"#,
+    );
+    for pair in [
+        "jo:aus-K\u{f6}ln-1".as_bytes(),
+        "jo:aus-Ko\u{308}ln-1".as_bytes(),
+        b"jo:aus-K\xf6ln-1",
+    ] {
         let header = format!("Basic {}", base64(pair));
-        Client::anonymous(server.address()).ok("GET", "/api/projects", &[("Authorization", &header)], b"");
+        Client::anonymous(server.address()).ok(
+            "GET",
+            "/api/projects",
+            &[("Authorization", &header)],
+            b"",
+        );
     }
     server.stop();
 }
@@ -331,14 +554,30 @@ fn spellings_of_common_http_libraries_are_accepted() {
 #[test]
 #[ignore = "Java is large; tests/run soak runs it"]
 fn java_reads_an_archive_as_a_stream() {
-    let Some((env, server)) = start_or_skip(false, &["jar", "rclone"]) else { return };
+    let Some((env, server)) = start_or_skip(false, &["jar", "rclone"]) else {
+        return;
+    };
     let tree = tree(&env);
     std::fs::write(tree.join("one block"), vec![7; 65_535]).expect("the file is written");
-    rclone(&env, &server, "other", &["copy", path_str(&tree), ":webdav:tree"]);
-    let archive = server.client().ok("GET", "/api/projects/home/files/tree?zip", &[], b"").body;
+    rclone(
+        &env,
+        &server,
+        "other",
+        &["copy", path_str(&tree), ":webdav:tree"],
+    );
+    let archive = server
+        .client()
+        .ok("GET", "/api/projects/home/files/tree?zip", &[], b"")
+        .body;
     std::fs::write(env.path("tree.zip"), archive).expect("the archive is written");
     let script = "mkdir back && cd back && LC_ALL=C.UTF-8 jar x <../tree.zip";
-    process::run(Command::new("sh").args(["-c", script]).current_dir(env.path("")), TIMEOUT_SECS).ok();
+    process::run(
+        Command::new("sh")
+            .args(["-c", script])
+            .current_dir(env.path("")),
+        TIMEOUT_SECS,
+    )
+    .ok();
     assert_same(&tree, &env.path("back"));
     server.stop();
 }
@@ -350,7 +589,9 @@ fn players_and_pipes_can_pause_beyond_the_client_timeout() {
     }
     let env = TestEnv::new().with_args(&["--client-timeout", "2"]);
     let server = env.start();
-    server.client().ok("PUT", "/dav/home/sound", &[], &vec![7; 24_000_000]);
+    server
+        .client()
+        .ok("PUT", "/dav/home/sound", &[], &vec![7; 24_000_000]);
     let (_, link) = super::shares::share(&env, &["home/sound"]);
     let script = r#"
         pause() { { dd bs=1 count=1 status=none; sleep 5; cat; } | wc -c; }
@@ -363,8 +604,18 @@ fn players_and_pipes_can_pause_beyond_the_client_timeout() {
     "#;
     let header = format!("Authorization: {}", server.client().authorization());
     let link = format!("http://{}{link}", server.address());
-    let played = process::ok("sh", &["-c", script, "sh", &header, &url(&server), &link], TIMEOUT_SECS);
+    let played = process::ok(
+        "sh",
+        &["-c", script, "sh", &header, &url(&server), &link],
+        TIMEOUT_SECS,
+    );
     assert_eq!(played.stdout, "24000000\n".repeat(3), "{played}");
-    assert_eq!(server.client().ok("GET", "/dav/home/piped", &[], b"").text(), "one\ntwo\n");
+    assert_eq!(
+        server
+            .client()
+            .ok("GET", "/dav/home/piped", &[], b"")
+            .text(),
+        "one\ntwo\n"
+    );
     server.stop();
 }

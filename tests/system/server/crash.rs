@@ -32,7 +32,10 @@ fn kill_loses_no_acknowledged_write_and_leaves_no_partial_file() {
     let env = TestEnv::new().with_mount(300 + rounds * 10);
     let mut workers: Vec<Box<dyn Worker>> = Vec::new();
     for number in 0..2 {
-        workers.push(Box::new(DavWorker::new(&format!("dav{number}"), random.next())));
+        workers.push(Box::new(DavWorker::new(
+            &format!("dav{number}"),
+            random.next(),
+        )));
         workers.push(Box::new(MountWorker::new(
             &format!("mount{number}"),
             random.next(),
@@ -58,7 +61,9 @@ fn kill_loses_no_acknowledged_write_and_leaves_no_partial_file() {
     println!("{operations} operations in {rounds} rounds; slowest start {slowest_restart:?}");
     let server = env.start();
     for worker in &mut workers {
-        worker.verify(&server, &env, rounds).unwrap_or_else(|error| panic!("at the end: {error}"));
+        worker
+            .verify(&server, &env, rounds)
+            .unwrap_or_else(|error| panic!("at the end: {error}"));
     }
     env.run(&["admin", "scrub"], 120).ok();
     server.stop();
@@ -93,8 +98,15 @@ fn run_load_and_kill(
         // Workers exit when the server is gone. A worker that exits earlier has found a bug, and panics.
         let early_exit = any_exited.recv_timeout(lifetime);
         server.kill();
-        assert!(early_exit.is_err(), "a worker stopped while the server was running:\n{}", env.log());
-        running.into_iter().map(|worker| worker.join().expect("the worker did not panic")).sum()
+        assert!(
+            early_exit.is_err(),
+            "a worker stopped while the server was running:\n{}",
+            env.log()
+        );
+        running
+            .into_iter()
+            .map(|worker| worker.join().expect("the worker did not panic"))
+            .sum()
     });
     if let Some(gc) = gc {
         gc.finish(30);
@@ -107,11 +119,19 @@ fn second_server_on_a_data_directory_is_rejected() {
     let env = TestEnv::new();
     let server = env.start();
     let mut second = Command::new(support::server::binary());
-    second.args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data"]).arg(env.data_dir());
+    second
+        .args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data"])
+        .arg(env.data_dir());
     let rejected = process::run(second.env("HOME", env.path("home")), 60);
     assert_eq!(rejected.code(), 1, "{rejected}");
     let line = rejected.stderr.lines().next().unwrap_or_default();
-    assert!(line.contains(&format!("is already running (process {}): http://", server.id())), "{rejected}");
+    assert!(
+        line.contains(&format!(
+            "is already running (process {}): http://",
+            server.id()
+        )),
+        "{rejected}"
+    );
     assert!(server.client().ok("GET", "/healthz", &[], b"").is_success());
     server.stop();
 }

@@ -26,18 +26,26 @@ fn repo_path(path: &str) -> PathBuf {
 
 /// Returns a PATH in which the binary under test is the first `larder`.
 fn path_with_larder() -> String {
-    let folder = Path::new(binary()).parent().expect("the path has a parent").display().to_string();
+    let folder = Path::new(binary())
+        .parent()
+        .expect("the path has a parent")
+        .display()
+        .to_string();
     format!("{folder}:{}", support::setting("PATH").unwrap_or_default())
 }
 
 fn is_mounted(dir: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mounts").expect("the mount table is read");
-    table.lines().any(|line| line.split(' ').nth(1) == dir.to_str())
+    table
+        .lines()
+        .any(|line| line.split(' ').nth(1) == dir.to_str())
 }
 
 #[test]
 fn a_new_mount_covers_or_removes_a_dead_one() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("file", b"content");
     let dir = world.device.mount_point();
     let mount_and_kill = || {
@@ -62,23 +70,35 @@ fn a_new_mount_covers_or_removes_a_dead_one() {
     fs::create_dir(&elsewhere).expect("the folder is created");
     let _watchdog = Watchdog::start(&elsewhere, TIMEOUT_SECS);
     let url = format!("http://{}/home", world.proxy.address());
-    let mount = ["mount", &url, elsewhere.to_str().expect("the path is UTF-8")];
+    let mount = [
+        "mount",
+        &url,
+        elsewhere.to_str().expect("the path is UTF-8"),
+    ];
     let device = LineProcess::start(&mut world.device.command(&mount));
-    assert!(eventually(|| fs::read(elsewhere.join("file")).is_ok_and(|bytes| bytes == b"content")));
+    assert!(eventually(
+        || fs::read(elsewhere.join("file")).is_ok_and(|bytes| bytes == b"content")
+    ));
     let rejected = errno(fs::write(dir.join("new"), "x"));
     assert_eq!(
         rejected,
         Some(Errno::NOTCONN.raw_os_error()),
         "a write reached the folder below a dead mount"
     );
-    world.device.run(&["umount", dir.to_str().expect("the path is UTF-8")], 30).ok();
+    world
+        .device
+        .run(&["umount", dir.to_str().expect("the path is UTF-8")], 30)
+        .ok();
     assert!(!is_mounted(&dir), "the dead mount is still there");
     assert!(names(&dir).is_empty());
     signal(device.id(), libc::SIGTERM);
     assert!(device.exit_status().success());
     mount_and_kill();
     // `larder umount` removes a dead mount without requiring a new one.
-    world.device.run(&["umount", dir.to_str().expect("the path is UTF-8")], 30).ok();
+    world
+        .device
+        .run(&["umount", dir.to_str().expect("the path is UTF-8")], 30)
+        .ok();
     assert!(!is_mounted(&dir));
     let device = world.mount();
     world.shut_down(device);
@@ -86,35 +106,61 @@ fn a_new_mount_covers_or_removes_a_dead_one() {
 
 #[test]
 fn systemd_unit_mounts_a_project() {
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("file", b"content");
     let home = world.device.path("home");
     let folder = home.join("Shared");
     let settings = home.join(".config/larder/mounts/Shared.env");
-    fs::create_dir_all(settings.parent().expect("the path has a parent")).expect("the folders are created");
-    fs::write(&settings, format!("LARDER_PROJECT=http://{}/home\n", world.proxy.address()))
-        .expect("the file is written");
-    let notifications = UnixDatagram::bind(world.device.path("notify")).expect("the socket is created");
-    notifications.set_read_timeout(Some(Duration::from_secs(TIMEOUT_SECS))).expect("timeout was set");
+    fs::create_dir_all(settings.parent().expect("the path has a parent"))
+        .expect("the folders are created");
+    fs::write(
+        &settings,
+        format!("LARDER_PROJECT=http://{}/home\n", world.proxy.address()),
+    )
+    .expect("the file is written");
+    let notifications =
+        UnixDatagram::bind(world.device.path("notify")).expect("the socket is created");
+    notifications
+        .set_read_timeout(Some(Duration::from_secs(TIMEOUT_SECS)))
+        .expect("timeout was set");
     let unit = fs::read_to_string(repo_path("systemd/larder@.service")).expect("the unit is read");
     let line = |key: &str| {
-        let line = unit.lines().find_map(|line| line.strip_prefix(&format!("{key}=")));
+        let line = unit
+            .lines()
+            .find_map(|line| line.strip_prefix(&format!("{key}=")));
         let line = line.expect("the unit has this key").trim_start_matches('-');
-        let text = line.replace("%h", home.to_str().expect("the path is UTF-8")).replace("%I", "Shared");
+        let text = line
+            .replace("%h", home.to_str().expect("the path is UTF-8"))
+            .replace("%I", "Shared");
         text.replace("%i", "Shared")
     };
     // Like systemd: load the variables from the file, split the line into words, and replace the variables.
     let variables = fs::read_to_string(line("EnvironmentFile")).expect("the file is read");
-    let (name, project) = variables.trim().split_once('=').expect("the line sets a variable");
+    let (name, project) = variables
+        .trim()
+        .split_once('=')
+        .expect("the line sets a variable");
     let words = |text: String| -> Vec<String> {
         let replaced = text.replace(&format!("${{{name}}}"), project);
         replaced.split(' ').map(str::to_owned).collect()
     };
     let command = |words: Vec<String>| {
         let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).env("HOME", &home).env("NOTIFY_SOCKET", world.device.path("notify"));
+        command
+            .args(&words[1..])
+            .env("HOME", &home)
+            .env("NOTIFY_SOCKET", world.device.path("notify"));
         command.env("PATH", path_with_larder());
-        ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "LARDER_DATA", "WATCHDOG_PID"].iter().for_each(|name| {
+        [
+            "XDG_DATA_HOME",
+            "XDG_CONFIG_HOME",
+            "LARDER_DATA",
+            "WATCHDOG_PID",
+        ]
+        .iter()
+        .for_each(|name| {
             command.env_remove(name);
         });
         command
@@ -123,9 +169,18 @@ fn systemd_unit_mounts_a_project() {
     let _watchdog = Watchdog::start(&folder, TIMEOUT_SECS);
     let service = LineProcess::start(&mut command(words(line("ExecStart"))));
     let mut message = [0; 4096];
-    let len = notifications.recv(&mut message).expect("the service sent its status in time");
-    assert!(message[..len].starts_with(b"READY=1"), "{}", String::from_utf8_lossy(&message[..len]));
-    assert_eq!(fs::read(folder.join("file")).expect("the file is read"), b"content");
+    let len = notifications
+        .recv(&mut message)
+        .expect("the service sent its status in time");
+    assert!(
+        message[..len].starts_with(b"READY=1"),
+        "{}",
+        String::from_utf8_lossy(&message[..len])
+    );
+    assert_eq!(
+        fs::read(folder.join("file")).expect("the file is read"),
+        b"content"
+    );
     signal(service.id(), libc::SIGTERM);
     assert!(service.exit_status().success());
     assert!(!is_mounted(&folder));
@@ -194,13 +249,21 @@ fn gnome_files_shows_emblems() {
     if let Some(reason) = missing_requirement(false, &["python3"]) {
         return skip(&reason);
     }
-    let Some(world) = RemoteWorld::new() else { return };
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
     world.put("big", &world.random_bytes(16 * MIB));
     world.put("pinned", b"stays");
     world.put("read", b"content");
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["big", "pinned", "read"]);
-    world.device.run(&["pin", &world.file("pinned").display().to_string()], 30).ok();
+    assert_eq!(
+        names(&world.device.mount_point()),
+        ["big", "pinned", "read"]
+    );
+    world
+        .device
+        .run(&["pin", &world.file("pinned").display().to_string()], 30)
+        .ok();
     world.read("pinned").expect("the file is read");
     world.read("read").expect("the file is read");
     world.proxy.redirect(None);
@@ -212,8 +275,11 @@ fn gnome_files_shows_emblems() {
     fs::create_dir_all(&repository).expect("the folders are created");
     fs::write(python_dir.join("gi/__init__.py"), "").expect("the file is written");
     fs::write(repository.join("__init__.py"), GNOME_STUBS).expect("the file is written");
-    fs::copy(repo_path("packaging/desktop/larder_nautilus.py"), python_dir.join("larder_nautilus.py"))
-        .expect("the file is copied");
+    fs::copy(
+        repo_path("packaging/desktop/larder_nautilus.py"),
+        python_dir.join("larder_nautilus.py"),
+    )
+    .expect("the file is copied");
     fs::write(python_dir.join("shown.py"), NAUTILUS_DRIVER).expect("the file is written");
     let outside = world.device.path("outside");
     fs::write(&outside, b"not ours").expect("the file is written");
@@ -223,8 +289,12 @@ fn gnome_files_shows_emblems() {
         .arg(python_dir.join("shown.py"))
         .env("PYTHONPATH", &python_dir)
         .env("HOME", world.device.path("home"));
-    command.env("PATH", path_with_larder()).env_remove("LARDER_DATA");
-    command.args(["big", "read", "pinned", "new", "folder"].map(|name| world.file(name))).arg(&outside);
+    command
+        .env("PATH", path_with_larder())
+        .env_remove("LARDER_DATA");
+    command
+        .args(["big", "read", "pinned", "new", "folder"].map(|name| world.file(name)))
+        .arg(&outside);
     let python = LineProcess::start(&mut command);
     let actual: serde_json::Value =
         serde_json::from_str(&python.line(TIMEOUT_SECS)).expect("the text is valid JSON");

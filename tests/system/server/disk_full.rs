@@ -45,7 +45,9 @@ fn assert_stored(server: &Server, mount: &Path, stored: &StoredFiles) {
             "{name} in the mount"
         );
     }
-    let listed = std::fs::read_dir(mount).expect("the mount is listed").count();
+    let listed = std::fs::read_dir(mount)
+        .expect("the mount is listed")
+        .count();
     assert_eq!(listed, stored.len(), "a rejected file is visible");
 }
 
@@ -68,7 +70,9 @@ fn full_disk_loses_nothing_and_recovers() {
     if !support::is_root() {
         return support::skip("only root can mount a small disk");
     }
-    let env = TestEnv::new().with_config("history-days = 0\n").with_mount(400);
+    let env = TestEnv::new()
+        .with_config("history-days = 0\n")
+        .with_mount(400);
     let disk = SmallDisk::mount(env.data_dir());
     let mut random = Random::seeded();
     let mut stored = StoredFiles::new();
@@ -81,7 +85,15 @@ fn full_disk_loses_nothing_and_recovers() {
     let _ = std::fs::remove_file(mount.join("refused"));
     assert_stored(&server, &mount, &stored);
     ok("df", &[text(&mount)], 20);
-    ok("ls", &["-l", text(&mount), text(env.data_dir().parent().expect("the path has a parent"))], 20);
+    ok(
+        "ls",
+        &[
+            "-l",
+            text(&mount),
+            text(env.data_dir().parent().expect("the path has a parent")),
+        ],
+        20,
+    );
 
     // Kill the server on the full disk, and start it again.
     server.kill();
@@ -91,7 +103,9 @@ fn full_disk_loses_nothing_and_recovers() {
     // Deleting works on a full disk, and garbage collection then frees the space.
     let deleted: Vec<String> = stored.keys().take(stored.len() / 2).cloned().collect();
     for name in &deleted {
-        server.client().ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
+        server
+            .client()
+            .ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
         stored.remove(name);
     }
     env.run(&["admin", "gc"], 120).ok();
@@ -122,7 +136,11 @@ fn full_disk_loses_nothing_and_recovers() {
 /// Returns the free space of a mount according to df(1), in bytes.
 fn available_bytes(mount: &Path) -> u64 {
     let output = ok("df", &["--output=avail", "-B1", text(mount)], 20).stdout;
-    output.lines().nth(1).and_then(|line| line.trim().parse().ok()).expect("the text is a number")
+    output
+        .lines()
+        .nth(1)
+        .and_then(|line| line.trim().parse().ok())
+        .expect("the text is a number")
 }
 
 #[test]
@@ -144,14 +162,27 @@ fn failed_writes_free_their_space_and_df_is_accurate() {
     // Both a write to the mount and an upload fail. Garbage collection must then start automatically.
     let mut copy = std::fs::File::create(mount.join("copy")).expect("the file is created");
     let copied = std::io::Write::write_all(&mut copy, &too_large).and_then(|()| copy.sync_all());
-    assert!(is_full(copied), "the mount accepted more than fits on the disk");
+    assert!(
+        is_full(copied),
+        "the mount accepted more than fits on the disk"
+    );
     // While the file is open, garbage collection does not free its space.
-    assert!(available_bytes(&mount) < FILE_BYTES as u64, "df reports {} bytes free", available_bytes(&mount));
+    assert!(
+        available_bytes(&mount) < FILE_BYTES as u64,
+        "df reports {} bytes free",
+        available_bytes(&mount)
+    );
     drop(copy);
     std::fs::remove_file(mount.join("copy")).expect("the file is removed");
     let is_reclaimed = || available_bytes(&mount) > initial / 4 * 3;
-    assert!(support::eventually(is_reclaimed), "{} of {initial}", available_bytes(&mount));
-    let rejected = server.client().send("PUT", "/dav/home/upload", &[], &too_large);
+    assert!(
+        support::eventually(is_reclaimed),
+        "{} of {initial}",
+        available_bytes(&mount)
+    );
+    let rejected = server
+        .client()
+        .send("PUT", "/dav/home/upload", &[], &too_large);
     assert!(rejected.is_err() || rejected.is_ok_and(|response| response.status == 507));
     // The next write can use the space taken by the failed one.
     let next = random.bytes((initial / 2) as usize);
@@ -174,7 +205,14 @@ fn set_large_property(client: &mut Client, name: &str) -> support::http::TestRes
         "<D:propertyupdate xmlns:D='DAV:'><D:set><D:prop><note xmlns='u:'>{text}</note></D:prop></D:set>\
          </D:propertyupdate>"
     );
-    client.send("PROPPATCH", &format!("/dav/home/{name}"), &[], body.as_bytes()).expect("the server responds")
+    client
+        .send(
+            "PROPPATCH",
+            &format!("/dav/home/{name}"),
+            &[],
+            body.as_bytes(),
+        )
+        .expect("the server responds")
 }
 
 #[test]
@@ -198,14 +236,21 @@ fn completely_full_disk_still_starts_serves_and_deletes() {
         stored.insert(name, content);
     }
     // Simulate another application using up the remaining space.
-    let mut ballast = std::fs::File::create(env.data_dir().join("ballast")).expect("file was created");
+    let mut ballast =
+        std::fs::File::create(env.data_dir().join("ballast")).expect("file was created");
     while std::io::Write::write(&mut ballast, &[1; 4096]).is_ok_and(|written| written > 0) {}
-    let rejected =
-        (0..20_000).map(|_| set_large_property(&mut client, "file0")).find(|response| response.status == 507);
+    let rejected = (0..20_000)
+        .map(|_| set_large_property(&mut client, "file0"))
+        .find(|response| response.status == 507);
     let rejected = rejected.expect("the disk got full").text();
-    assert!(!rejected.contains(text(&env.data_dir())), "the response leaks a server path: {rejected}");
+    assert!(
+        !rejected.contains(text(&env.data_dir())),
+        "the response leaks a server path: {rejected}"
+    );
     let delete = |server: &Server, stored: &mut StoredFiles, name: &str| {
-        server.client().ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
+        server
+            .client()
+            .ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
         stored.remove(name);
     };
     delete(&server, &mut stored, "file1");
@@ -215,16 +260,28 @@ fn completely_full_disk_still_starts_serves_and_deletes() {
     assert!(server.stop().success());
     let server = env.start();
     for (name, content) in &stored {
-        let found = server.client().ok("GET", &format!("/dav/home/{name}"), &[], b"").body;
+        let found = server
+            .client()
+            .ok("GET", &format!("/dav/home/{name}"), &[], b"")
+            .body;
         assert!(found == *content, "{name}");
     }
-    let listed =
-        server.client().send("PROPFIND", "/dav/home/", &[("Depth", "1")], b"").expect("the server responds");
-    assert_eq!(listed.text().matches("<D:href>").count(), stored.len() + 1, "{}", listed.text());
+    let listed = server
+        .client()
+        .send("PROPFIND", "/dav/home/", &[("Depth", "1")], b"")
+        .expect("the server responds");
+    assert_eq!(
+        listed.text().matches("<D:href>").count(),
+        stored.len() + 1,
+        "{}",
+        listed.text()
+    );
     drop(ballast);
     std::fs::remove_file(env.data_dir().join("ballast")).expect("the file is removed");
     env.run(&["admin", "gc"], 120).ok();
-    server.client().ok("PUT", "/dav/home/again", &[], &random.bytes(1 << 20));
+    server
+        .client()
+        .ok("PUT", "/dav/home/again", &[], &random.bytes(1 << 20));
     server.stop();
     env.assert_no_panic();
 }
@@ -247,12 +304,23 @@ fn closed_file_is_stored_once_the_quota_is_raised() {
     std::fs::write(env.mount_point().join("letter"), body).expect("the mount accepts the write");
     let not_stored = || env.json(&["status"], 60)["not_stored"].to_string();
     let listed = not_stored();
-    assert!(listed.contains("/letter") && listed.contains("quota"), "{listed}");
+    assert!(
+        listed.contains("/letter") && listed.contains("quota"),
+        "{listed}"
+    );
     set_quota(body.len());
     // The server must retry storing the file on its own, because no other file is closed in the meantime to
     // trigger a retry.
-    assert!(support::eventually(|| not_stored() == "null"), "{}\n{}", not_stored(), env.log());
-    assert_eq!(server.client().ok("GET", "/dav/home/letter", &[], b"").body, body);
+    assert!(
+        support::eventually(|| not_stored() == "null"),
+        "{}\n{}",
+        not_stored(),
+        env.log()
+    );
+    assert_eq!(
+        server.client().ok("GET", "/dav/home/letter", &[], b"").body,
+        body
+    );
     server.stop();
     env.assert_no_panic();
 }

@@ -42,7 +42,12 @@ impl World {
         server.client().ok("PUT", "/dav/home/big", &[], &content);
         let proxy = Proxy::start(server.address());
         env.log_in(proxy.address());
-        World { env, server, proxy, content }
+        World {
+            env,
+            server,
+            proxy,
+            content,
+        }
     }
 
     fn target(&self) -> PathBuf {
@@ -53,32 +58,47 @@ impl World {
     fn download(&self) -> Command {
         let url = format!("http://{}", self.proxy.address());
         let target = self.target().display().to_string();
-        self.env.command(&["copy", "home/big", &target, "--server", &url, "--json"])
+        self.env
+            .command(&["copy", "home/big", &target, "--server", &url, "--json"])
     }
 
     /// Runs the download to completion and verifies the file. Returns the number of bytes received.
     #[track_caller]
     fn complete(&self) -> u64 {
         let output = process::run(&mut self.download(), TIMEOUT_SECS).ok();
-        let downloaded: Value = serde_json::from_str(&output.stdout).expect("the text is valid JSON");
-        assert_eq!(downloaded["size_bytes"], json!(self.content.len()), "{downloaded}");
-        assert!(std::fs::read(self.target()).expect("the file is read") == self.content, "wrong content");
+        let downloaded: Value =
+            serde_json::from_str(&output.stdout).expect("the text is valid JSON");
+        assert_eq!(
+            downloaded["size_bytes"],
+            json!(self.content.len()),
+            "{downloaded}"
+        );
+        assert!(
+            std::fs::read(self.target()).expect("the file is read") == self.content,
+            "wrong content"
+        );
         assert!(!self.env.path(".copy.larder-part").exists());
-        downloaded["received_bytes"].as_u64().expect("the value is a number")
+        downloaded["received_bytes"]
+            .as_u64()
+            .expect("the value is a number")
     }
 
     /// Returns these fields of the transfers, newest first.
     fn transfers(&self, fields: [&str; 2]) -> Vec<[Value; 2]> {
         let listed = self.env.json(&["admin", "transfers"], TIMEOUT_SECS);
         let listed = listed.as_array().expect("there is a list").iter();
-        listed.map(|transfer| fields.map(|field| transfer[field].clone())).collect()
+        listed
+            .map(|transfer| fields.map(|field| transfer[field].clone()))
+            .collect()
     }
 
     /// Sets this device's download rate limit.
     fn limit(&self, rate: &str) {
         let devices = self.env.json(&["access", "list"], TIMEOUT_SECS);
         let device = devices[0]["id"].as_str().expect("there is an id");
-        self.env.run(&["limit", "--device", device, "--down", rate], TIMEOUT_SECS).ok();
+        self.env
+            .run(&["limit", "--device", device, "--down", rate], TIMEOUT_SECS)
+            .ok();
     }
 
     /// Starts a rate-limited download. Once data is flowing, returns the process and its transfer id.
@@ -110,9 +130,13 @@ fn kill(running: RunningProcess) {
 fn copy_resumes_after_a_kill() {
     let world = World::new(FILE_BYTES);
     let half = FILE_BYTES as u64 / 2;
-    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + half));
+    world
+        .proxy
+        .pause_at(Some(world.proxy.bytes_to_devices() + half));
     let running = process::start(&mut world.download());
-    if !within(Duration::from_secs(TIMEOUT_SECS), || world.proxy.is_paused()) {
+    if !within(Duration::from_secs(TIMEOUT_SECS), || {
+        world.proxy.is_paused()
+    }) {
         panic!("the file does not arrive: {}", running.finish(1));
     }
     // The command may not have written most of the received data yet.
@@ -120,19 +144,28 @@ fn copy_resumes_after_a_kill() {
     let has_stored = || std::fs::metadata(&part).is_ok_and(|part| part.blocks() * 512 > half / 2);
     assert!(eventually(has_stored), "the command stores nothing");
     kill(running);
-    assert!(!world.target().exists(), "a partial file appeared under the target name");
+    assert!(
+        !world.target().exists(),
+        "a partial file appeared under the target name"
+    );
     world.proxy.pause_at(None);
 
     let mut socket = WebSocket::open(&world.server.client(), "/api/projects/home/ws");
     let received_bytes = world.complete();
     // Data that was in flight is sent again.
-    assert!((half / 2..half / 4 * 7).contains(&received_bytes), "{received_bytes} bytes of {FILE_BYTES}");
+    assert!(
+        (half / 2..half / 4 * 7).contains(&received_bytes),
+        "{received_bytes} bytes of {FILE_BYTES}"
+    );
     let mut wait_for = |kind: &str| {
         while socket.message()["events"][0]["type"] != kind {}
     };
     wait_for("download_requested");
     wait_for("file_transfer_complete");
-    assert_eq!(world.transfers(["status", "percent_complete"]), [[json!("completed"), json!(100)]]);
+    assert_eq!(
+        world.transfers(["status", "percent_complete"]),
+        [[json!("completed"), json!(100)]]
+    );
     assert_eq!(world.complete(), 0, "the file is already downloaded");
     world.shut_down();
 }
@@ -142,14 +175,22 @@ fn corrupted_download_fails_with_a_reason() {
     let world = World::new(100_000);
     world.proxy.corrupt_content(true);
     let failed = process::run(&mut world.download(), TIMEOUT_SECS);
-    assert!(failed.code() > 0 && failed.stderr.contains("arrived corrupted"), "{failed}");
+    assert!(
+        failed.code() > 0 && failed.stderr.contains("arrived corrupted"),
+        "{failed}"
+    );
     assert!(!world.target().exists());
     world.proxy.corrupt_content(false);
     world.complete();
     let transfers = world.transfers(["status", "error_message"]);
-    assert_eq!((&transfers[0][0], &transfers[1][0]), (&json!("completed"), &json!("failed")));
+    assert_eq!(
+        (&transfers[0][0], &transfers[1][0]),
+        (&json!("completed"), &json!("failed"))
+    );
     assert!(
-        transfers[1][1].as_str().is_some_and(|reason| reason.contains("arrived corrupted")),
+        transfers[1][1]
+            .as_str()
+            .is_some_and(|reason| reason.contains("arrived corrupted")),
         "{transfers:?}"
     );
     world.shut_down();
@@ -159,9 +200,15 @@ fn corrupted_download_fails_with_a_reason() {
 fn a_download_can_be_cancelled_from_elsewhere() {
     let world = World::new(FILE_BYTES);
     let (running, id) = world.start_slowly();
-    world.env.run(&["admin", "transfers", "--cancel", &id], TIMEOUT_SECS).ok();
+    world
+        .env
+        .run(&["admin", "transfers", "--cancel", &id], TIMEOUT_SECS)
+        .ok();
     let output = running.finish(TIMEOUT_SECS);
-    assert!(output.code() > 0 && output.stderr.contains("canceled"), "{output}");
+    assert!(
+        output.code() > 0 && output.stderr.contains("canceled"),
+        "{output}"
+    );
     assert!(!world.target().exists());
     world.shut_down();
 }
@@ -169,20 +216,35 @@ fn a_download_can_be_cancelled_from_elsewhere() {
 #[test]
 fn download_cancelled_at_the_last_moment_leaves_no_file() {
     let world = World::new(100_000);
-    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + 60_000));
+    world
+        .proxy
+        .pause_at(Some(world.proxy.bytes_to_devices() + 60_000));
     let running = process::start(&mut world.download());
-    if !within(Duration::from_secs(TIMEOUT_SECS), || world.proxy.is_paused()) {
+    if !within(Duration::from_secs(TIMEOUT_SECS), || {
+        world.proxy.is_paused()
+    }) {
         panic!("the file does not arrive: {}", running.finish(1));
     }
     let [id, _] = world.transfers(["id", "status"]).remove(0);
     world
         .env
-        .run(&["admin", "transfers", "--cancel", id.as_str().expect("there is an id")], TIMEOUT_SECS)
+        .run(
+            &[
+                "admin",
+                "transfers",
+                "--cancel",
+                id.as_str().expect("there is an id"),
+            ],
+            TIMEOUT_SECS,
+        )
         .ok();
     // The last bytes arrive together with the cancellation.
     world.proxy.pause_at(None);
     let output = running.finish(TIMEOUT_SECS);
-    assert!(output.code() > 0 && output.stderr.contains("canceled"), "{output}");
+    assert!(
+        output.code() > 0 && output.stderr.contains("canceled"),
+        "{output}"
+    );
     assert!(!world.target().exists());
     world.shut_down();
 }
@@ -191,18 +253,30 @@ fn download_cancelled_at_the_last_moment_leaves_no_file() {
 fn a_download_can_be_paused_from_elsewhere() {
     let world = World::new(FILE_BYTES);
     let (running, id) = world.start_slowly();
-    world.env.run(&["admin", "transfers", "--pause", &id], TIMEOUT_SECS).ok();
+    world
+        .env
+        .run(&["admin", "transfers", "--pause", &id], TIMEOUT_SECS)
+        .ok();
     let current_state = || world.transfers(["status", "bytes_transferred"]).remove(0);
     let is_stalled = || {
         let before = current_state();
         !within(STALL_THRESHOLD, || current_state() != before)
     };
-    assert!(eventually(is_stalled), "the download continues while paused");
+    assert!(
+        eventually(is_stalled),
+        "the download continues while paused"
+    );
     assert_eq!(current_state()[0], "paused");
     world.limit("off");
-    world.env.run(&["admin", "transfers", "--resume", &id], TIMEOUT_SECS).ok();
+    world
+        .env
+        .run(&["admin", "transfers", "--resume", &id], TIMEOUT_SECS)
+        .ok();
     running.finish(TIMEOUT_SECS).ok();
-    assert!(std::fs::read(world.target()).expect("the file is read") == world.content, "wrong content");
+    assert!(
+        std::fs::read(world.target()).expect("the file is read") == world.content,
+        "wrong content"
+    );
     world.shut_down();
 }
 
@@ -214,16 +288,28 @@ fn transfers_watch_shows_state_changes() {
     client.ok("PUT", "/dav/home/film", &[], b"film");
     let watching = LineProcess::start(&mut env.command(&["admin", "transfers", "--watch"]));
     assert_eq!(watching.line(TIMEOUT_SECS), "No transfers");
-    client.ok("POST", "/api/projects/home/files/download", &[JSON], br#"{"file_path":"film"}"#);
+    client.ok(
+        "POST",
+        "/api/projects/home/files/download",
+        &[JSON],
+        br#"{"file_path":"film"}"#,
+    );
     // The list is reprinted every second, so the next few lines may still show the previous state.
     let wait_for = |state: &str| {
         let mut lines = (0..TIMEOUT_SECS).map(|_| watching.line(TIMEOUT_SECS));
-        lines.find(|line| line.contains(state) && line.ends_with("home/film")).expect("the state is listed")
+        lines
+            .find(|line| line.contains(state) && line.ends_with("home/film"))
+            .expect("the state is listed")
     };
     let listed = wait_for("pending");
     let id = listed.split(' ').next().expect("the id comes first");
-    for (flag, state) in [("--pause", "paused"), ("--resume", "pending"), ("--cancel", "cancelled")] {
-        env.run(&["admin", "transfers", flag, id], TIMEOUT_SECS).ok();
+    for (flag, state) in [
+        ("--pause", "paused"),
+        ("--resume", "pending"),
+        ("--cancel", "cancelled"),
+    ] {
+        env.run(&["admin", "transfers", flag, id], TIMEOUT_SECS)
+            .ok();
         wait_for(state);
     }
     drop(watching);
@@ -257,22 +343,33 @@ fn transfer_events_report_speed_and_failure_reason() {
     // Expected time for the rest of the file. The reported percentage is rounded down.
     let remaining_secs = |percent: u64| (100 - percent) * FILE_BYTES as u64 / 100 / speed;
     assert!(
-        percent < 100 && (remaining_secs(percent + 1)..=remaining_secs(percent)).contains(&eta_secs),
+        percent < 100
+            && (remaining_secs(percent + 1)..=remaining_secs(percent)).contains(&eta_secs),
         "{progress}"
     );
 
-    let transfer =
-        format!("/api/projects/home/transfers/{}", progress["transfer_id"].as_str().expect("there is an id"));
+    let transfer = format!(
+        "/api/projects/home/transfers/{}",
+        progress["transfer_id"].as_str().expect("there is an id")
+    );
     let change = json!({ "action": "fail", "error_message": "the disk is full" }).to_string();
     client.ok("PATCH", &transfer, &[JSON], change.as_bytes());
     let failed = next("file_transfer_failed");
-    assert_eq!((&failed["status"], &failed["error_message"]), (&json!("failed"), &json!("the disk is full")));
+    assert_eq!(
+        (&failed["status"], &failed["error_message"]),
+        (&json!("failed"), &json!("the disk is full"))
+    );
     assert_eq!(
         (&failed["speed"], &failed["eta_seconds"]),
         (&json!(0), &Value::Null),
         "a failed transfer has no speed"
     );
-    assert!(failed["percent"].as_u64().is_some_and(|last| (percent..100).contains(&last)), "{failed}");
+    assert!(
+        failed["percent"]
+            .as_u64()
+            .is_some_and(|last| (percent..100).contains(&last)),
+        "{failed}"
+    );
     kill(running);
     world.shut_down();
 }
@@ -287,11 +384,22 @@ fn transfer_resumes_when_the_host_reconnects() {
     std::fs::create_dir(&folder).expect("the folder is created");
     std::fs::write(folder.join("film"), "long").expect("the file is written");
     let publisher = publish(&host, &folder);
-    let head = || server.client().send("HEAD", "/dav/home/shared/film", &[], b"");
-    assert!(eventually(|| head().is_ok_and(|response| response.is_success())));
+    let head = || {
+        server
+            .client()
+            .send("HEAD", "/dav/home/shared/film", &[], b"")
+    };
+    assert!(eventually(
+        || head().is_ok_and(|response| response.is_success())
+    ));
     let mut client = server.client();
     let mut socket = WebSocket::open(&client, "/api/projects/home/ws");
-    client.ok("POST", "/api/projects/home/files/download", &[JSON], br#"{"file_path":"shared/film"}"#);
+    client.ok(
+        "POST",
+        "/api/projects/home/files/download",
+        &[JSON],
+        br#"{"file_path":"shared/film"}"#,
+    );
     let mut wait_for = |has_source: bool| {
         let is_expected = |event: &Value| {
             event["transfer_id"].is_string() && event["source_device_id"].is_string() == has_source
@@ -319,9 +427,19 @@ fn demoted_owner_sees_only_their_own_transfers() {
     admin.ok("POST", "/api/users", &[JSON], eva.as_bytes());
     let mut eva = Client::new(server.address(), "eva", PASSWORD);
     let mut socket = WebSocket::open(&eva, "/api/projects/home/ws");
-    admin.ok("PATCH", "/api/projects/home/members/eva", &[JSON], br#"{"role":"editor"}"#);
+    admin.ok(
+        "PATCH",
+        "/api/projects/home/members/eva",
+        &[JSON],
+        br#"{"role":"editor"}"#,
+    );
     for client in [&mut admin, &mut eva] {
-        client.ok("POST", "/api/projects/home/files/download", &[JSON], br#"{"file_path":"film"}"#);
+        client.ok(
+            "POST",
+            "/api/projects/home/files/download",
+            &[JSON],
+            br#"{"file_path":"film"}"#,
+        );
     }
     let requested = loop {
         let event = socket.message()["events"][0].clone();
@@ -342,17 +460,27 @@ fn copy_works_against_a_local_server() {
     client.ok("MKCOL", "/dav/home/post", &[], b"");
     client.ok("PUT", "/dav/home/post/letter", &[], b"dear");
     let to = env.path("home").display().to_string();
-    env.run(&["copy", "home/post/letter", &to], TIMEOUT_SECS).ok();
-    assert_eq!(std::fs::read(env.path("home/letter")).expect("the file is read"), b"dear");
+    env.run(&["copy", "home/post/letter", &to], TIMEOUT_SECS)
+        .ok();
+    assert_eq!(
+        std::fs::read(env.path("home/letter")).expect("the file is read"),
+        b"dear"
+    );
     assert_eq!(
         env.json(&["access", "list"], TIMEOUT_SECS),
         json!([]),
         "the temporary app password is removed"
     );
     let rejected = env.run(&["copy", "home/post/bill", &to], TIMEOUT_SECS);
-    assert!(rejected.code() > 0 && rejected.stderr.contains("does not exist"), "{rejected}");
+    assert!(
+        rejected.code() > 0 && rejected.stderr.contains("does not exist"),
+        "{rejected}"
+    );
     let rejected = env.run(&["copy", "home/post/letter", "/dev/null"], TIMEOUT_SECS);
-    assert!(rejected.code() > 0 && rejected.stderr.contains("not a regular file"), "{rejected}");
+    assert!(
+        rejected.code() > 0 && rejected.stderr.contains("not a regular file"),
+        "{rejected}"
+    );
     let transfers = env.json(&["admin", "transfers"], TIMEOUT_SECS);
     assert_eq!(
         transfers.as_array().map(Vec::len),

@@ -26,17 +26,27 @@ fn rest_content_matches_webdav() {
     let env = TestEnv::new();
     let server = env.start();
     let mut client = server.client();
-    client.ok("PUT", "/dav/home/page%20one.html", &[], b"<script>1</script>");
+    client.ok(
+        "PUT",
+        "/dav/home/page%20one.html",
+        &[],
+        b"<script>1</script>",
+    );
     let full_response = client.ok("GET", FILE, &[], b"");
     let webdav = client.ok("GET", "/dav/home/page%20one.html", &[], b"");
     assert_eq!(full_response.text(), "<script>1</script>");
     for name in SHARED_HEADERS {
         assert!(
-            full_response.header(name).is_some() && full_response.header(name) == webdav.header(name),
+            full_response.header(name).is_some()
+                && full_response.header(name) == webdav.header(name),
             "{name}"
         );
     }
-    assert_eq!(full_response.header("content-disposition"), Some("attachment"), "a script must not run");
+    assert_eq!(
+        full_response.header("content-disposition"),
+        Some("attachment"),
+        "a script must not run"
+    );
 
     let etag = full_response.header("etag").expect("there is an ETag");
     let mut get = |path: &str, name, value| {
@@ -47,16 +57,25 @@ fn rest_content_matches_webdav() {
     assert_eq!((part.status, part.text()), (206, "script".to_owned()));
     assert_eq!(get(FILE, "If-None-Match", etag).status, 304);
     let out_of_range = get(FILE, "Range", "bytes=99-");
-    assert_eq!((out_of_range.status, out_of_range.header("content-range")), (416, Some("bytes */18")));
+    assert_eq!(
+        (out_of_range.status, out_of_range.header("content-range")),
+        (416, Some("bytes */18"))
+    );
     let missing = get("/api/projects/home/files/missing", "Accept", "*/*");
     for rejected in [out_of_range, missing] {
         assert_eq!(rejected.json()["status"], rejected.status);
     }
 
     let file = get(FILE, "Accept", "application/json").json();
-    assert_eq!((&file["name"], &file["size"]), (&json!("page one.html"), &json!(18)));
+    assert_eq!(
+        (&file["name"], &file["size"]),
+        (&json!("page one.html"), &json!(18))
+    );
     let folder = get("/api/projects/home/files/", "Accept", "*/*");
-    assert_eq!((folder.status, folder.header("location")), (303, Some("?meta")));
+    assert_eq!(
+        (folder.status, folder.header("location")),
+        (303, Some("?meta"))
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -69,10 +88,16 @@ fn server_hashes_large_files_and_persists_the_hashes() {
     let expected = json!(ChunkId::from_body(&film).to_string());
     server.client().ok("PUT", "/dav/home/film", &[], &film);
     let hash_on = |server: &Server| {
-        let file = server.client().ok("GET", "/api/projects/home/files/film?meta", &[], b"");
+        let file = server
+            .client()
+            .ok("GET", "/api/projects/home/files/film?meta", &[], b"");
         file.json()["hash"].clone()
     };
-    assert!(eventually(|| hash_on(&server) == expected), "{}", hash_on(&server));
+    assert!(
+        eventually(|| hash_on(&server) == expected),
+        "{}",
+        hash_on(&server)
+    );
     assert!(server.stop().success());
     server = env.start();
     assert_eq!(hash_on(&server), expected);
@@ -89,12 +114,20 @@ fn events_arrive_over_a_websocket_and_can_be_resumed() {
     client.ok("PUT", "/dav/home/first", &[], b"1");
     let first = socket.message();
     let event = &first["events"][0];
-    assert_eq!((&event["type"], &event["path"]), (&json!("file_added"), &json!("first")));
+    assert_eq!(
+        (&event["type"], &event["path"]),
+        (&json!("file_added"), &json!("first"))
+    );
     client.ok("PUT", "/dav/home/second", &[], b"2");
     let second = socket.message();
     assert_eq!(second["events"][0]["path"], "second");
     let cursor = first["cursor"].as_str().expect("there is a cursor");
-    let resumed = client.ok("GET", &format!("/api/projects/home/events?since={cursor}"), &[], b"");
+    let resumed = client.ok(
+        "GET",
+        &format!("/api/projects/home/events?since={cursor}"),
+        &[],
+        b"",
+    );
     assert_eq!(resumed.json()["events"], second["events"]);
     server.stop();
     env.assert_no_panic();
@@ -115,8 +148,16 @@ fn the_examples_miss_no_event_after_a_kill() {
         let cursor = env.path(&format!("cursor-{script}"));
         let start = || {
             let mut command = Command::new(interpreter);
-            command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(script));
-            command.arg(&url).arg("home").arg(&cursor).env("LARDER_TOKEN", token);
+            command.arg(
+                Path::new(env!("CARGO_MANIFEST_DIR"))
+                    .join("examples")
+                    .join(script),
+            );
+            command
+                .arg(&url)
+                .arg("home")
+                .arg(&cursor)
+                .env("LARDER_TOKEN", token);
             LineProcess::start(&mut command)
         };
         let running = start();

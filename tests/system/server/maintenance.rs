@@ -37,7 +37,11 @@ fn put_files(client: &mut Client, random: &mut Random, folder: &str) -> Files {
     client.ok("MKCOL", &url(folder), &[], b"");
     let mut files = Files::new();
     for number in 0..FILES {
-        let length = random.below(if number % 2 == 0 { 5000 } else { MAX_FILE_BYTES }) as usize;
+        let length = random.below(if number % 2 == 0 {
+            5000
+        } else {
+            MAX_FILE_BYTES
+        }) as usize;
         let path = format!("{folder}/f{number}");
         let content = random.bytes(length);
         client.ok("PUT", &url(&path), &[], &content);
@@ -49,7 +53,10 @@ fn put_files(client: &mut Client, random: &mut Random, folder: &str) -> Files {
 #[track_caller]
 fn assert_files(client: &mut Client, files: &Files) {
     for (path, content) in files {
-        assert!(client.ok("GET", &url(path), &[], b"").body == *content, "{path} has the wrong content");
+        assert!(
+            client.ok("GET", &url(path), &[], b"").body == *content,
+            "{path} has the wrong content"
+        );
     }
 }
 
@@ -59,7 +66,9 @@ fn reads_succeed_during_maintenance() {
         return support::skip(&reason);
     }
     let rounds = support::scaled(1);
-    let env = TestEnv::new().with_config("history-days = 0\n").with_mount(300 + rounds * 5 * TIMEOUT_SECS);
+    let env = TestEnv::new()
+        .with_config("history-days = 0\n")
+        .with_mount(300 + rounds * 5 * TIMEOUT_SECS);
     let server = env.start();
     let mut random = Random::seeded();
     let seed = random.next();
@@ -76,7 +85,11 @@ fn reads_succeed_during_maintenance() {
             scope.spawn(move || read_continuously(files, stop, over_webdav, webdav(address)));
             scope.spawn(move || churn(address, seed + number, stop));
         }
-        scope.spawn(|| read_continuously(files, stop, in_mount, |path| read_uncached(&mount.join(path))));
+        scope.spawn(|| {
+            read_continuously(files, stop, in_mount, |path| {
+                read_uncached(&mount.join(path))
+            })
+        });
         // If a command fails, this guard stops the other threads so that the test does not hang.
         let _stop = StopGuard(stop);
         for round in 0..rounds {
@@ -84,7 +97,12 @@ fn reads_succeed_during_maintenance() {
         }
     });
     println!("{reads:?} reads meanwhile, over WebDAV and in the mount");
-    assert!(reads.iter().all(|reads| reads.load(Ordering::SeqCst) > files.len()), "{reads:?}");
+    assert!(
+        reads
+            .iter()
+            .all(|reads| reads.load(Ordering::SeqCst) > files.len()),
+        "{reads:?}"
+    );
     assert_files(&mut server.client(), &files);
     env.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
     server.stop();
@@ -104,26 +122,45 @@ impl Drop for StopGuard<'_> {
 fn maintain(env: &TestEnv, client: &mut Client, random: &mut Random, round: u64) {
     write_garbage(client, random);
     let number = |json: &serde_json::Value, key: &str| {
-        json[key].as_u64().unwrap_or_else(|| panic!("round {round}: no {key} in {json}"))
+        json[key]
+            .as_u64()
+            .unwrap_or_else(|| panic!("round {round}: no {key} in {json}"))
     };
     let before = env.json(&["admin", "stats"], TIMEOUT_SECS);
     let collected = env.json(&["admin", "gc"], TIMEOUT_SECS);
-    for key in ["chunks", "chunk_bytes", "segments", "moved_bytes", "freed_bytes"] {
-        assert!(number(&collected, key) > 0, "round {round}: the collection freed no {key}: {collected}");
+    for key in [
+        "chunks",
+        "chunk_bytes",
+        "segments",
+        "moved_bytes",
+        "freed_bytes",
+    ] {
+        assert!(
+            number(&collected, key) > 0,
+            "round {round}: the collection freed no {key}: {collected}"
+        );
     }
     for command in ["scrub", "rebuild", "gc"] {
         env.run(&["admin", command], TIMEOUT_SECS).ok();
     }
     let after = env.json(&["admin", "stats"], TIMEOUT_SECS);
     println!("round {round}: {collected}");
-    assert!(number(&after, "checkpoints") > number(&before, "checkpoints"), "{before} {after}");
+    assert!(
+        number(&after, "checkpoints") > number(&before, "checkpoints"),
+        "{before} {after}"
+    );
 }
 
 /// Fills the rest of the current segment, and more, with deleted data, because garbage collection skips the
 /// current segment.
 fn write_garbage(client: &mut Client, random: &mut Random) {
     for _ in 0..GARBAGE_FILES {
-        client.ok("PUT", &url("litter"), &[], &random.bytes(GARBAGE_FILE_BYTES));
+        client.ok(
+            "PUT",
+            &url("litter"),
+            &[],
+            &random.bytes(GARBAGE_FILE_BYTES),
+        );
     }
     client.ok("DELETE", &url("litter"), &[], b"");
 }
@@ -131,9 +168,12 @@ fn write_garbage(client: &mut Client, random: &mut Random) {
 /// Reads a file through the mount, bypassing the kernel's page cache.
 fn read_uncached(path: &Path) -> Vec<u8> {
     let file = std::fs::File::open(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("the hint was accepted");
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
+        .expect("the hint was accepted");
     let mut bytes = Vec::new();
-    (&file).read_to_end(&mut bytes).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+    (&file)
+        .read_to_end(&mut bytes)
+        .unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     bytes
 }
 
@@ -197,11 +237,15 @@ fn index_files(env: &TestEnv) -> Vec<PathBuf> {
 }
 
 fn scribble(path: &Path, random: &mut Random) {
-    let file = std::fs::OpenOptions::new().write(true).open(path).expect("the file opens");
+    let file = std::fs::OpenOptions::new()
+        .write(true)
+        .open(path)
+        .expect("the file opens");
     let length = file.metadata().expect("the file exists").len();
     for _ in 0..20 {
         let at = random.below(length.saturating_sub(4096));
-        file.write_all_at(&random.bytes(4096), at).expect("the data is written");
+        file.write_all_at(&random.bytes(4096), at)
+            .expect("the data is written");
     }
 }
 
@@ -232,12 +276,18 @@ fn a_damaged_index_is_rebuilt() {
     let mut random = Random::seeded();
     let server = env.start();
     let files = put_files(&mut server.client(), &mut random, "kept");
-    let listing = |client: &mut Client| client.ok("PROPFIND", &url("kept"), &[("Depth", "1")], b"").text();
+    let listing = |client: &mut Client| {
+        client
+            .ok("PROPFIND", &url("kept"), &[("Depth", "1")], b"")
+            .text()
+    };
     let listed = listing(&mut server.client());
     server.stop();
     type Corruption = fn(&TestEnv, &mut Random);
     let corruptions: [(&str, Corruption); 5] = [
-        ("deleted", |env, _| std::fs::remove_dir_all(env.data_dir().join("index")).expect("it is deleted")),
+        ("deleted", |env, _| {
+            std::fs::remove_dir_all(env.data_dir().join("index")).expect("it is deleted")
+        }),
         ("emptied", |env, _| {
             index_files(env)
                 .iter()
@@ -245,19 +295,27 @@ fn a_damaged_index_is_rebuilt() {
         }),
         ("cut", |env, _| {
             let path = index_files(env).remove(0);
-            let file = std::fs::OpenOptions::new().write(true).open(path).expect("the file opens");
+            let file = std::fs::OpenOptions::new()
+                .write(true)
+                .open(path)
+                .expect("the file opens");
             let length = file.metadata().expect("the file exists").len();
             file.set_len(length / 2).expect("file was truncated");
         }),
-        ("scribbled over", |env, random| scribble(&index_files(env)[0], random)),
+        ("scribbled over", |env, random| {
+            scribble(&index_files(env)[0], random)
+        }),
         ("deleted with the superblock", |env, _| {
             std::fs::remove_dir_all(env.data_dir().join("index")).expect("the index is deleted");
-            std::fs::remove_file(env.data_dir().join("superblock")).expect("the superblock is deleted");
+            std::fs::remove_file(env.data_dir().join("superblock"))
+                .expect("the superblock is deleted");
         }),
     ];
     for (corruption, corrupt) in corruptions {
         corrupt(&env, &mut random);
-        let server = env.try_start().unwrap_or_else(|e| panic!("index {corruption}: {e}\n{}", env.log()));
+        let server = env
+            .try_start()
+            .unwrap_or_else(|e| panic!("index {corruption}: {e}\n{}", env.log()));
         assert_files(&mut server.client(), &files);
         assert_eq!(listing(&mut server.client()), listed, "index {corruption}");
         env.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
@@ -269,12 +327,26 @@ fn a_damaged_index_is_rebuilt() {
 /// Flips one bit of `content` in the log.
 pub fn flip_bit(env: &TestEnv, content: &[u8]) {
     // A chunk boundary may split one of these two search strings, but not both.
-    let needles: Vec<&[u8]> = content[content.len() / 2..].chunks_exact(64).take(2).collect();
-    for entry in std::fs::read_dir(env.data_dir().join("segments")).expect("the log is listed").flatten() {
+    let needles: Vec<&[u8]> = content[content.len() / 2..]
+        .chunks_exact(64)
+        .take(2)
+        .collect();
+    for entry in std::fs::read_dir(env.data_dir().join("segments"))
+        .expect("the log is listed")
+        .flatten()
+    {
         let segment = std::fs::read(entry.path()).expect("the segment is read");
-        if let Some(at) = needles.iter().find_map(|needle| memchr::memmem::find(&segment, needle)) {
-            let file = std::fs::OpenOptions::new().write(true).open(entry.path()).expect("the segment opens");
-            return file.write_all_at(&[segment[at] ^ 1], at as u64).expect("the data is written");
+        if let Some(at) = needles
+            .iter()
+            .find_map(|needle| memchr::memmem::find(&segment, needle))
+        {
+            let file = std::fs::OpenOptions::new()
+                .write(true)
+                .open(entry.path())
+                .expect("the segment opens");
+            return file
+                .write_all_at(&[segment[at] ^ 1], at as u64)
+                .expect("the data is written");
         }
     }
     panic!("the chunk was not found: random bytes are stored uncompressed");
@@ -300,7 +372,11 @@ fn flipped_bit_is_detected_reported_and_contained() {
     let response = server.client().send("GET", &url(&path), &[], b"");
     let served = response.is_ok_and(|response| response.is_success());
     assert!(!served, "damaged content was served");
-    assert!(env.log().contains(&url(&path)), "the log does not name {path}: {}", env.log());
+    assert!(
+        env.log().contains(&url(&path)),
+        "the log does not name {path}: {}",
+        env.log()
+    );
     assert_files(&mut server.client(), &files);
     let scrubbed = env.run(&["admin", "scrub"], TIMEOUT_SECS);
     assert_eq!(scrubbed.code(), 1, "{scrubbed}");
@@ -326,10 +402,11 @@ fn flipped_bit_is_detected_reported_and_contained() {
 /// Drops the segments of the log from the kernel's page cache.
 fn drop_page_cache(data: &Path) {
     for segment in std::fs::read_dir(data.join("segments")).expect("the log is listed") {
-        let file =
-            std::fs::File::open(segment.expect("there is a segment").path()).expect("the segment opens");
+        let file = std::fs::File::open(segment.expect("there is a segment").path())
+            .expect("the segment opens");
         file.sync_data().expect("the segment is synced");
-        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("the hint was accepted");
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
+            .expect("the hint was accepted");
     }
 }
 
@@ -343,7 +420,12 @@ fn downloads_with_a_cold_page_cache_are_intact() {
     content[5 << 20..9 << 20].fill(b'x');
     let mut client = server.client();
     client.ok("PUT", &url("file"), &[], &content);
-    for range in [0..content.len(), 0..1, 3_000_000..21_000_001, content.len() - 10..content.len()] {
+    for range in [
+        0..content.len(),
+        0..1,
+        3_000_000..21_000_001,
+        content.len() - 10..content.len(),
+    ] {
         drop_page_cache(&env.data_dir());
         let header = format!("bytes={}-{}", range.start, range.end - 1);
         let response = client.ok("GET", &url("file"), &[("Range", &header)], b"");

@@ -32,7 +32,11 @@ impl Release {
         let (clock, env) = MachineClock::install(TestEnv::new().with_mount(TIMEOUT_SECS));
         clock.set(self.clock_offset_s);
         let folder = env.path("").display().to_string();
-        ok("tar", &["-xpzf", &self.archive, "--xattrs", "-C", &folder], TIMEOUT_SECS);
+        ok(
+            "tar",
+            &["-xpzf", &self.archive, "--xattrs", "-C", &folder],
+            TIMEOUT_SECS,
+        );
         // The history must not expire before the test sees it.
         env.with_config("history-days = 36500\n")
     }
@@ -50,10 +54,16 @@ fn for_each_release(check: impl Fn(&Release)) {
     if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync", "cc"]) {
         return support::skip(&reason);
     }
-    for name in support::remote::names(Path::new(ARCHIVES)).iter().filter(|name| name.ends_with(".tar.gz")) {
+    for name in support::remote::names(Path::new(ARCHIVES))
+        .iter()
+        .filter(|name| name.ends_with(".tar.gz"))
+    {
         for clock_offset_s in [0, TEN_YEARS_S] {
             eprintln!("opening {name} with the clock {clock_offset_s} s ahead");
-            check(&Release { archive: format!("{ARCHIVES}/{name}"), clock_offset_s });
+            check(&Release {
+                archive: format!("{ARCHIVES}/{name}"),
+                clock_offset_s,
+            });
         }
     }
 }
@@ -67,7 +77,15 @@ fn read(file: &Path) -> String {
 #[track_caller]
 fn assert_same(one: &Path, other: &Path) {
     let [one, other] = [one, other].map(|path| format!("{}/", path.display()));
-    let arguments = ["-rlptHXc", "--specials", "--delete", "--dry-run", "--itemize-changes", &one, &other];
+    let arguments = [
+        "-rlptHXc",
+        "--specials",
+        "--delete",
+        "--dry-run",
+        "--itemize-changes",
+        &one,
+        &other,
+    ];
     let differences = ok("rsync", &arguments, TIMEOUT_SECS).stdout;
     assert!(differences.is_empty(), "{differences}");
 }
@@ -77,43 +95,88 @@ fn assert_access_is_intact(env: &TestEnv, server: &Server) {
     let login = read(&env.path("device-home/.config/larder/servers/http-127.0.0.1_3A49180.json"));
     let login: Value = serde_json::from_str(&login).expect("the login is valid JSON");
     let token = login["token"].as_str().expect("the login has a token");
-    let people = format!("owner admin {PASSWORD}\nowner admin {token}\n{}", read(&env.path("people")));
+    let people = format!(
+        "owner admin {PASSWORD}\nowner admin {token}\n{}",
+        read(&env.path("people"))
+    );
     for line in people.lines() {
         let [role, user, secret] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
             panic!("expected a role, a user and a secret: {line}");
         };
         let mut client = Client::new(server.address(), user, secret);
-        assert_eq!(client.ok("GET", "/dav/home/versions.txt", &[], b"").text(), "three\n", "{line}");
-        let written = client.send("PUT", "/dav/home/new.txt", &[], b"").expect("the server responds").status;
-        let is_expected = if role == "viewer" { written == 403 } else { [201, 204].contains(&written) };
+        assert_eq!(
+            client.ok("GET", "/dav/home/versions.txt", &[], b"").text(),
+            "three\n",
+            "{line}"
+        );
+        let written = client
+            .send("PUT", "/dav/home/new.txt", &[], b"")
+            .expect("the server responds")
+            .status;
+        let is_expected = if role == "viewer" {
+            written == 403
+        } else {
+            [201, 204].contains(&written)
+        };
         assert!(is_expected, "{line}: {written}");
-        let photo = client.send("GET", "/dav/photos/beach.txt", &[], b"").expect("the server responds");
-        assert_eq!(photo.status, if user == "guest" { 404 } else { 200 }, "{line}");
+        let photo = client
+            .send("GET", "/dav/photos/beach.txt", &[], b"")
+            .expect("the server responds");
+        assert_eq!(
+            photo.status,
+            if user == "guest" { 404 } else { 200 },
+            "{line}"
+        );
     }
     Client::bearer(server.address(), token).ok("GET", "/api/v1/projects/home", &[], b"");
     let devices = env.json(&["access", "list"], TIMEOUT_SECS);
     let is_listed = |device: &Value| device["name"] == login["device"] && device["user"] == "admin";
-    assert!(devices.as_array().expect("there is a list").iter().any(is_listed), "{devices}");
+    assert!(
+        devices
+            .as_array()
+            .expect("there is a list")
+            .iter()
+            .any(is_listed),
+        "{devices}"
+    );
 }
 
 /// Checks the share link, the star and the history. Restores old files to do so.
 fn assert_records_are_intact(env: &TestEnv, server: &Server) {
     let link = read(&env.path("share-link"));
-    let (_, path) = link.trim().split_once(ADDRESS).expect("the link contains the address");
+    let (_, path) = link
+        .trim()
+        .split_once(ADDRESS)
+        .expect("the link contains the address");
     let path = format!("{}/beach.txt", path.trim_end_matches('/'));
-    assert_eq!(Client::anonymous(server.address()).ok("GET", &path, &[], b"").text(), "sand\n");
+    assert_eq!(
+        Client::anonymous(server.address())
+            .ok("GET", &path, &[], b"")
+            .text(),
+        "sand\n"
+    );
     let stars = server.client().ok("GET", "/api/stars", &[], b"").text();
     assert!(stars.contains("beach.txt"), "{stars}");
-    env.run(&["restore", "/versions.txt", "--version", "1"], TIMEOUT_SECS).ok();
+    env.run(
+        &["restore", "/versions.txt", "--version", "1"],
+        TIMEOUT_SECS,
+    )
+    .ok();
     env.run(&["restore", "/deleted"], TIMEOUT_SECS).ok();
     assert_eq!(read(&env.mount_point().join("versions.txt")), "one\n");
-    assert_eq!(read(&env.mount_point().join("deleted/file.txt")), "deleted with its folder\n");
+    assert_eq!(
+        read(&env.mount_point().join("deleted/file.txt")),
+        "deleted with its folder\n"
+    );
 }
 
 #[test]
 fn this_version_has_fixtures() {
     let archive = format!("{ARCHIVES}/{}.tar.gz", env!("CARGO_PKG_VERSION"));
-    assert!(Path::new(&archive).exists(), "create {archive} with the script next to it");
+    assert!(
+        Path::new(&archive).exists(),
+        "create {archive} with the script next to it"
+    );
 }
 
 #[test]
@@ -122,12 +185,18 @@ fn drives_from_earlier_versions_are_intact() {
         for fixture in ["plain", "encrypted"] {
             let env = release.open(fixture);
             let key = env.path("key").display().to_string();
-            let env = if fixture == "encrypted" { env.with_args(&["--encryption-key", &key]) } else { env };
+            let env = if fixture == "encrypted" {
+                env.with_args(&["--encryption-key", &key])
+            } else {
+                env
+            };
             let server = env.start();
             assert_same(&env.path("expected"), &env.mount_point());
-            for command in
-                [&["admin", "scrub"][..], &["admin", "rebuild"], &["admin", "gc", "--accept-clock"]]
-            {
+            for command in [
+                &["admin", "scrub"][..],
+                &["admin", "rebuild"],
+                &["admin", "gc", "--accept-clock"],
+            ] {
                 env.run(command, TIMEOUT_SECS).ok();
                 assert_same(&env.path("expected"), &env.mount_point());
             }
@@ -146,11 +215,20 @@ fn drives_and_devices_from_before_the_first_release_are_intact() {
     if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync", "cc"]) {
         return support::skip(&reason);
     }
-    let release = Release { archive: format!("{ARCHIVES}/prerelease.tgz"), clock_offset_s: 0 };
+    let release = Release {
+        archive: format!("{ARCHIVES}/prerelease.tgz"),
+        clock_offset_s: 0,
+    };
     let env = release.open("plain");
     let server = env.start();
     assert_same(&env.path("expected"), &env.mount_point());
-    assert_eq!(server.client().ok("GET", "/dav/home/versions.txt", &[], b"").text(), "three\n");
+    assert_eq!(
+        server
+            .client()
+            .ok("GET", "/dav/home/versions.txt", &[], b"")
+            .text(),
+        "three\n"
+    );
     server.stop();
     check_device(&release);
 }
@@ -174,7 +252,13 @@ fn backups_from_earlier_versions_are_restored_and_continued() {
     for_each_release(|release| {
         let env = release.unpack();
         let [backup, key] = ["backup", "key"].map(|name| env.path(name).display().to_string());
-        let env = env.with_args(&["--restore-from", &backup, "--backup-key", &key, "--take-over"]);
+        let env = env.with_args(&[
+            "--restore-from",
+            &backup,
+            "--backup-key",
+            &key,
+            "--take-over",
+        ]);
         let server = env.start();
         assert_same(&env.path("expected"), &env.mount_point());
         let late = server.client().ok("GET", "/dav/photos/late.txt", &[], b"");
@@ -213,17 +297,38 @@ fn check_device(release: &Release) {
     fs::remove_dir(device.path("home")).expect("the home is empty");
     fs::rename(device.path("device-home"), device.path("home")).expect("the file is renamed");
 
-    let mounted = device.mount_home(address).unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
+    let mounted = device
+        .mount_home(address)
+        .unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
     // The server is not running yet, so this comes from the device's own directory.
-    assert_eq!(read(&device.mount_point().join("folder/inner/file")), "linked\n");
+    assert_eq!(
+        read(&device.mount_point().join("folder/inner/file")),
+        "linked\n"
+    );
     let mount_point = device.mount_point().display().to_string();
-    let rules = device.run(&["rules", "list", "--in", &mount_point], TIMEOUT_SECS).ok();
-    assert!(rules.stdout.lines().any(|rule| rule.contains("pin") && rule.contains("/folder")), "{rules}");
+    let rules = device
+        .run(&["rules", "list", "--in", &mount_point], TIMEOUT_SECS)
+        .ok();
+    assert!(
+        rules
+            .stdout
+            .lines()
+            .any(|rule| rule.contains("pin") && rule.contains("/folder")),
+        "{rules}"
+    );
 
     let server = server_env.start();
-    device.run(&["push", &mount_point, "--wait"], TIMEOUT_SECS).ok();
-    for (file, text) in [("unsent.txt", "written offline\n"), ("unsent/versions.txt", "three\n")] {
-        assert_eq!(fs::read_to_string(server_env.mount_point().join(file)).expect(file), text);
+    device
+        .run(&["push", &mount_point, "--wait"], TIMEOUT_SECS)
+        .ok();
+    for (file, text) in [
+        ("unsent.txt", "written offline\n"),
+        ("unsent/versions.txt", "three\n"),
+    ] {
+        assert_eq!(
+            fs::read_to_string(server_env.mount_point().join(file)).expect(file),
+            text
+        );
     }
     assert_same(&server_env.mount_point(), &device.mount_point());
     device.run(&["admin", "scrub"], TIMEOUT_SECS).ok();

@@ -24,23 +24,37 @@ const TIMEOUT_SECS: u64 = 300;
 const MAX_EXPOSURE: u32 = 40;
 
 fn systemd_file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("systemd").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("systemd")
+        .join(name)
 }
 
 /// Copies a unit, replacing the installed binary with the binary under test.
 fn copy_unit(name: &str, to: &Path) {
     let text = std::fs::read_to_string(systemd_file(name)).expect("the unit is read");
-    std::fs::create_dir_all(to.parent().expect("the path has a parent")).expect("the folder is created");
-    std::fs::write(to, text.replace("ExecStart=larder", &format!("ExecStart={}", binary())))
-        .expect("the copy is written");
+    std::fs::create_dir_all(to.parent().expect("the path has a parent"))
+        .expect("the folder is created");
+    std::fs::write(
+        to,
+        text.replace("ExecStart=larder", &format!("ExecStart={}", binary())),
+    )
+    .expect("the copy is written");
 }
 
 fn verify(arguments: &[&str], unit: &Path) -> ProcessOutput {
     let runtime = unit.parent().expect("the path has a parent");
     let mut command = Command::new("systemd-analyze");
     // Verifying user units emulates the user's service manager, which needs its own runtime directory.
-    command.env("XDG_RUNTIME_DIR", runtime).env("SYSTEMD_LOG_LEVEL", "warning");
-    run(command.args(arguments).args(["--man=no", "verify"]).arg(unit), TIMEOUT_SECS)
+    command
+        .env("XDG_RUNTIME_DIR", runtime)
+        .env("SYSTEMD_LOG_LEVEL", "warning");
+    run(
+        command
+            .args(arguments)
+            .args(["--man=no", "verify"])
+            .arg(unit),
+        TIMEOUT_SECS,
+    )
 }
 
 #[test]
@@ -58,25 +72,45 @@ fn units_pass_systemd_analyze() {
     let schedules = folder.path().join("larder-schedules.service");
     copy_unit("larder-schedules.service", &schedules);
     let user_flag: &[&str] = &["--user"];
-    let units = [(&[][..], &system), (user_flag, &user), (user_flag, &project), (user_flag, &schedules)];
+    let units = [
+        (&[][..], &system),
+        (user_flag, &user),
+        (user_flag, &project),
+        (user_flag, &schedules),
+    ];
     for (arguments, unit) in units {
         let output = verify(arguments, unit);
-        assert!(output.code() == 0 && !output.stderr.contains("larder"), "{output}");
+        assert!(
+            output.code() == 0 && !output.stderr.contains("larder"),
+            "{output}"
+        );
     }
-    copy_unit("no-mount.conf", &folder.path().join("larder.service.d/no-mount.conf"));
+    copy_unit(
+        "no-mount.conf",
+        &folder.path().join("larder.service.d/no-mount.conf"),
+    );
     let output = verify(&[], &system);
-    assert!(output.code() == 0 && !output.stderr.contains("larder"), "{output}");
+    assert!(
+        output.code() == 0 && !output.stderr.contains("larder"),
+        "{output}"
+    );
 }
 
 #[test]
 fn service_is_unprivileged() {
     let text = std::fs::read_to_string(systemd_file("larder.service")).expect("the unit is read");
     let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-    for setting in ["User=larder", "CapabilityBoundingSet=", "NoNewPrivileges=yes"] {
+    for setting in [
+        "User=larder",
+        "CapabilityBoundingSet=",
+        "NoNewPrivileges=yes",
+    ] {
         assert!(settings.contains(&setting), "{setting}");
     }
     assert!(
-        settings.iter().all(|line| !line.starts_with("AmbientCapabilities=") && !line.contains("@mount"))
+        settings
+            .iter()
+            .all(|line| !line.starts_with("AmbientCapabilities=") && !line.contains("@mount"))
     );
     let users = std::fs::read_to_string(systemd_file("sysusers.conf")).expect("the file is read");
     assert!(users.lines().any(|line| line.starts_with("u larder ")));
@@ -86,7 +120,9 @@ fn service_is_unprivileged() {
     let mut command = Command::new("systemd-analyze");
     let threshold = format!("--threshold={MAX_EXPOSURE}");
     run(
-        command.args(["security", "--offline=true", &threshold]).arg(systemd_file("larder.service")),
+        command
+            .args(["security", "--offline=true", &threshold])
+            .arg(systemd_file("larder.service")),
         TIMEOUT_SECS,
     )
     .ok();
@@ -94,7 +130,12 @@ fn service_is_unprivileged() {
 
 #[test]
 fn units_can_read_the_boot_id() {
-    for unit in ["larder.service", "larder-mount@.service", "larder@.service", "no-mount.conf"] {
+    for unit in [
+        "larder.service",
+        "larder-mount@.service",
+        "larder@.service",
+        "no-mount.conf",
+    ] {
         let text = std::fs::read_to_string(systemd_file(unit)).expect("the unit is read");
         // ProcSubset hides /proc/sys, including the boot id. Without the boot id, every start after a kill is
         // as slow as after a power loss.
@@ -105,17 +146,23 @@ fn units_can_read_the_boot_id() {
 /// Runs a script as root in a mount namespace that differs from this machine only in that `mount.larder` and
 /// `larder` are installed. The namespace is needed because mount(8) looks for helpers only in /sbin.
 fn with_helper_installed(script: &str) {
-    if let Some(reason) = support::missing_requirement(true, &["unshare", "mount", "umount", "findmnt"]) {
+    if let Some(reason) =
+        support::missing_requirement(true, &["unshare", "mount", "umount", "findmnt"])
+    {
         return support::skip(&reason);
     }
     if !support::is_root() {
         return support::skip("only root can create a mount namespace");
     }
-    let folder = tempfile::Builder::new().prefix("larder-test-").tempdir().expect("the folder is created");
+    let folder = tempfile::Builder::new()
+        .prefix("larder-test-")
+        .tempdir()
+        .expect("the folder is created");
     let installed = folder.path().join("sbin");
     std::fs::create_dir(&installed).expect("the folder is created");
     for name in ["mount.larder", "mount.fuse.larder"] {
-        std::fs::copy(systemd_file("mount.larder"), installed.join(name)).expect("the file is copied");
+        std::fs::copy(systemd_file("mount.larder"), installed.join(name))
+            .expect("the file is copied");
     }
     std::os::unix::fs::symlink(binary(), installed.join("larder")).expect("the link is created");
     // The watchdog runs inside the namespace, because the mount is visible only there. `umount -f` aborts the
@@ -129,14 +176,18 @@ fn with_helper_installed(script: &str) {
             exit $code; }
         trap end EXIT\n";
     let mut command = Command::new("unshare");
-    command.args(["--mount", "--propagation", "private", "sh", "-c"]).arg(format!("{prelude}{script}"));
+    command
+        .args(["--mount", "--propagation", "private", "sh", "-c"])
+        .arg(format!("{prelude}{script}"));
     let home_dir = folder.path().join("home");
     // mount(8) passes no HOME to its helpers.
     command
         .env("XDG_CONFIG_HOME", home_dir.join(".config"))
         .env("XDG_DATA_HOME", home_dir.join(".local/share"));
     command.env("PLACE", folder.path()).env("HOME", home_dir);
-    command.env_remove("LARDER_DATA").env_remove("LARDER_CONFIG");
+    command
+        .env_remove("LARDER_DATA")
+        .env_remove("LARDER_CONFIG");
     run(&mut command, TIMEOUT_SECS).ok();
 }
 
@@ -258,7 +309,9 @@ struct Notifications(UnixDatagram);
 impl Notifications {
     fn listen(env: &TestEnv) -> Notifications {
         let socket = UnixDatagram::bind(env.path("notify")).expect("the socket is created");
-        socket.set_read_timeout(Some(Duration::from_secs(TIMEOUT_SECS))).expect("timeout was set");
+        socket
+            .set_read_timeout(Some(Duration::from_secs(TIMEOUT_SECS)))
+            .expect("timeout was set");
         Notifications(socket)
     }
 
@@ -266,15 +319,22 @@ impl Notifications {
     #[track_caller]
     fn next(&self) -> String {
         let mut bytes = [0; 4096];
-        let length = self.0.recv(&mut bytes).expect("the service sent its status in time");
+        let length = self
+            .0
+            .recv(&mut bytes)
+            .expect("the service sent its status in time");
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     }
 
     /// Consumes a pending notification, and returns true if there was one.
     fn has_notification(&self) -> bool {
-        self.0.set_nonblocking(true).expect("socket mode was changed");
+        self.0
+            .set_nonblocking(true)
+            .expect("socket mode was changed");
         let has_any = self.0.recv(&mut [0; 4096]).is_ok();
-        self.0.set_nonblocking(false).expect("socket mode was changed");
+        self.0
+            .set_nonblocking(false)
+            .expect("socket mode was changed");
         has_any
     }
 
@@ -294,8 +354,12 @@ impl Notifications {
 /// Returns the command `larder …` with the environment that systemd sets.
 fn service(env: &TestEnv, arguments: &[&str]) -> Command {
     let mut command = env.command(arguments);
-    command.env("NOTIFY_SOCKET", env.path("notify")).env("WATCHDOG_USEC", "200000");
-    command.env_remove("WATCHDOG_PID").env_remove("LARDER_ADMIN_PASSWORD");
+    command
+        .env("NOTIFY_SOCKET", env.path("notify"))
+        .env("WATCHDOG_USEC", "200000");
+    command
+        .env_remove("WATCHDOG_PID")
+        .env_remove("LARDER_ADMIN_PASSWORD");
     command
 }
 
@@ -303,7 +367,10 @@ fn service(env: &TestEnv, arguments: &[&str]) -> Command {
 fn systemd_gets_the_status_but_no_password() {
     let env = TestEnv::new();
     let notifications = Notifications::listen(&env);
-    let server = LineProcess::start(&mut service(&env, &["up", "--no-mount", "--listen", "127.0.0.1:0"]));
+    let server = LineProcess::start(&mut service(
+        &env,
+        &["up", "--no-mount", "--listen", "127.0.0.1:0"],
+    ));
     let [_, user] = [(); 2].map(|()| server.line(TIMEOUT_SECS));
     let password = user
         .split("password ")
@@ -311,8 +378,13 @@ fn systemd_gets_the_status_but_no_password() {
         .and_then(|rest| rest.split(' ').next())
         .expect("a password is printed");
     let ready = notifications.next_state();
-    let status = ready.strip_prefix("READY=1\nSTATUS=").expect("the server is ready");
-    assert!(status.starts_with("WebDAV http://") && !status.contains(password), "{ready}");
+    let status = ready
+        .strip_prefix("READY=1\nSTATUS=")
+        .expect("the server is ready");
+    assert!(
+        status.starts_with("WebDAV http://") && !status.contains(password),
+        "{ready}"
+    );
     for _ in 0..3 {
         assert_eq!(notifications.next(), "WATCHDOG=1");
     }
@@ -333,8 +405,11 @@ fn mount_service_exits_when_the_server_unmounts() {
     let notifications = Notifications::listen(&env);
     let data = env.data_dir().display().to_string();
     let dir = mount_point.display().to_string();
-    let is_mounted =
-        || std::fs::read_to_string("/proc/self/mounts").expect("the mount table is read").contains(&dir);
+    let is_mounted = || {
+        std::fs::read_to_string("/proc/self/mounts")
+            .expect("the mount table is read")
+            .contains(&dir)
+    };
     for by_signal in [true, false] {
         let service = start(&mut service(&env, &["mount", &data, &dir]));
         let ready = notifications.next_state();
@@ -365,15 +440,22 @@ fn all_projects_mount_is_a_single_systemd_service() {
     env.log_in(server.address());
     let notifications = Notifications::listen(&env);
     let url = format!("http://{}/", server.address());
-    let service = start(&mut service(&env, &["mount", &url, &env.mount_point().display().to_string()]));
+    let service = start(&mut service(
+        &env,
+        &["mount", &url, &env.mount_point().display().to_string()],
+    ));
     let ready = notifications.next_state();
     assert!(ready.starts_with("READY=1\nSTATUS=mounted at "), "{ready}");
     assert_eq!(notifications.next(), "WATCHDOG=1");
-    assert!(support::watchdog::is_mounted(&env.mount_point().join("home")));
+    assert!(support::watchdog::is_mounted(
+        &env.mount_point().join("home")
+    ));
     service.signal(libc::SIGTERM);
     assert_eq!(notifications.next_state(), "STOPPING=1");
     service.finish(TIMEOUT_SECS).ok();
-    assert!(!support::watchdog::is_mounted(&env.mount_point().join("home")));
+    assert!(!support::watchdog::is_mounted(
+        &env.mount_point().join("home")
+    ));
     assert!(server.stop().success());
 }
 

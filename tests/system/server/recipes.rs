@@ -4,7 +4,9 @@
 use crate::support::process::{self, ProcessOutput, RunningProcess, ok};
 use crate::support::server::{LineProcess, PASSWORD, TestEnv};
 use crate::support::watchdog::Watchdog;
-use crate::support::{eventually, find_program, free_port, is_root, missing_requirement, scaled, skip};
+use crate::support::{
+    eventually, find_program, free_port, is_root, missing_requirement, scaled, skip,
+};
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -23,9 +25,19 @@ asyncio.run(main())";
 
 /// Returns the first code block that contains `marker` on a page of the guide.
 fn recipe(page: &str, marker: &str) -> String {
-    let page = fs::read_to_string(format!("{}/docs/guide/{page}", env!("CARGO_MANIFEST_DIR"))).expect(page);
-    let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(marker)).expect(marker);
-    block.split_once('\n').expect("the first line names the language").1.to_owned()
+    let page = fs::read_to_string(format!("{}/docs/guide/{page}", env!("CARGO_MANIFEST_DIR")))
+        .expect(page);
+    let block = page
+        .split("```")
+        .skip(1)
+        .step_by(2)
+        .find(|block| block.contains(marker))
+        .expect(marker);
+    block
+        .split_once('\n')
+        .expect("the first line names the language")
+        .1
+        .to_owned()
 }
 
 /// Returns the directory of `env`, with a trailing slash.
@@ -36,14 +48,19 @@ fn folder(env: &TestEnv) -> String {
 /// Returns a command that runs `script` in the directory of `env`, and stops at the first failure.
 fn shell(env: &TestEnv, script: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-ec", script]).current_dir(env.path("")).env("HOME", env.path("home"));
+    command
+        .args(["-ec", script])
+        .current_dir(env.path(""))
+        .env("HOME", env.path("home"));
     command
 }
 
 /// Runs `script` like [`shell`], and returns its output. Panics unless it succeeds.
 #[track_caller]
 fn sh(env: &TestEnv, script: &str) -> String {
-    process::run(&mut shell(env, script), TIMEOUT_SECS).ok().stdout
+    process::run(&mut shell(env, script), TIMEOUT_SECS)
+        .ok()
+        .stdout
 }
 
 /// Another project's server. Dropping it kills the server and its workers.
@@ -53,8 +70,15 @@ impl Daemon {
     /// Starts `program` in the directory of `env`, and waits until it listens on `port`.
     fn start(env: &TestEnv, program: &str, arguments: &str, port: u16) -> Daemon {
         let path = find_program(program).expect(program);
-        let running = process::start(&mut shell(env, &format!("exec {} {arguments}", path.display())));
-        assert!(eventually(|| TcpStream::connect(("127.0.0.1", port)).is_ok()), "{}", running.finish(0));
+        let running = process::start(&mut shell(
+            env,
+            &format!("exec {} {arguments}", path.display()),
+        ));
+        assert!(
+            eventually(|| TcpStream::connect(("127.0.0.1", port)).is_ok()),
+            "{}",
+            running.finish(0)
+        );
         Daemon(running)
     }
 }
@@ -67,29 +91,41 @@ impl Drop for Daemon {
 
 #[test]
 fn caddy_forwards_everything() {
-    check_proxy("caddy", "run --adapter caddyfile --config proxy.conf", |_, port, base| {
-        let local = format!("localhost:{port} {{\nbind 127.0.0.1\ntls fullchain.pem privkey.pem");
-        let mut site = recipe("reverse-proxy.md", "reverse_proxy").replace("drive.example {", &local);
-        if !base.is_empty() {
-            site = site.replace("reverse_proxy", &format!("reverse_proxy {base}/*"));
-        }
-        format!("{{\nadmin off\nauto_https disable_redirects\n}}\n{site}")
-    });
+    check_proxy(
+        "caddy",
+        "run --adapter caddyfile --config proxy.conf",
+        |_, port, base| {
+            let local =
+                format!("localhost:{port} {{\nbind 127.0.0.1\ntls fullchain.pem privkey.pem");
+            let mut site =
+                recipe("reverse-proxy.md", "reverse_proxy").replace("drive.example {", &local);
+            if !base.is_empty() {
+                site = site.replace("reverse_proxy", &format!("reverse_proxy {base}/*"));
+            }
+            format!("{{\nadmin off\nauto_https disable_redirects\n}}\n{site}")
+        },
+    );
 }
 
 #[test]
 fn nginx_forwards_everything() {
-    check_proxy("nginx", "-e stderr -p \"$PWD\" -c proxy.conf", |folder, port, base| {
-        let site = recipe("reverse-proxy.md", "proxy_pass")
-            .replace("listen 443", &format!("listen 127.0.0.1:{port}"))
-            // Not every machine has IPv6.
-            .replace("[::]:443", &format!("127.0.0.2:{port}"))
-            .replace("/etc/letsencrypt/live/drive.example/", folder)
-            .replace("location /", &format!("location {base}/"));
-        let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-        let paths = paths.map(|name| format!("{name}_temp_path temp;")).concat();
-        format!("daemon off; pid nginx.pid; events {{}} http {{ access_log off; {paths}\n{site} }}")
-    });
+    check_proxy(
+        "nginx",
+        "-e stderr -p \"$PWD\" -c proxy.conf",
+        |folder, port, base| {
+            let site = recipe("reverse-proxy.md", "proxy_pass")
+                .replace("listen 443", &format!("listen 127.0.0.1:{port}"))
+                // Not every machine has IPv6.
+                .replace("[::]:443", &format!("127.0.0.2:{port}"))
+                .replace("/etc/letsencrypt/live/drive.example/", folder)
+                .replace("location /", &format!("location {base}/"));
+            let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+            let paths = paths.map(|name| format!("{name}_temp_path temp;")).concat();
+            format!(
+                "daemon off; pid nginx.pid; events {{}} http {{ access_log off; {paths}\n{site} }}"
+            )
+        },
+    );
 }
 
 /// Uses a server through a proxy, both at the root and below a path. `configure` receives the folder of the
@@ -102,7 +138,8 @@ fn check_proxy(program: &str, arguments: &str, configure: impl Fn(&str, u16, &st
         let port = free_port();
         let origin = format!("https://localhost:{port}");
         let url = format!("{origin}{base}");
-        let settings = recipe("reverse-proxy.md", "trusted-proxy").replace("https://drive.example", &url);
+        let settings =
+            recipe("reverse-proxy.md", "trusted-proxy").replace("https://drive.example", &url);
         let env = TestEnv::new().with_config(&settings);
         let server = env.start();
         sh(
@@ -127,7 +164,12 @@ fn check_proxy(program: &str, arguments: &str, configure: impl Fn(&str, u16, &st
 /// Runs curl from an address that is not the proxy's, and returns its output.
 #[track_caller]
 fn curl(env: &TestEnv, arguments: &str) -> String {
-    sh(env, &format!("curl -sS4 --noproxy '*' --interface 127.0.0.7 --cacert fullchain.pem {arguments}"))
+    sh(
+        env,
+        &format!(
+            "curl -sS4 --noproxy '*' --interface 127.0.0.7 --cacert fullchain.pem {arguments}"
+        ),
+    )
 }
 
 /// Uploads a large file and moves it, then downloads it through a link and as a device.
@@ -138,20 +180,37 @@ fn check_transfers(env: &TestEnv, url: &str) {
     let admin = format!("-f -u 'admin:{PASSWORD}'");
     let odd_name = format!("{url}/dav/home/50%25%20%3F%23+%C3%A4");
     curl(env, &format!("{admin} -T large {odd_name}"));
-    curl(env, &format!("{admin} -X MOVE -H 'Destination: {url}/dav/home/moved' {odd_name}"));
+    curl(
+        env,
+        &format!("{admin} -X MOVE -H 'Destination: {url}/dav/home/moved' {odd_name}"),
+    );
     // macOS uploads without announcing a length.
-    curl(env, &format!("{admin} --http1.1 -T - {url}/dav/home/streamed <large"));
+    curl(
+        env,
+        &format!("{admin} --http1.1 -T - {url}/dav/home/streamed <large"),
+    );
 
     let created = env.json(&["share", "create", "home/moved"], TIMEOUT_SECS);
     let link = created["link"].as_str().expect("there is a link");
     assert!(link.starts_with(&format!("{url}/s/")), "{link}");
-    curl(env, &format!("-f {}/moved | cmp - large", link.trim_end_matches('/')));
+    curl(
+        env,
+        &format!("-f {}/moved | cmp - large", link.trim_end_matches('/')),
+    );
 
     let device = TestEnv::new();
     let ca = env.path("fullchain.pem").display().to_string();
     let mut login = device.command(&["login", url, "--ca", &ca, "--password-stdin"]);
-    process::start(&mut login).feed(PASSWORD.as_bytes()).finish(TIMEOUT_SECS).ok();
-    device.run(&["copy", "home/streamed", &folder(env), "--server", url], TIMEOUT_SECS).ok();
+    process::start(&mut login)
+        .feed(PASSWORD.as_bytes())
+        .finish(TIMEOUT_SECS)
+        .ok();
+    device
+        .run(
+            &["copy", "home/streamed", &folder(env), "--server", url],
+            TIMEOUT_SECS,
+        )
+        .ok();
     sh(env, "cmp streamed large");
 }
 
@@ -160,25 +219,43 @@ fn check_logins(env: &TestEnv, origin: &str, url: &str) {
     let forged = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X-Forwarded-Host: evil.example'";
     let headers = format!("{forged} -H 'Origin: {origin}' -H 'Content-Type: application/json'");
     let body = serde_json::json!({"user": "admin", "password": PASSWORD});
-    let response = curl(env, &format!("-fi {headers} -d '{body}' {url}/api/auth/login"));
+    let response = curl(
+        env,
+        &format!("-fi {headers} -d '{body}' {url}/api/auth/login"),
+    );
     assert!(response.contains("; Secure"), "{response}");
     let audit = env.run(&["admin", "audit"], TIMEOUT_SECS).ok();
     let is_recorded = |line: &str| line.contains("logged-in") && line.contains("127.0.0.7");
     assert!(audit.stdout.lines().any(is_recorded), "{audit}");
     // Local processes may read the metrics, but the clients of a local proxy may not.
-    assert_eq!(curl(env, &format!("-o /dev/null -w '%{{http_code}}' {url}/metrics")), "401");
+    assert_eq!(
+        curl(
+            env,
+            &format!("-o /dev/null -w '%{{http_code}}' {url}/metrics")
+        ),
+        "401"
+    );
 }
 
 fn check_websocket(env: &TestEnv, url: &str) {
     let created = env.json(&["access", "create", "--scope", "write"], TIMEOUT_SECS);
     let token = created["token"].as_str().expect("there is a token");
-    let socket = url.replace("https://", &format!("wss://admin:{token}@")) + "/api/projects/home/ws";
+    let socket =
+        url.replace("https://", &format!("wss://admin:{token}@")) + "/api/projects/home/ws";
     let mut python = Command::new("/usr/bin/python3");
-    python.args(["-uc", LISTENER, &socket]).env("SSL_CERT_FILE", env.path("fullchain.pem"));
+    python
+        .args(["-uc", LISTENER, &socket])
+        .env("SSL_CERT_FILE", env.path("fullchain.pem"));
     let events = LineProcess::start(&mut python);
     assert_eq!(events.line(60), "connected");
-    curl(env, &format!("-f -u admin:{token} -X MKCOL {url}/dav/home/announced"));
-    assert!(eventually(|| events.line(60).contains("announced")), "the event does not arrive");
+    curl(
+        env,
+        &format!("-f -u admin:{token} -X MKCOL {url}/dav/home/announced"),
+    );
+    assert!(
+        eventually(|| events.line(60).contains("announced")),
+        "the event does not arrive"
+    );
 }
 
 #[test]
@@ -192,7 +269,10 @@ fn samba_shares_the_mount_of_a_service() {
     let folder = folder(&env);
     let [http_port, port] = [free_port(), free_port()];
     env.copy_binary();
-    sh(&env, "chmod 755 .; install -dm 700 -o 65533 -g nogroup data; head -c 3M /dev/urandom >scan");
+    sh(
+        &env,
+        "chmod 755 .; install -dm 700 -o 65533 -g nogroup data; head -c 3M /dev/urandom >scan",
+    );
     let up = format!(
         "HOME=/ LARDER_ADMIN_PASSWORD='{PASSWORD}' exec setpriv --reuid 65533 --regid nogroup --clear-groups \
          ./larder up --no-mount --data data --listen 127.0.0.1:{http_port}"
@@ -200,36 +280,64 @@ fn samba_shares_the_mount_of_a_service() {
     let server = LineProcess::start(&mut shell(&env, &up));
     while !server.line(60).starts_with("Ready") {}
 
-    let paths =
-        ["private dir", "lock dir", "state directory", "cache directory", "pid directory", "ncalrpc dir"];
-    let paths = paths.map(|name| format!("{name} = {folder}samba\n")).concat();
+    let paths = [
+        "private dir",
+        "lock dir",
+        "state directory",
+        "cache directory",
+        "pid directory",
+        "ncalrpc dir",
+    ];
+    let paths = paths
+        .map(|name| format!("{name} = {folder}samba\n"))
+        .concat();
     let share = recipe("samba.md", "[larder]").replace("@larder", "@nogroup");
     let share = share.replace("/mnt/larder", &format!("{folder}mount"));
     let listen = format!("smb ports = {port}\ninterfaces = 127.0.0.1\nbind interfaces only = yes");
-    fs::write(env.path("smb.conf"), format!("[global]\n{listen}\n{paths}{share}"))
-        .expect("the file is written");
-    sh(&env, "mkdir -m 755 samba; printf 'secret\\nsecret\\n' | pdbedit -s smb.conf -a -t -u nobody");
+    fs::write(
+        env.path("smb.conf"),
+        format!("[global]\n{listen}\n{paths}{share}"),
+    )
+    .expect("the file is written");
+    sh(
+        &env,
+        "mkdir -m 755 samba; printf 'secret\\nsecret\\n' | pdbedit -s smb.conf -a -t -u nobody",
+    );
     let arguments = format!("-F --no-process-group -s {folder}smb.conf -l {folder}samba");
     let _samba = Daemon::start(&env, "smbd", &arguments, port);
     let smb = |command: &str| -> ProcessOutput {
-        let script =
-            format!("smbclient -s smb.conf -p {port} -U nobody%secret //127.0.0.1/larder -c '{command}'");
+        let script = format!(
+            "smbclient -s smb.conf -p {port} -U nobody%secret //127.0.0.1/larder -c '{command}'"
+        );
         process::run(&mut shell(&env, &script), TIMEOUT_SECS)
     };
     let rejected = smb("ls");
-    assert!(rejected.stdout.contains("NT_STATUS_ACCESS_DENIED"), "the empty folder is shared: {rejected}");
+    assert!(
+        rejected.stdout.contains("NT_STATUS_ACCESS_DENIED"),
+        "the empty folder is shared: {rejected}"
+    );
 
     sh(&env, "./larder mount \"$PWD/data\" mount --daemon");
-    let dav = format!("curl -sSf --noproxy '*' -u 'admin:{PASSWORD}' http://127.0.0.1:{http_port}/dav/home");
+    let dav = format!(
+        "curl -sSf --noproxy '*' -u 'admin:{PASSWORD}' http://127.0.0.1:{http_port}/dav/home"
+    );
     smb("mkdir scans; put scan scans/new; rename scans/new scans/1.pdf; scopy scans/1.pdf scans/2.pdf").ok();
     sh(&env, &format!("{dav}/scans/2.pdf | cmp - scan"));
     let stored = fs::metadata(env.mount_point().join("scans/1.pdf")).expect("the file exists");
-    assert_eq!(stored.permissions().mode() & 0o777, 0o664, "other members can change the file");
+    assert_eq!(
+        stored.permissions().mode() & 0o777,
+        0o664,
+        "other members can change the file"
+    );
 
     sh(&env, &format!("{dav}/letter -T smb.conf"));
     smb("get LETTER received; put scan letter; deltree scans").ok();
-    sh(&env, &format!("cmp received smb.conf; {dav}/letter | cmp - scan; test ! -e mount/scans"));
-    env.run(&["restore", "/letter", "--version", "1"], TIMEOUT_SECS).ok();
+    sh(
+        &env,
+        &format!("cmp received smb.conf; {dav}/letter | cmp - scan; test ! -e mount/scans"),
+    );
+    env.run(&["restore", "/letter", "--version", "1"], TIMEOUT_SECS)
+        .ok();
     sh(&env, "cmp mount/letter smb.conf");
 }
 
@@ -242,24 +350,42 @@ fn gocryptfs_hides_a_folder_from_the_server() {
     let server = env.start();
     let follow = |device: &TestEnv, marker: &str| {
         let mut command = shell(device, &recipe("encryption.md", marker));
-        process::start(&mut command).feed(b"password\n").finish(TIMEOUT_SECS).ok();
+        process::start(&mut command)
+            .feed(b"password\n")
+            .finish(TIMEOUT_SECS)
+            .ok();
     };
     // Long names and the removal of a folder take several steps in gocryptfs.
-    let write =
-        "mkdir secrets gone; rmdir gone; seq -f 'secret %g' 50000 >new; mv new secrets/$(printf %0250d 1)";
-    let read = "seq -f 'secret %g' 50000 | cmp - secrets/$(printf %0250d 1); test \"$(ls)\" = secrets";
+    let write = "mkdir secrets gone; rmdir gone; seq -f 'secret %g' 50000 >new; mv new secrets/$(printf %0250d 1)";
+    let read =
+        "seq -f 'secret %g' 50000 | cmp - secrets/$(printf %0250d 1); test \"$(ls)\" = secrets";
     for (device, work) in [(&laptop, write), (&desktop, read)] {
         device.log_in(server.address());
-        let mounted = device.mount_home(server.address()).expect("the project is mounted");
+        let mounted = device
+            .mount_home(server.address())
+            .expect("the project is mounted");
         sh(device, "mkdir ~/Shared ~/Vault");
-        symlink(device.mount_point(), device.path("home/Shared/home")).expect("the link is created");
+        symlink(device.mount_point(), device.path("home/Shared/home"))
+            .expect("the link is created");
         let _vault = Watchdog::start(&device.path("home/Vault"), TIMEOUT_SECS);
         if work == write {
             follow(device, "gocryptfs -init");
         }
         follow(device, "gocryptfs -sharedstorage");
-        sh(device, &format!("cd ~/Vault; {work}; cd; fusermount3 -u ~/Vault"));
-        device.run(&["push", &device.mount_point().display().to_string(), "--wait"], TIMEOUT_SECS).ok();
+        sh(
+            device,
+            &format!("cd ~/Vault; {work}; cd; fusermount3 -u ~/Vault"),
+        );
+        device
+            .run(
+                &[
+                    "push",
+                    &device.mount_point().display().to_string(),
+                    "--wait",
+                ],
+                TIMEOUT_SECS,
+            )
+            .ok();
         mounted.stop();
         device.assert_no_panic();
     }

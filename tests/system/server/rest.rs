@@ -15,7 +15,10 @@ const GUIDE: &str = include_str!("../../../docs/guide/access.md");
 /// Runs a command that may prompt for the `admin` password, and parses its JSON output.
 #[track_caller]
 fn run_json(command: &mut Command) -> Value {
-    let output = process::start(command).feed(PASSWORD.as_bytes()).finish(60).ok();
+    let output = process::start(command)
+        .feed(PASSWORD.as_bytes())
+        .finish(60)
+        .ok();
     serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("invalid JSON ({e}): {output}"))
 }
 
@@ -26,27 +29,45 @@ fn a_command_does_the_same_locally_and_remotely() {
     env.log_in(server.address());
     let url = format!("http://{}", server.address());
     let run_local = |arguments: &[&str]| env.json(arguments, 60);
-    let remote = |arguments: &[&str]| env.command(&[arguments, &["--json", "--server", &url]].concat());
+    let remote =
+        |arguments: &[&str]| env.command(&[arguments, &["--json", "--server", &url]].concat());
     let run_remote = |arguments: &[&str]| run_json(&mut remote(arguments));
 
     run_local(&["user", "add", "ann"]);
-    let added = [run_local(&["project", "add", "photos"]), run_remote(&["project", "add", "films"])];
+    let added = [
+        run_local(&["project", "add", "photos"]),
+        run_remote(&["project", "add", "films"]),
+    ];
     for field in ["role", "payer", "quota", "members"] {
         assert_eq!(added[0][field], added[1][field], "{field}");
     }
-    run_local(&["project", "member", "add", "photos", "ann", "--role", "viewer"]);
-    run_remote(&["project", "member", "add", "films", "ann", "--role", "viewer"]);
-    run_remote(&["project", "member", "change", "films", "ann", "--role", "editor"]);
-    run_local(&["project", "change", "photos", "--quota", "10GiB", "--name", "pictures"]);
+    run_local(&[
+        "project", "member", "add", "photos", "ann", "--role", "viewer",
+    ]);
+    run_remote(&[
+        "project", "member", "add", "films", "ann", "--role", "viewer",
+    ]);
+    run_remote(&[
+        "project", "member", "change", "films", "ann", "--role", "editor",
+    ]);
+    run_local(&[
+        "project", "change", "photos", "--quota", "10GiB", "--name", "pictures",
+    ]);
     run_remote(&["project", "remove", "films"]);
     run_local(&["project", "restore", "films"]);
     run_remote(&["user", "change", "ann", "--quota", "20GiB"]);
 
     let pictures = run_local(&["project", "member", "list", "pictures"]);
-    assert_eq!((&pictures[1]["user"], &pictures[1]["role"]), (&json!("ann"), &json!("viewer")));
+    assert_eq!(
+        (&pictures[1]["user"], &pictures[1]["role"]),
+        (&json!("ann"), &json!("viewer"))
+    );
     let mut client = Client::new(server.address(), "admin", PASSWORD);
     client.ok("PUT", "/dav/home/%C3%9Cbung.txt", &[], b"1");
-    assert_eq!(run_local(&["search", "UBU"])["files"][0]["path"], "\u{dc}bung.txt");
+    assert_eq!(
+        run_local(&["search", "UBU"])["files"][0]["path"],
+        "\u{dc}bung.txt"
+    );
     for arguments in [
         &["user", "list"][..],
         &["project", "list"],
@@ -61,21 +82,37 @@ fn a_command_does_the_same_locally_and_remotely() {
     let events = log["events"].as_array().expect("there is a list");
     for event in events {
         let name = event["event"].as_str().expect("there is a name");
-        assert!(GUIDE.contains(&format!("\n| `{name}` |")), "{name} is not in the guide");
+        assert!(
+            GUIDE.contains(&format!("\n| `{name}` |")),
+            "{name} is not in the guide"
+        );
     }
-    let added: Vec<_> = events.iter().filter(|event| event["event"] == "project-added").collect();
-    let names = added.iter().map(|event| event["project_name"].as_str().expect("there is a name"));
-    assert_eq!(names.collect::<Vec<_>>(), ["films", "pictures"], "current names, newest first");
+    let added: Vec<_> = events
+        .iter()
+        .filter(|event| event["event"] == "project-added")
+        .collect();
+    let names = added
+        .iter()
+        .map(|event| event["project_name"].as_str().expect("there is a name"));
+    assert_eq!(
+        names.collect::<Vec<_>>(),
+        ["films", "pictures"],
+        "current names, newest first"
+    );
 
     // Errors are identical too, apart from the server's name.
     let rejected = ["project", "remove", "home", "--json"];
-    let run_remote = process::start(&mut remote(&rejected[..3])).feed(PASSWORD.as_bytes()).finish(60);
+    let run_remote = process::start(&mut remote(&rejected[..3]))
+        .feed(PASSWORD.as_bytes())
+        .finish(60);
     for output in [env.run(&rejected, 60), run_remote] {
         assert_eq!(output.code(), 1, "{output}");
         let error: Value = serde_json::from_str(&output.stderr).expect("the text is valid JSON");
         assert_eq!(error["kind"], "denied", "{output}");
         assert!(
-            error["message"].as_str().is_some_and(|text| text.ends_with("`home` cannot be deleted")),
+            error["message"]
+                .as_str()
+                .is_some_and(|text| text.ends_with("`home` cannot be deleted")),
             "{output}"
         );
     }
@@ -93,17 +130,32 @@ fn admin_addresses_projects_by_name_like_members() {
     env.log_in(server.address());
     let url = format!("http://{}", server.address());
     let run_local = |arguments: &[&str]| env.json(arguments, 60);
-    let run_remote =
-        |arguments: &[&str]| run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()));
+    let run_remote = |arguments: &[&str]| {
+        run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()))
+    };
     run_local(&["user", "add", "ann"]);
-    run_local(&["project", "add", "letters", "--owner", "ann", "--keep-days", "5"]);
+    run_local(&[
+        "project",
+        "add",
+        "letters",
+        "--owner",
+        "ann",
+        "--keep-days",
+        "5",
+    ]);
     let changed = run_remote(&["project", "change", "letters", "--keep-days", "default"]);
     assert_eq!(changed["history_days"], Value::Null);
     let audit_args = ["admin", "audit", "--project", "letters"];
     assert_eq!(run_local(&audit_args), run_remote(&audit_args));
     let events = run_local(&audit_args)["events"].clone();
-    assert_eq!(run_remote(&["project", "add", "team", "--quota", "5KiB"])["quota"], 5120);
-    assert_eq!([&events[0]["event"], &events[1]["event"]], ["project-changed", "project-added"]);
+    assert_eq!(
+        run_remote(&["project", "add", "team", "--quota", "5KiB"])["quota"],
+        5120
+    );
+    assert_eq!(
+        [&events[0]["event"], &events[1]["event"]],
+        ["project-changed", "project-added"]
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -133,7 +185,12 @@ fn machine_without_a_drive_uses_its_latest_login() {
         assert_eq!(listed, envs[last].json(&["project", "list"], 60));
     }
     let listed = process::run(&mut without_drive(&device, &["project", "list"]), 60).ok();
-    assert!(listed.stderr.contains(&format!("http://{}", servers[0].address())), "{listed}");
+    assert!(
+        listed
+            .stderr
+            .contains(&format!("http://{}", servers[0].address())),
+        "{listed}"
+    );
     for (env, server) in envs.iter().zip(servers) {
         server.stop();
         env.assert_no_panic();
@@ -146,15 +203,25 @@ fn app_passwords_work_with_the_api() {
     let server = env.start();
     let created = env.json(&["access", "create", "script"], 60);
     let token = created["token"].as_str().expect("there is a token");
-    let clients = [Client::new(server.address(), "admin", token), Client::bearer(server.address(), token)];
+    let clients = [
+        Client::new(server.address(), "admin", token),
+        Client::bearer(server.address(), token),
+    ];
     for mut client in clients {
         let me = client.ok("GET", "/api/me", &[], b"").json();
-        assert_eq!((&me["user"], &me["scopes"]), (&json!("admin"), &json!("read")));
-        let rejected =
-            client.send("POST", "/api/projects", &[JSON], b"{\"name\":\"x\"}").expect("the server responds");
+        assert_eq!(
+            (&me["user"], &me["scopes"]),
+            (&json!("admin"), &json!("read"))
+        );
+        let rejected = client
+            .send("POST", "/api/projects", &[JSON], b"{\"name\":\"x\"}")
+            .expect("the server responds");
         assert_eq!(rejected.status, 403);
         let docs = client.ok("GET", "/api/docs", &[], b"");
-        assert!(docs.header("content-security-policy").is_some_and(|policy| policy.contains("'none'")));
+        assert!(
+            docs.header("content-security-policy")
+                .is_some_and(|policy| policy.contains("'none'"))
+        );
     }
     server.stop();
     env.assert_no_panic();
@@ -163,10 +230,20 @@ fn app_passwords_work_with_the_api() {
 /// Blanks the fields that differ between two runs of the same command: ids, secrets, timestamps, and the user
 /// that a local command acts as. Null fields stay null.
 fn comparable(mut created: Value) -> Value {
-    for field in ["id", "token", "link", "generated_password", "by", "created_at", "expires"] {
+    for field in [
+        "id",
+        "token",
+        "link",
+        "generated_password",
+        "by",
+        "created_at",
+        "expires",
+    ] {
         if let Some(value) = created.get_mut(field) {
             // For a link, keep the second-to-last path segment, which identifies the kind of link.
-            let part = value.as_str().map(|text| text.rsplit('/').nth(1).unwrap_or_default().to_owned());
+            let part = value
+                .as_str()
+                .map(|text| text.rsplit('/').nth(1).unwrap_or_default().to_owned());
             *value = json!(part);
         }
     }
@@ -176,7 +253,10 @@ fn comparable(mut created: Value) -> Value {
 /// Removes `last_used` from each entry, because running a remote command updates it.
 fn without_last_used(mut list: Value) -> Value {
     for entry in list.as_array_mut().expect("there is a list") {
-        entry.as_object_mut().expect("there is an object").remove("last_used");
+        entry
+            .as_object_mut()
+            .expect("there is an object")
+            .remove("last_used");
     }
     list
 }
@@ -188,11 +268,16 @@ fn granting_and_revoking_access_works_locally_and_remotely() {
     env.log_in(server.address());
     let mut owner = server.client();
     owner.ok("PUT", "/dav/home/letter", &[], b"dear");
-    let devices = [(); 2].map(|()| owner.ok("POST", "/api/devices", &[JSON], br#"{"name":"old"}"#).json());
+    let devices = [(); 2].map(|()| {
+        owner
+            .ok("POST", "/api/devices", &[JSON], br#"{"name":"old"}"#)
+            .json()
+    });
     let url = format!("http://{}", server.address());
     let run_local = |arguments: &[&str]| env.json(arguments, 60);
-    let run_remote =
-        |arguments: &[&str]| run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()));
+    let run_remote = |arguments: &[&str]| {
+        run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()))
+    };
     let assert_same_list = |list: &[&str]| {
         let lists = [run_local(list), run_remote(list)].map(without_last_used);
         assert_eq!(lists[0], lists[1], "{list:?}");
@@ -202,7 +287,10 @@ fn granting_and_revoking_access_works_locally_and_remotely() {
     let remove = |ids: [&str; 2], command: &[&str], list: &[&str]| {
         let listed = assert_same_list(list);
         assert!(ids.iter().all(|id| listed.contains(id)), "{listed}");
-        let removed = [run_remote(&[command, &ids[..1]].concat()), run_local(&[command, &ids[1..]].concat())];
+        let removed = [
+            run_remote(&[command, &ids[..1]].concat()),
+            run_local(&[command, &ids[1..]].concat()),
+        ];
         assert_eq!(removed, ids.map(|id| json!({ "id": id })), "{command:?}");
         let listed = assert_same_list(list);
         assert!(!ids.iter().any(|id| listed.contains(id)), "{listed}");
@@ -211,17 +299,36 @@ fn granting_and_revoking_access_works_locally_and_remotely() {
 
     for (create, revoke, list) in [
         (
-            &["access", "create", "x", "--scope", "write", "--project", "home", "--expires", "90d"][..],
+            &[
+                "access",
+                "create",
+                "x",
+                "--scope",
+                "write",
+                "--project",
+                "home",
+                "--expires",
+                "90d",
+            ][..],
             &["access", "remove"][..],
             &["access", "list"][..],
         ),
         (
-            &["invite", "create", "home", "--role", "viewer", "--uses", "3"],
+            &[
+                "invite", "create", "home", "--role", "viewer", "--uses", "3",
+            ],
             &["invite", "revoke", "home"],
             &["invite", "list", "home"],
         ),
         (
-            &["share", "create", "home/letter", "--password", "--downloads", "2"],
+            &[
+                "share",
+                "create",
+                "home/letter",
+                "--password",
+                "--downloads",
+                "2",
+            ],
             &["share", "revoke", "home"],
             &["share", "list", "home"],
         ),

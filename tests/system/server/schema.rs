@@ -17,7 +17,9 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 
 #[test]
 fn responses_conform_to_the_openapi_description() {
-    let Some(library) = library(SCHEMATHESIS, "python3") else { return };
+    let Some(library) = library(SCHEMATHESIS, "python3") else {
+        return;
+    };
     let env = TestEnv::new();
     let server = env.start();
     for user in ["ann", "ben"] {
@@ -25,17 +27,34 @@ fn responses_conform_to_the_openapi_description() {
     }
     let seed = larder_testkit::seed();
     let seconds = scaled(SECONDS);
-    let settings = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/server/schemathesis.toml");
+    let settings =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/server/schemathesis.toml");
     let mut command = Command::new("python3");
-    command.args(["-m", "schemathesis.cli", "--config-file"]).arg(settings);
-    command.arg("run").arg(format!("http://{}/api/openapi.json", server.address()));
+    command
+        .args(["-m", "schemathesis.cli", "--config-file"])
+        .arg(settings);
+    command
+        .arg("run")
+        .arg(format!("http://{}/api/openapi.json", server.address()));
     command.args(["--auth", &format!("admin:{PASSWORD}"), "--checks", CHECKS]);
-    command.args(["--phases", "coverage,fuzzing", "--continue-on-failure", "--no-color"]);
+    command.args([
+        "--phases",
+        "coverage,fuzzing",
+        "--continue-on-failure",
+        "--no-color",
+    ]);
     // A slow disk must not fail the test.
     command.args(["--request-timeout", "60"]);
-    command.args(["--seed", &seed.to_string(), "--max-time", &seconds.to_string()]);
+    command.args([
+        "--seed",
+        &seed.to_string(),
+        "--max-time",
+        &seconds.to_string(),
+    ]);
     // schemathesis leaves files in the current directory.
-    command.env("PYTHONPATH", library).current_dir(env.path("home"));
+    command
+        .env("PYTHONPATH", library)
+        .current_dir(env.path("home"));
     // Allow extra time for Python to start, which is slow on a busy machine.
     let output = process::run(&mut command, seconds + 540);
     assert!(output.code() == 0, "{}\n{output}", output.stdout);

@@ -17,7 +17,9 @@ const PROGRAMS: [&str; 2] = ["curl", "unzip"];
 pub fn share(env: &TestEnv, arguments: &[&str]) -> (Value, String) {
     let created = env.json(&[&["share", "create"], arguments].concat(), 60);
     let link = created["link"].as_str().expect("there is a link");
-    let (_, secret) = link.split_once("/s/").unwrap_or_else(|| panic!("no secret in {link}"));
+    let (_, secret) = link
+        .split_once("/s/")
+        .unwrap_or_else(|| panic!("no secret in {link}"));
     let path = format!("/s/{secret}");
     (created, path)
 }
@@ -25,7 +27,11 @@ pub fn share(env: &TestEnv, arguments: &[&str]) -> (Value, String) {
 /// Runs curl against a path on the server. The output ends with the status code.
 pub fn curl(server: &Server, path: &str, arguments: &[&str]) -> ProcessOutput {
     let url = format!("http://{}{path}", server.address());
-    process::ok("curl", &[&["-sS", "-w", "%{http_code}"], arguments, &[url.as_str()]].concat(), 300)
+    process::ok(
+        "curl",
+        &[&["-sS", "-w", "%{http_code}"], arguments, &[url.as_str()]].concat(),
+        300,
+    )
 }
 
 /// Returns the status that curl gets.
@@ -57,7 +63,12 @@ fn shared_folder_download_resumes_after_a_crash() {
     put(&mut owner, "/dav/home/photos/%C3%BC.txt", "grün".as_bytes());
     put(&mut owner, "/dav/home/outside", b"hidden");
     let (created, link) = share(&env, &["home/photos", "--password", "--expires", "7d"]);
-    let login = format!(":{}", created["generated_password"].as_str().expect("there is a password"));
+    let login = format!(
+        ":{}",
+        created["generated_password"]
+            .as_str()
+            .expect("there is a password")
+    );
     let archive = format!("{link}/?zip");
 
     // Without the password, neither a browser nor a script gets anything.
@@ -65,20 +76,54 @@ fn shared_folder_download_resumes_after_a_crash() {
     assert_eq!(status(&server, &archive, &["-u", ":wrong password"]), "401");
     let jar = env.path("cookies");
     let form = format!("password={}", &login[1..]);
-    let browser = ["-L", "-b", text(&jar), "-c", text(&jar), "--data-urlencode", &form];
+    let browser = [
+        "-L",
+        "-b",
+        text(&jar),
+        "-c",
+        text(&jar),
+        "--data-urlencode",
+        &form,
+    ];
     let page = curl(&server, &link, &browser).stdout;
-    assert!(page.contains("2026/") && !page.contains("outside") && page.ends_with("200"), "{page}");
-    assert_eq!(status(&server, &archive, &["-b", text(&jar)]), "200", "the cookie is enough");
+    assert!(
+        page.contains("2026/") && !page.contains("outside") && page.ends_with("200"),
+        "{page}"
+    );
+    assert_eq!(
+        status(&server, &archive, &["-b", text(&jar)]),
+        "200",
+        "the cookie is enough"
+    );
     let listing = format!("/api/guest/{}/entries", &link[3..]);
-    let credentials: [&[&str]; 4] = [&[], &["-u", ":wrong password"], &["-u", &login], &["-b", text(&jar)]];
-    assert_eq!(credentials.map(|sent| status(&server, &listing, sent)), ["401", "401", "200", "200"]);
-    assert!(curl(&server, &link, &browser).stdout.ends_with("200"), "the form can be sent again");
+    let credentials: [&[&str]; 4] = [
+        &[],
+        &["-u", ":wrong password"],
+        &["-u", &login],
+        &["-b", text(&jar)],
+    ];
+    assert_eq!(
+        credentials.map(|sent| status(&server, &listing, sent)),
+        ["401", "401", "200", "200"]
+    );
+    assert!(
+        curl(&server, &link, &browser).stdout.ends_with("200"),
+        "the form can be sent again"
+    );
 
     let full_archive = env.path("whole.zip");
-    curl(&server, &archive, &["-f", "-u", &login, "-o", text(&full_archive)]);
+    curl(
+        &server,
+        &archive,
+        &["-f", "-u", &login, "-o", text(&full_archive)],
+    );
     process::ok("unzip", &["-t", text(&full_archive)], 60);
     let folder = env.path("unpacked");
-    process::ok("unzip", &["-q", text(&full_archive), "-d", text(&folder)], 60);
+    process::ok(
+        "unzip",
+        &["-q", text(&full_archive), "-d", text(&folder)],
+        60,
+    );
     assert!(fs::read(folder.join("2026/large")).expect("the file is read") == large);
     assert!(folder.join("empty").is_dir() && !folder.join("outside").exists());
 
@@ -88,8 +133,15 @@ fn shared_folder_download_resumes_after_a_crash() {
     fs::write(&part, &bytes[..bytes.len() / 2]).expect("a part is written");
     server.kill();
     let server = env.start();
-    curl(&server, &archive, &["-f", "-u", &login, "-C", "-", "-o", text(&part)]);
-    assert!(fs::read(&part).expect("the archive is read") == bytes, "the resumed archive differs");
+    curl(
+        &server,
+        &archive,
+        &["-f", "-u", &login, "-C", "-", "-o", text(&part)],
+    );
+    assert!(
+        fs::read(&part).expect("the archive is read") == bytes,
+        "the resumed archive differs"
+    );
 
     let id = created["id"].as_str().expect("there is an id");
     env.json(&["share", "revoke", "home", id], 60);
@@ -98,9 +150,16 @@ fn shared_folder_download_resumes_after_a_crash() {
     assert_eq!(status(&server, &listing, &["-u", &login]), "404");
     let unknown = format!("/s/{}", "A".repeat(43));
     for other in [unknown.as_str(), "/s/short", "/s/"] {
-        assert_eq!(curl(&server, other, &[]).stdout, revoked_page, "{other} reveals that there was a link");
+        assert_eq!(
+            curl(&server, other, &[]).stdout,
+            revoked_page,
+            "{other} reveals that there was a link"
+        );
     }
-    assert!(!env.log().contains(&link[3..]), "the log contains the secret of a link");
+    assert!(
+        !env.log().contains(&link[3..]),
+        "the log contains the secret of a link"
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -114,12 +173,26 @@ fn correct_link_password_is_hashed_only_once() {
     let server = env.start();
     server.client().ok("MKCOL", "/dav/home/photos/", &[], b"");
     let (created, link) = share(&env, &["home/photos", "--password"]);
-    let correct_password = created["generated_password"].as_str().expect("there is a password");
-    let send =
-        |password: &str| status(&server, &link, &["--data-urlencode", &format!("password={password}")]);
+    let correct_password = created["generated_password"]
+        .as_str()
+        .expect("there is a password");
+    let send = |password: &str| {
+        status(
+            &server,
+            &link,
+            &["--data-urlencode", &format!("password={password}")],
+        )
+    };
     assert_eq!(send(correct_password), "303");
-    assert!((0..30).any(|_| send("a wrong one") == "429"), "guesses are not limited");
-    assert_eq!(send(correct_password), "303", "a known password needs no further attempt");
+    assert!(
+        (0..30).any(|_| send("a wrong one") == "429"),
+        "guesses are not limited"
+    );
+    assert_eq!(
+        send(correct_password),
+        "303",
+        "a known password needs no further attempt"
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -144,32 +217,54 @@ fn upload_link_accepts_files_without_listing_them() {
     fs::write(&large, vec![7; 5_000_000]).expect("a file is written");
     let [small, large] = [&file, &large].map(|file| format!("file=@{}", text(file)));
     let page = curl(&server, &link, &["-L", "-F", &small, "-F", &large]).stdout;
-    assert!(page.contains("Files added: 2") && page.ends_with("200"), "{page}");
+    assert!(
+        page.contains("Files added: 2") && page.ends_with("200"),
+        "{page}"
+    );
     let mut read = |name: &str| owner.ok("GET", &format!("/dav/home/inbox/{name}"), &[], b"");
     assert_eq!(read("a.txt").text(), "first");
     assert_eq!(read("a%20(3).txt").text(), "second");
-    assert!(read("b.bin").body == vec![7; 5_000_000], "the large file differs");
+    assert!(
+        read("b.bin").body == vec![7; 5_000_000],
+        "the large file differs"
+    );
 
     for path in [format!("{link}/a.txt"), format!("{link}/none")] {
         assert_eq!(status(&server, &path, &[]), "404", "{path}");
     }
     let page = curl(&server, &link, &[]).stdout;
-    assert!(page.contains("Add files to inbox") && !page.contains("a.txt"), "{page}");
+    assert!(
+        page.contains("Add files to inbox") && !page.contains("a.txt"),
+        "{page}"
+    );
     for (method, expected) in [("DELETE", "405"), ("PROPFIND", "401")] {
-        assert_eq!(status(&server, &format!("{link}/a.txt"), &["-X", method]), expected, "{method}");
+        assert_eq!(
+            status(&server, &format!("{link}/a.txt"), &["-X", method]),
+            expected,
+            "{method}"
+        );
     }
     let (_, link) = share(&env, &["home/inbox", "--upload", "--files", "1"]);
     let add = || status(&server, &format!("{link}/"), &["-T", text(&file)]);
     assert_eq!([add(), add()], ["201", "403"]);
     let page = curl(&server, &link, &[]).stdout;
-    assert!(page.contains("accepts no more files") && page.ends_with("403"), "{page}");
+    assert!(
+        page.contains("accepts no more files") && page.ends_with("403"),
+        "{page}"
+    );
 
     env.json(&["project", "change", "home", "--quota", "1KiB"], 60);
     let (_, link) = share(&env, &["home/inbox", "--upload"]);
     let rejected = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
-    assert_eq!(rejected, "there is not enough space for this file\n507", "visitors must not learn any sizes");
+    assert_eq!(
+        rejected, "there is not enough space for this file\n507",
+        "visitors must not learn any sizes"
+    );
     let page = curl(&server, &link, &["-F", &small]).stdout;
-    assert!(page.contains("a.txt and any files after it were not added") && page.ends_with("507"), "{page}");
+    assert!(
+        page.contains("a.txt and any files after it were not added") && page.ends_with("507"),
+        "{page}"
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -188,14 +283,37 @@ fn limited_link_counts_each_download_once() {
     let (_, link) = share(&env, &["home/d", "--downloads", "1"]);
     let one = format!("{link}/one");
     assert_eq!(status(&server, &link, &[]), "200", "pages do not count");
-    assert_eq!(status(&server, &one, &["-I"]), "200", "HEAD requests do not count");
-    assert_eq!(status(&server, &one, &["-r", "0-5", "--interface", "127.0.0.3"]), "206", "a preview");
+    assert_eq!(
+        status(&server, &one, &["-I"]),
+        "200",
+        "HEAD requests do not count"
+    );
+    assert_eq!(
+        status(&server, &one, &["-r", "0-5", "--interface", "127.0.0.3"]),
+        "206",
+        "a preview"
+    );
     assert_eq!(status(&server, &one, &["-r", "0-5"]), "206");
-    assert_eq!(curl(&server, &one, &["-r", "6-"]).stdout, "t of one206", "the download resumes");
-    assert_eq!(status(&server, &one, &["--interface", "127.0.0.2"]), "404", "another client");
-    assert_eq!(status(&server, &format!("{link}/two"), &[]), "404", "another file");
+    assert_eq!(
+        curl(&server, &one, &["-r", "6-"]).stdout,
+        "t of one206",
+        "the download resumes"
+    );
+    assert_eq!(
+        status(&server, &one, &["--interface", "127.0.0.2"]),
+        "404",
+        "another client"
+    );
+    assert_eq!(
+        status(&server, &format!("{link}/two"), &[]),
+        "404",
+        "another file"
+    );
     assert_eq!(status(&server, &link, &[]), "404");
-    assert_eq!(status(&server, &format!("/api/guest/{}/entries", &link[3..]), &[]), "404");
+    assert_eq!(
+        status(&server, &format!("/api/guest/{}/entries", &link[3..]), &[]),
+        "404"
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -209,31 +327,48 @@ fn unzip_accepts_an_archive_beyond_four_gibibytes() {
     let server = env.start();
     fs::create_dir(env.mount_point().join("d")).expect("a folder is created");
     let hole = File::create(env.mount_point().join("d/hole")).expect("a file is made");
-    hole.set_len((1 << 32) + 5).expect("the file has one long hole");
+    hole.set_len((1 << 32) + 5)
+        .expect("the file has one long hole");
     drop(hole);
     fs::write(env.mount_point().join("d/last"), "last").expect("a file is written");
     let (_, link) = share(&env, &["home/d"]);
     let path = format!("{link}/?zip");
     let head = server.client().ok("HEAD", &path, &[], b"");
-    let len: u64 =
-        head.header("content-length").expect("there is a length").parse().expect("the text is a number");
+    let len: u64 = head
+        .header("content-length")
+        .expect("there is a length")
+        .parse()
+        .expect("the text is a number");
 
     // Between the first and last records are only zeros and block headers, so a sparse file saves disk space.
     let archive = env.path("large.zip");
-    let mut file = OpenOptions::new().create_new(true).write(true).open(&archive).expect("a file is made");
+    let mut file = OpenOptions::new()
+        .create_new(true)
+        .write(true)
+        .open(&archive)
+        .expect("a file is made");
     file.set_len(len).expect("the file has one long hole");
     for start in [0, len - 400] {
         let range = format!("{start}-{}", (start + 399).min(len - 1));
         let part = env.path("part");
         curl(&server, &path, &["-f", "-r", &range, "-o", text(&part)]);
-        file.seek(SeekFrom::Start(start)).expect("the position is valid");
-        file.write_all(&fs::read(&part).expect("the part is read")).expect("the part is written");
+        file.seek(SeekFrom::Start(start))
+            .expect("the position is valid");
+        file.write_all(&fs::read(&part).expect("the part is read"))
+            .expect("the part is written");
     }
-    let head = server.client().ok("GET", &path, &[("Range", "bytes=0-399")], b"").body;
+    let head = server
+        .client()
+        .ok("GET", &path, &[("Range", "bytes=0-399")], b"")
+        .body;
     let full_block = [0, 0xff, 0xff, 0, 0];
-    let first = head.windows(5).position(|bytes| bytes == full_block).expect("there is a block");
+    let first = head
+        .windows(5)
+        .position(|bytes| bytes == full_block)
+        .expect("there is a block");
     for start in (first as u64..len - 400).step_by(65_540) {
-        file.seek(SeekFrom::Start(start)).expect("the position is valid");
+        file.seek(SeekFrom::Start(start))
+            .expect("the position is valid");
         file.write_all(&full_block).expect("the header is written");
     }
     drop(file);
@@ -256,15 +391,23 @@ fn parcel_is_deleted_after_its_download() {
     let mut parcel = |name: &str, expires: Option<String>| {
         put(&mut owner, &format!("/dav/home/{name}"), &content);
         let new = json!({ "path": name, "parcel": true, "expires": expires }).to_string();
-        let created = owner.ok("POST", "/api/projects/home/shares", &[JSON], new.as_bytes()).json();
-        format!("/s/{}/{name}", created["token"].as_str().expect("there is a secret"))
+        let created = owner
+            .ok("POST", "/api/projects/home/shares", &[JSON], new.as_bytes())
+            .json();
+        format!(
+            "/s/{}/{name}",
+            created["token"].as_str().expect("there is a secret")
+        )
     };
     let mut guest = Client::anonymous(server.address());
     let mut observer = server.client();
     let mut is_gone = |name: &str| {
-        let file =
-            observer.send("HEAD", &format!("/dav/home/{name}"), &[], b"").expect("the server responds");
-        let deleted = observer.ok("GET", "/api/projects/home/trash", &[], b"").json();
+        let file = observer
+            .send("HEAD", &format!("/dav/home/{name}"), &[], b"")
+            .expect("the server responds");
+        let deleted = observer
+            .ok("GET", "/api/projects/home/trash", &[], b"")
+            .json();
         file.status == 404 && deleted["items"] == json!([])
     };
     // A busy machine can only make deletion slower, so it is enough for one of several parcels to meet the
@@ -272,18 +415,34 @@ fn parcel_is_deleted_after_its_download() {
     let is_in_time = (0..20).any(|_| {
         let link = parcel("film", None);
         // An interrupted download can be resumed, with the ranges in any order.
-        let end = guest.ok("GET", &link, &[("Range", "bytes=1000000-")], b"").body;
-        let beginning = guest.ok("GET", &link, &[("Range", "bytes=0-999999")], b"").body;
+        let end = guest
+            .ok("GET", &link, &[("Range", "bytes=1000000-")], b"")
+            .body;
+        let beginning = guest
+            .ok("GET", &link, &[("Range", "bytes=0-999999")], b"")
+            .body;
         let fetched_at = Instant::now();
         assert!(eventually(|| is_gone("film")), "the file was not deleted");
         let time = fetched_at.elapsed();
         assert!([beginning, end].concat() == content);
-        assert_eq!(guest.send("GET", &link, &[], b"").expect("the server responds").status, 404);
+        assert_eq!(
+            guest
+                .send("GET", &link, &[], b"")
+                .expect("the server responds")
+                .status,
+            404
+        );
         time < Duration::from_secs(1)
     });
     assert!(is_in_time, "every file took a second or more to be deleted");
-    parcel("forgotten", Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()));
-    assert!(eventually(|| is_gone("forgotten")), "the file of an expired parcel was not deleted");
+    parcel(
+        "forgotten",
+        Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()),
+    );
+    assert!(
+        eventually(|| is_gone("forgotten")),
+        "the file of an expired parcel was not deleted"
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -310,9 +469,21 @@ fn upload_link_stops_at_its_byte_limit() {
     let path = format!("{link}/a");
     let announced = "Content-Length: 1000000000000\r\nExpect: 100-continue\r\n";
     let (_, head) = Client::anonymous(server.address()).open(&format!("PUT {path}"), announced);
-    assert!(head.contains(" 413 "), "the body must not be requested: {head}");
-    let upload = |body| status(&server, &path, &["-XPUT", "-H", "Transfer-Encoding: chunked", "-d", body]);
-    assert_eq!(["123456", "12345", "1234", "1"].map(upload), ["201", "413", "201", "403"]);
+    assert!(
+        head.contains(" 413 "),
+        "the body must not be requested: {head}"
+    );
+    let upload = |body| {
+        status(
+            &server,
+            &path,
+            &["-XPUT", "-H", "Transfer-Encoding: chunked", "-d", body],
+        )
+    };
+    assert_eq!(
+        ["123456", "12345", "1234", "1"].map(upload),
+        ["201", "413", "201", "403"]
+    );
 }
 
 #[test]
@@ -321,16 +492,27 @@ fn aborted_uploads_use_up_an_upload_link() {
     let server = env.start();
     let (_, link) = share(&env, &["home", "--upload", "--size", "10B"]);
     let abort = || {
-        let mut socket = std::net::TcpStream::connect(server.address()).expect("the server listens");
-        let head = format!("PUT {link}/a HTTP/1.1\r\nHost: {}\r\nContent-Length: 10", server.address());
-        socket.write_all(format!("{head}\r\n\r\n123456789").as_bytes()).expect("the request is sent");
-        socket.shutdown(std::net::Shutdown::Write).expect("the socket is open");
+        let mut socket =
+            std::net::TcpStream::connect(server.address()).expect("the server listens");
+        let head = format!(
+            "PUT {link}/a HTTP/1.1\r\nHost: {}\r\nContent-Length: 10",
+            server.address()
+        );
+        socket
+            .write_all(format!("{head}\r\n\r\n123456789").as_bytes())
+            .expect("the request is sent");
+        socket
+            .shutdown(std::net::Shutdown::Write)
+            .expect("the socket is open");
         let _ = socket.read_to_end(&mut Vec::new());
     };
     let is_rejected = || {
         abort();
         let announced = "Content-Length: 10\r\nExpect: 100-continue\r\n";
-        Client::anonymous(server.address()).open(&format!("PUT {link}/a"), announced).1.contains(" 413 ")
+        Client::anonymous(server.address())
+            .open(&format!("PUT {link}/a"), announced)
+            .1
+            .contains(" 413 ")
     };
     assert!(eventually(is_rejected));
 }

@@ -37,21 +37,37 @@ fn write(env: &TestEnv, name: &str, content: &[u8]) {
 /// Returns what `larder status` says about the folder.
 fn state(env: &TestEnv) -> Value {
     let status = env.json(&["status"], TIMEOUT_S);
-    status["shown"].as_object().and_then(|all| all.values().next()).expect("a folder is shown").clone()
+    status["shown"]
+        .as_object()
+        .and_then(|all| all.values().next())
+        .expect("a folder is shown")
+        .clone()
 }
 
 fn start_and_scan(env: &TestEnv) -> Server {
     let server = env.start();
-    assert!(eventually(|| state(env)["complete"] == true), "{}", state(env));
+    assert!(
+        eventually(|| state(env)["complete"] == true),
+        "{}",
+        state(env)
+    );
     server
 }
 
 fn status(server: &Server, method: &str, path: &str) -> u16 {
-    server.client().send(method, path, &[], b"").expect("the server responds").status
+    server
+        .client()
+        .send(method, path, &[], b"")
+        .expect("the server responds")
+        .status
 }
 
 fn get(server: &Server, path: &str) -> Vec<u8> {
-    server.client().send("GET", path, &[], b"").expect("the server responds").body
+    server
+        .client()
+        .send("GET", path, &[], b"")
+        .expect("the server responds")
+        .body
 }
 
 #[test]
@@ -59,8 +75,16 @@ fn files_are_served_without_being_stored_or_changed() {
     let env = with_folder();
     let video = Random::seeded().bytes(32 << 20);
     write(&env, "video", &video);
-    write(&env, "new.jpg", &photos::jpeg("2021:01:01 12:00:00", "+00:00"));
-    write(&env, "old.jpg", &photos::jpeg("2019:01:01 12:00:00", "+00:00"));
+    write(
+        &env,
+        "new.jpg",
+        &photos::jpeg("2021:01:01 12:00:00", "+00:00"),
+    );
+    write(
+        &env,
+        "old.jpg",
+        &photos::jpeg("2019:01:01 12:00:00", "+00:00"),
+    );
     write(&env, "dot.gif", super::thumbnails::GIF);
     let on_disk = || snapshot_tree(&env.path("photos"), |found| found.ctime_nsec().to_string());
     let before = on_disk();
@@ -70,25 +94,51 @@ fn files_are_served_without_being_stored_or_changed() {
     assert!(get(&server, "/dav/photos/video") == video);
     assert_eq!(status(&server, "GET", "/dav/photos/dot.gif?thumb=256"), 200);
     let created = env.json(&["share", "create", "photos/2019"], TIMEOUT_S);
-    let (_, secret) = created["link"].as_str().and_then(|url| url.split_once("/s/")).expect("it is a link");
+    let (_, secret) = created["link"]
+        .as_str()
+        .and_then(|url| url.split_once("/s/"))
+        .expect("it is a link");
     let shared = format!("/s/{}/notes", secret.trim_end_matches('/'));
-    assert_eq!(Client::anonymous(server.address()).ok("GET", &shared, &[], b"").body, b"to do");
+    assert_eq!(
+        Client::anonymous(server.address())
+            .ok("GET", &shared, &[], b"")
+            .body,
+        b"to do"
+    );
     let mut names = |path: &str| -> Vec<Value> {
         let page = client.ok("GET", path, &[], b"").json();
-        page["items"].as_array().expect("there is a list").iter().map(|item| item["name"].clone()).collect()
+        page["items"]
+            .as_array()
+            .expect("there is a list")
+            .iter()
+            .map(|item| item["name"].clone())
+            .collect()
     };
     assert_eq!(names("/api/search?q=notes"), ["notes"]);
     assert_eq!(names("/api/photos"), ["dot.gif", "new.jpg", "old.jpg"]);
-    let segments = fs::read_dir(env.data_dir().join("segments")).expect("the folder is listed").flatten();
+    let segments = fs::read_dir(env.data_dir().join("segments"))
+        .expect("the folder is listed")
+        .flatten();
     let data = segments.flat_map(|entry| fs::read(entry.path()).expect("the segment is read"));
-    assert!(data.filter(|byte| *byte != 0).count() < 1 << 20, "the video is not in the log");
+    assert!(
+        data.filter(|byte| *byte != 0).count() < 1 << 20,
+        "the video is not in the log"
+    );
 
     env.run(&["admin", "gc"], TIMEOUT_S).ok();
     env.run(&["admin", "scrub"], TIMEOUT_S).ok();
-    client.ok("COPY", "/dav/photos/video", &[("Destination", "/dav/home/video")], b"");
+    client.ok(
+        "COPY",
+        "/dav/photos/video",
+        &[("Destination", "/dav/home/video")],
+        b"",
+    );
     assert!(on_disk() == before);
     fs::remove_file(env.path("photos/video")).expect("the file is removed");
-    assert!(get(&server, "/dav/home/video") == video, "a copy in another project is stored");
+    assert!(
+        get(&server, "/dav/home/video") == video,
+        "a copy in another project is stored"
+    );
 }
 
 #[test]
@@ -107,11 +157,26 @@ fn small_files_are_downloaded_in_batches() {
     device.log_in(proxy.address());
     let to = device.path("copy");
     let url = format!("http://{}", proxy.address());
-    let output = device.run(&["copy", "--server", &url, "photos", &to.display().to_string()], TIMEOUT_S);
+    let output = device.run(
+        &[
+            "copy",
+            "--server",
+            &url,
+            "photos",
+            &to.display().to_string(),
+        ],
+        TIMEOUT_S,
+    );
     for name in &names {
-        assert!(fs::read(to.join(name)).is_ok_and(|content| content == name.as_bytes()), "{name}: {output}");
+        assert!(
+            fs::read(to.join(name)).is_ok_and(|content| content == name.as_bytes()),
+            "{name}: {output}"
+        );
     }
-    assert!(output.code() == 1 && output.stderr.contains("skipped 2019/notes"), "{output}");
+    assert!(
+        output.code() == 1 && output.stderr.contains("skipped 2019/notes"),
+        "{output}"
+    );
     assert!(proxy.requests() < 50, "{} requests", proxy.requests());
 }
 
@@ -119,16 +184,33 @@ fn small_files_are_downloaded_in_batches() {
 fn stars_survive_edits_on_the_disk_and_restarts() {
     let env = with_folder();
     let server = start_and_scan(&env);
-    let notes = server.client().ok("GET", "/api/projects/photos/files/2019/notes?meta", &[], b"").json();
+    let notes = server
+        .client()
+        .ok(
+            "GET",
+            "/api/projects/photos/files/2019/notes?meta",
+            &[],
+            b"",
+        )
+        .json();
     let id = notes["id"].as_str().expect("there is an ID");
-    server.client().ok("PUT", &format!("/api/projects/photos/stars/{id}"), &[], b"");
+    server
+        .client()
+        .ok("PUT", &format!("/api/projects/photos/stars/{id}"), &[], b"");
     server.stop();
 
     write(&env, "2019/notes.tmp", b"done");
-    fs::rename(env.path("photos/2019/notes.tmp"), env.path("photos/2019/notes")).expect("the file is saved");
+    fs::rename(
+        env.path("photos/2019/notes.tmp"),
+        env.path("photos/2019/notes"),
+    )
+    .expect("the file is saved");
     let server = start_and_scan(&env);
     assert_eq!(get(&server, NOTES), b"done");
-    assert_eq!(server.client().ok("GET", "/api/stars", &[], b"").json()["items"][0]["path"], "2019/notes");
+    assert_eq!(
+        server.client().ok("GET", "/api/stars", &[], b"").json()["items"][0]["path"],
+        "2019/notes"
+    );
 }
 
 #[test]
@@ -137,26 +219,38 @@ fn even_owners_cannot_write() {
     let server = start_and_scan(&env);
     let mut client = server.client();
     client.ok("PUT", "/dav/home/own", &[], b"own");
-    let link = client.ok("POST", SHARES, &[JSON], br#"{"path":"2019"}"#).json();
+    let link = client
+        .ok("POST", SHARES, &[JSON], br#"{"path":"2019"}"#)
+        .json();
     let link = format!("{SHARES}/{}", link["id"].as_str().expect("there is an ID"));
     for (method, path, header, body) in [
         ("PUT", NOTES, JSON, "{}"),
         ("DELETE", NOTES, JSON, ""),
         ("MKCOL", "/dav/photos/new", JSON, ""),
         ("MOVE", NOTES, ("Destination", "/dav/home/notes"), ""),
-        ("COPY", "/dav/home/own", ("Destination", "/dav/photos/own"), ""),
+        (
+            "COPY",
+            "/dav/home/own",
+            ("Destination", "/dav/photos/own"),
+            "",
+        ),
         ("PUT", "/remote.php/dav/files/admin/photos/new", JSON, "{}"),
         ("PUT", "/api/projects/photos/locks/2019/notes", JSON, "{}"),
         ("POST", "/api/projects/photos/files/update", JSON, "{}"),
         ("DELETE", "/api/projects/photos", JSON, ""),
     ] {
-        let response = client.send(method, path, &[header], body.as_bytes()).expect("the server responds");
+        let response = client
+            .send(method, path, &[header], body.as_bytes())
+            .expect("the server responds");
         assert_eq!(response.status, 403, "{method} {path}: {}", response.text());
     }
-    for (method, path, body) in
-        [("POST", SHARES, r#"{"path":"2019","kind":"upload"}"#), ("PATCH", &link, r#"{"kind":"upload"}"#)]
-    {
-        let response = client.send(method, path, &[JSON], body.as_bytes()).expect("the server responds");
+    for (method, path, body) in [
+        ("POST", SHARES, r#"{"path":"2019","kind":"upload"}"#),
+        ("PATCH", &link, r#"{"kind":"upload"}"#),
+    ] {
+        let response = client
+            .send(method, path, &[JSON], body.as_bytes())
+            .expect("the server responds");
         assert_eq!(
             (response.status, &response.json()["code"]),
             (409, &json!("read-only")),
@@ -169,7 +263,9 @@ fn even_owners_cannot_write() {
     }
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in(server.address());
-    let _mount = device.mount_project(&format!("http://{}/photos", server.address())).expect("it mounts");
+    let _mount = device
+        .mount_project(&format!("http://{}/photos", server.address()))
+        .expect("it mounts");
     let notes = device.mount_point().join("2019/notes");
     assert_eq!(fs::read(&notes).expect("the file is read"), b"to do");
     assert!(fs::write(&notes, "changed").is_err() && fs::remove_file(&notes).is_err());
@@ -180,7 +276,15 @@ fn moving_a_folder_into_its_own_project_keeps_the_files() {
     let env = with_folder();
     let _server = start_and_scan(&env);
     let source = env.path("photos/2019/notes");
-    let output = env.run(&["copy", "--move", &source.display().to_string(), "photos/2019/"], TIMEOUT_S);
+    let output = env.run(
+        &[
+            "copy",
+            "--move",
+            &source.display().to_string(),
+            "photos/2019/",
+        ],
+        TIMEOUT_S,
+    );
     assert!(output.code() == 1 && source.exists(), "{output}");
 }
 
@@ -191,7 +295,9 @@ fn changes_appear_and_a_restart_reads_only_what_changed() {
     write(&env, "2019/notes", b"done");
     assert!(eventually(|| get(&server, NOTES) == b"done"));
     fs::rename(env.path("photos/2019"), env.path("photos/2020")).expect("the folder is renamed");
-    assert!(eventually(|| get(&server, "/dav/photos/2020/notes") == b"done"));
+    assert!(eventually(
+        || get(&server, "/dav/photos/2020/notes") == b"done"
+    ));
     assert!(eventually(|| status(&server, "GET", NOTES) == 404));
     server.kill();
 
@@ -209,18 +315,24 @@ fn a_missing_disk_deletes_nothing() {
     let server = env.start();
     assert!(eventually(|| state(&env)["error"].is_string()));
     assert_eq!(status(&server, "GET", NOTES), 503);
-    let warns = || String::from_utf8_lossy(&get(&server, "/api/server/status")).contains("folder_missing");
+    let warns =
+        || String::from_utf8_lossy(&get(&server, "/api/server/status")).contains("folder_missing");
     assert!(warns());
 
     write(&env, "stray", b"in the mount point");
-    assert!(eventually(|| state(&env)["error"].to_string().contains("1 of 1 files are missing")));
+    assert!(eventually(|| state(&env)["error"]
+        .to_string()
+        .contains("1 of 1 files are missing")));
     assert_eq!(status(&server, "GET", NOTES), 503);
 
     fs::remove_dir_all(env.path("photos")).expect("the folder is removed");
     fs::rename(env.path("disk"), env.path("photos")).expect("the folder is renamed");
     assert!(eventually(|| state(&env)["complete"] == true));
     assert!(!warns());
-    assert_eq!((get(&server, NOTES), &state(&env)["read_bytes"]), (b"to do".to_vec(), &json!(0)));
+    assert_eq!(
+        (get(&server, NOTES), &state(&env)["read_bytes"]),
+        (b"to do".to_vec(), &json!(0))
+    );
     write(&env, "2019/notes", b"done");
     assert!(eventually(|| get(&server, NOTES) == b"done"));
 }
@@ -257,7 +369,11 @@ fn symlinks_expose_nothing_outside_the_folder() {
     symlink("../outside/2019", env.path("photos/folder")).expect("the link is created");
     symlink(env.path("outside/2019/notes"), env.path("photos/file")).expect("the link is created");
     let server = start_and_scan(&env);
-    for path in ["/dav/photos/folder/notes", "/dav/photos/file", "/api/projects/photos/files/file"] {
+    for path in [
+        "/dav/photos/folder/notes",
+        "/dav/photos/file",
+        "/api/projects/photos/files/file",
+    ] {
         assert_ne!(get(&server, path), b"secret", "{path}");
     }
     assert_eq!(state(&env)["read_bytes"], 5);
@@ -270,7 +386,9 @@ fn symlinks_expose_nothing_outside_the_folder() {
     fs::rename(env.path("link"), env.path("photos")).expect("the link is renamed");
     server.kill();
     let server = env.start();
-    assert!(eventually(|| state(&env)["error"].to_string().contains("another user's symlink")));
+    assert!(eventually(|| state(&env)["error"]
+        .to_string()
+        .contains("another user's symlink")));
     assert_eq!(status(&server, "GET", NOTES), 503);
 }
 
@@ -286,15 +404,36 @@ fn secret_files_are_never_shown() {
     fs::write(path("oidc"), "secret").expect("the file is written");
     fs::hard_link(path("oidc"), path("photos/oidc")).expect("the link is created");
     let env = TestEnv::in_folder(&outer.path("photos"))
-        .with_config(&format!("backup-key = {}", json!(path("photos/former.key"))))
-        .with_args(&["--show", &path("photos"), "--public-url", "https://larder.test"])
-        .with_args(&["--backup", &path("backup"), "--backup-key", &path("photos/backup.key")])
-        .with_args(&["--oidc-issuer", "https://127.0.0.1:1", "--oidc-client-id", "larder"])
+        .with_config(&format!(
+            "backup-key = {}",
+            json!(path("photos/former.key"))
+        ))
+        .with_args(&[
+            "--show",
+            &path("photos"),
+            "--public-url",
+            "https://larder.test",
+        ])
+        .with_args(&[
+            "--backup",
+            &path("backup"),
+            "--backup-key",
+            &path("photos/backup.key"),
+        ])
+        .with_args(&[
+            "--oidc-issuer",
+            "https://127.0.0.1:1",
+            "--oidc-client-id",
+            "larder",
+        ])
         .with_args(&["--oidc-client-secret", &path("oidc")]);
     let server = start_and_scan(&env);
     assert_eq!(get(&server, NOTES), b"to do");
     for name in ["key", "oidc", "toml"] {
-        let found = server.client().ok("GET", &format!("/api/search?q={name}"), &[], b"").json();
+        let found = server
+            .client()
+            .ok("GET", &format!("/api/search?q={name}"), &[], b"")
+            .json();
         assert_eq!(found["items"], json!([]), "{name}");
     }
 }
@@ -306,11 +445,17 @@ fn the_data_directory_stays_hidden_when_it_is_moved() {
     let setting = format!("show = {}", json!([outer.path("photos")]));
     let env = TestEnv::in_folder(&outer.path("photos/apps")).with_config(&setting);
     let server = start_and_scan(&env);
-    fs::rename(outer.path("photos/apps"), outer.path("photos/moved")).expect("the folder is renamed");
+    fs::rename(outer.path("photos/apps"), outer.path("photos/moved"))
+        .expect("the folder is renamed");
     // A scan publishes new files after all folders.
     write(&outer, "moved/later", b"123");
-    assert!(eventually(|| get(&server, "/dav/photos/moved/later") == b"123"));
-    let found = server.client().ok("GET", "/api/search?q=segments", &[], b"").json();
+    assert!(eventually(
+        || get(&server, "/dav/photos/moved/later") == b"123"
+    ));
+    let found = server
+        .client()
+        .ok("GET", "/api/search?q=segments", &[], b"")
+        .json();
     assert_eq!(found["items"], json!([]));
 }
 
@@ -320,15 +465,30 @@ fn a_batch_can_only_copy_out_and_the_copy_outlives_the_original() {
     let video = Random::seeded().bytes(1 << 20);
     write(&env, "2019/video", &video);
     let server = start_and_scan(&env);
-    let delta = |op: &str, to: &str| json!({ "op": op, "path": "2019", "to": "copy", "to_project": to });
+    let delta =
+        |op: &str, to: &str| json!({ "op": op, "path": "2019", "to": "copy", "to_project": to });
     let send = |deltas: &[Value]| {
         let body = json!({ "deltas": deltas }).to_string();
-        let response = server.client().send("POST", "/api/projects/photos/changes", &[JSON], body.as_bytes());
+        let response = server.client().send(
+            "POST",
+            "/api/projects/photos/changes",
+            &[JSON],
+            body.as_bytes(),
+        );
         response.expect("the server responds")
     };
-    assert_eq!(send(&[delta("copy", "home"), delta("rename", "home")]).status, 403);
-    assert_eq!(send(&[delta("copy", "photos")]).json()["results"][0]["status"], 403);
-    assert_eq!(send(&[delta("copy", "home")]).json()["results"][0]["status"], 201);
+    assert_eq!(
+        send(&[delta("copy", "home"), delta("rename", "home")]).status,
+        403
+    );
+    assert_eq!(
+        send(&[delta("copy", "photos")]).json()["results"][0]["status"],
+        403
+    );
+    assert_eq!(
+        send(&[delta("copy", "home")]).json()["results"][0]["status"],
+        201
+    );
     server.kill();
     fs::remove_dir_all(env.path("photos/2019")).expect("the folder is removed");
     let server = env.start();
@@ -341,9 +501,13 @@ fn the_data_directory_is_never_shown() {
     let outer = TestEnv::new();
     write(&outer, "notes", b"to do");
     let setting = |dir: &Path| format!("show = {}", json!([dir]));
-    let env = TestEnv::in_folder(&outer.path("photos")).with_config(&setting(&outer.path("photos")));
+    let env =
+        TestEnv::in_folder(&outer.path("photos")).with_config(&setting(&outer.path("photos")));
     let server = start_and_scan(&env);
-    let found = server.client().ok("GET", "/api/search?q=segments", &[], b"").json();
+    let found = server
+        .client()
+        .ok("GET", "/api/search?q=segments", &[], b"")
+        .json();
     assert_eq!(found["items"], json!([]));
     server.kill();
     let inside = setting(&env.data_dir().join("segments"));
@@ -355,16 +519,27 @@ fn the_data_directory_is_never_shown() {
 fn removing_the_setting_hides_the_project_until_it_is_set_again() {
     let env = with_folder();
     let server = start_and_scan(&env);
-    let link = server.client().ok("POST", SHARES, &[JSON], br#"{"path":"2019"}"#).json();
-    let link = format!("/s/{}/notes", link["token"].as_str().expect("there is a secret"));
+    let link = server
+        .client()
+        .ok("POST", SHARES, &[JSON], br#"{"path":"2019"}"#)
+        .json();
+    let link = format!(
+        "/s/{}/notes",
+        link["token"].as_str().expect("there is a secret")
+    );
     let visit = |server: &Server| {
-        Client::anonymous(server.address()).send("GET", &link, &[], b"").expect("the server responds")
+        Client::anonymous(server.address())
+            .send("GET", &link, &[], b"")
+            .expect("the server responds")
     };
     assert!(server.stop().success());
 
     let env = env.with_config("");
     let server = env.start();
-    assert_eq!((status(&server, "GET", NOTES), visit(&server).status), (404, 404));
+    assert_eq!(
+        (status(&server, "GET", NOTES), visit(&server).status),
+        (404, 404)
+    );
     env.run(&["admin", "gc"], TIMEOUT_S).ok();
     assert!(server.stop().success());
 

@@ -28,7 +28,10 @@ fn content() -> Vec<u8> {
 /// Checks that a file has this content, and that it was published once.
 #[track_caller]
 fn assert_stored_once(env: &TestEnv, server: &Server, name: &str, content: &[u8]) {
-    let stored = server.client().ok("GET", &format!("/dav/home/{name}"), &[], b"").body;
+    let stored = server
+        .client()
+        .ok("GET", &format!("/dav/home/{name}"), &[], b"")
+        .body;
     assert!(stored == content, "{name} has the wrong content");
     let versions = env.json(&["versions", &format!("/{name}")], TIMEOUT_S);
     assert_eq!(versions.as_array().map(Vec::len), Some(1), "{versions}");
@@ -68,7 +71,13 @@ impl World {
         let file = env.path("big");
         let content = content();
         std::fs::write(&file, &content).expect("the file is written");
-        World { env, server, proxy, file, content }
+        World {
+            env,
+            server,
+            proxy,
+            file,
+            content,
+        }
     }
 
     /// Returns the URL of the proxy.
@@ -80,7 +89,8 @@ impl World {
     #[track_caller]
     fn start_and_stall(&self, client: &mut Command, percent: usize) -> RunningProcess {
         let part = self.content.len() / 100 * percent;
-        self.proxy.pause_sending_at(Some(self.proxy.bytes_to_server() + part as u64));
+        self.proxy
+            .pause_sending_at(Some(self.proxy.bytes_to_server() + part as u64));
         let running = process::start(client);
         if !within(Duration::from_secs(TIMEOUT_S), || self.proxy.is_paused()) {
             panic!("the client does not send its file: {}", running.finish(1));
@@ -104,7 +114,10 @@ impl World {
     fn check_sent(&self, before: u64) {
         let sent = self.proxy.bytes_to_server() - before;
         let length = self.content.len() as u64;
-        assert!((length..length / 4 * 5).contains(&sent), "{sent} bytes for a file of {length}");
+        assert!(
+            (length..length / 4 * 5).contains(&sent),
+            "{sent} bytes for a file of {length}"
+        );
     }
 
     fn finish(self) {
@@ -119,7 +132,11 @@ fn larder_copy_resumes_after_both_ends_are_killed() {
     world.env.log_in(world.proxy.address());
     let url = world.url();
     let file = world.file.display().to_string();
-    let command = || world.env.command(&["copy", &file, "home", "--server", &url, "--json"]);
+    let command = || {
+        world
+            .env
+            .command(&["copy", &file, "home", "--server", &url, "--json"])
+    };
     let before = world.proxy.bytes_to_server();
     world.start_and_stall(&mut command(), 30).kill();
     world.proxy.pause_sending_at(None);
@@ -131,7 +148,10 @@ fn larder_copy_resumes_after_both_ends_are_killed() {
     world.proxy.pause_sending_at(None);
     let output = running.finish(TIMEOUT_S).ok();
     let uploaded: Value = serde_json::from_str(&output.stdout).expect("the text is valid JSON");
-    assert_eq!((&uploaded["project"], &uploaded["path"]), (&json!("home"), &json!("big")));
+    assert_eq!(
+        (&uploaded["project"], &uploaded["path"]),
+        (&json!("home"), &json!("big"))
+    );
     world.check_sent(before);
     assert_stored_once(&world.env, &world.server, "big", &world.content);
     world.finish();
@@ -142,7 +162,10 @@ fn unfinished_uploads_are_listed_and_can_be_canceled() {
     let env = TestEnv::new();
     let server = env.start();
     let new = json!({ "file_name": "film", "total_size": 1000 }).to_string();
-    let started = server.client().ok("POST", "/api/sync/upload/start", &[JSON], new.as_bytes()).json();
+    let started = server
+        .client()
+        .ok("POST", "/api/sync/upload/start", &[JSON], new.as_bytes())
+        .json();
     let id = started["upload_id"].as_str().expect("there is an id");
     let listed = || env.json(&["copy", "--list"], TIMEOUT_S);
     let uploads = listed();
@@ -168,14 +191,24 @@ fn larder_copy_uses_the_local_server() {
     assert!(output.stdout.ends_with("to home/post/letter\n"), "{output}");
     assert_stored_once(&env, &server, "post/empty", b"");
     assert_stored_once(&env, &server, "post/letter", b"dear");
-    assert_eq!(env.json(&["access", "list"], TIMEOUT_S), json!([]), "the temporary app password is revoked");
+    assert_eq!(
+        env.json(&["access", "list"], TIMEOUT_S),
+        json!([]),
+        "the temporary app password is revoked"
+    );
     upload("home/new/folder").ok();
     assert_stored_once(&env, &server, "new/folder/letter", b"dear");
     let rejected = upload("nothing");
-    assert!(rejected.code() == 1 && rejected.stderr.contains("does not exist"), "{rejected}");
+    assert!(
+        rejected.code() == 1 && rejected.stderr.contains("does not exist"),
+        "{rejected}"
+    );
     server.stop();
     let stopped = upload("home");
-    assert!(stopped.code() == 75 && stopped.stderr.contains("larder up --no-mount"), "{stopped}");
+    assert!(
+        stopped.code() == 75 && stopped.stderr.contains("larder up --no-mount"),
+        "{stopped}"
+    );
     env.assert_no_panic();
 }
 
@@ -190,14 +223,25 @@ fn folders_are_copied_to_a_project_and_back() {
     std::os::unix::fs::symlink("/etc/passwd", env.path("trip/link")).expect("the link is created");
 
     let sent = env.run(&["copy", &path("trip"), "home/2026"], TIMEOUT_S);
-    assert!(sent.code() == 1 && sent.stderr.contains("trip/link: not a regular file"), "{sent}");
+    assert!(
+        sent.code() == 1 && sent.stderr.contains("trip/link: not a regular file"),
+        "{sent}"
+    );
     assert_stored_once(&env, &server, "2026/trip/plan.txt", b"walk");
     assert_stored_once(&env, &server, "2026/trip/day-1/map.png", b"hills");
 
-    env.run(&["copy", "home/2026/trip", &path("back")], TIMEOUT_S).ok();
+    env.run(&["copy", "home/2026/trip", &path("back")], TIMEOUT_S)
+        .ok();
     let read = |name: &str| std::fs::read_to_string(env.path(name)).expect(name);
-    assert_eq!([read("back/plan.txt"), read("back/day-1/map.png")], ["walk", "hills"]);
-    env.run(&["copy", "home/2026/trip/plan.txt", &path("back/day-1")], TIMEOUT_S).ok();
+    assert_eq!(
+        [read("back/plan.txt"), read("back/day-1/map.png")],
+        ["walk", "hills"]
+    );
+    env.run(
+        &["copy", "home/2026/trip/plan.txt", &path("back/day-1")],
+        TIMEOUT_S,
+    )
+    .ok();
     assert_eq!(read("back/day-1/plan.txt"), "walk");
     server.stop();
     env.assert_no_panic();

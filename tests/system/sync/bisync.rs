@@ -32,7 +32,12 @@ impl Change<'_> {
     /// Applies the change on the device, or on the server in the folder `remote`. Returns the file's
     /// resulting path, or `None` if it was deleted.
     fn apply(&self, device: &Device, server: &Server, remote: &str) -> Option<String> {
-        let Self { path, text, to, kind } = *self;
+        let Self {
+            path,
+            text,
+            to,
+            kind,
+        } = *self;
         let [remote_path, remote_target] = [path, to].map(|path| format!("{remote}/{path}"));
         let mut client = server.client();
         match kind {
@@ -41,7 +46,12 @@ impl Change<'_> {
             2 => fs::rename(device.path(path), device.path(to)).expect("the file is renamed"),
             3 => drop(client.ok("PUT", &remote_path, &[], text.as_bytes())),
             4 => drop(client.ok("DELETE", &remote_path, &[], b"")),
-            5 => drop(client.ok("MOVE", &remote_path, &[("Destination", &remote_target)], b"")),
+            5 => drop(client.ok(
+                "MOVE",
+                &remote_path,
+                &[("Destination", &remote_target)],
+                b"",
+            )),
             _ => {}
         }
         match kind {
@@ -55,15 +65,28 @@ impl Change<'_> {
 fn rclone(rclone_path: &str, home: &Path, server: &Server, arguments: &[&str]) {
     let obscured = process::ok(rclone_path, &["obscure", PASSWORD], TIMEOUT_SECS).stdout;
     let mut command = Command::new(rclone_path);
-    command.args(arguments).env("HOME", home).env("RCLONE_CONFIG", "/dev/null");
-    command.env("RCLONE_WEBDAV_URL", format!("http://{}/dav/home", server.address()));
-    command.env("RCLONE_WEBDAV_VENDOR", "owncloud").env("RCLONE_WEBDAV_USER", "admin");
-    process::run(command.env("RCLONE_WEBDAV_PASS", obscured.trim()), TIMEOUT_SECS).ok();
+    command
+        .args(arguments)
+        .env("HOME", home)
+        .env("RCLONE_CONFIG", "/dev/null");
+    command.env(
+        "RCLONE_WEBDAV_URL",
+        format!("http://{}/dav/home", server.address()),
+    );
+    command
+        .env("RCLONE_WEBDAV_VENDOR", "owncloud")
+        .env("RCLONE_WEBDAV_USER", "admin");
+    process::run(
+        command.env("RCLONE_WEBDAV_PASS", obscured.trim()),
+        TIMEOUT_SECS,
+    )
+    .ok();
 }
 
 #[test]
 fn results_match_rclone_bisync() {
-    let rclone_path = setting("LARDER_TEST_RCLONE").filter(|rclone_path| Path::new(rclone_path).is_file());
+    let rclone_path =
+        setting("LARDER_TEST_RCLONE").filter(|rclone_path| Path::new(rclone_path).is_file());
     let Some(rclone_path) = rclone_path else {
         return skip("LARDER_TEST_RCLONE does not point to a binary: run tests/run");
     };
@@ -95,7 +118,12 @@ fn results_match_rclone_bisync() {
             // Change the size, because rclone compares only sizes and times, and times only to the second.
             let text = format!("{number} {}", "changed ".repeat(round + 1));
             let to = format!("{}/moved-{round}-{number}", random.below(FOLDERS));
-            let edit = Change { path, text: &text, to: &to, kind: random.below(8) };
+            let edit = Change {
+                path,
+                text: &text,
+                to: &to,
+                kind: random.below(8),
+            };
             edit.apply(&theirs, &server, BISYNC_DAV);
             edit.apply(&ours, &server, DAV)
         };
@@ -103,8 +131,16 @@ fn results_match_rclone_bisync() {
         ours.sync(&["--max-delete", "100"]);
         bisync("--force");
         assert_same(&ours, &theirs);
-        let found = paths.iter().filter(|path| ours.path(path).is_file()).count();
+        let found = paths
+            .iter()
+            .filter(|path| ours.path(path).is_file())
+            .count();
         assert_eq!(found, paths.len(), "round {round}");
     }
-    rclone(&rclone_path, &env.path("home"), &server, &["check", ":webdav:docs", ":webdav:bisync"]);
+    rclone(
+        &rclone_path,
+        &env.path("home"),
+        &server,
+        &["check", ":webdav:docs", ":webdav:bisync"],
+    );
 }

@@ -12,11 +12,14 @@ use crate::support::mount::TIME_LIMIT_S;
 use crate::support::watchdog::Watchdog;
 use fuser::{
     BackgroundSession, BsdFileFlags, Config, FileAttr, FileHandle, Filesystem, Generation, INodeNo,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyStatfs, ReplyStatx, ReplyWrite, Request, Session, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyStatfs, ReplyStatx, ReplyWrite, Request, Session, StatxAttr, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 use parking_lot::Mutex;
-use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT};
+use rustix::fs::{
+    self, AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT,
+};
 use rustix::io::Errno;
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::{File, OpenOptions, Permissions};
@@ -47,9 +50,16 @@ impl CaselessDisk {
         let root = File::open(backing).expect("the folder opens");
         let watchdog = Watchdog::start(point, TIME_LIMIT_S);
         let writes = Arc::default();
-        let disk = CaselessFs { items: Mutex::new(Items(vec![root])), writes: Arc::clone(&writes) };
+        let disk = CaselessFs {
+            items: Mutex::new(Items(vec![root])),
+            writes: Arc::clone(&writes),
+        };
         let session = Session::new(disk, point, &Config::default());
-        Self { writes, _session: session.and_then(Session::spawn).expect("it mounts"), _watchdog: watchdog }
+        Self {
+            writes,
+            _session: session.and_then(Session::spawn).expect("it mounts"),
+            _watchdog: watchdog,
+        }
     }
 }
 
@@ -68,18 +78,26 @@ impl Items {
     }
 
     fn attributes(&self, number: INodeNo) -> Result<FileAttr> {
-        Ok(FileAttr { ino: number, ..FileAttr::try_from(&self.get(number).metadata()?)? })
+        Ok(FileAttr {
+            ino: number,
+            ..FileAttr::try_from(&self.get(number).metadata()?)?
+        })
     }
 
     fn names(&self, folder: INodeNo) -> Result<Vec<OsString>> {
-        std::fs::read_dir(self.path(folder))?.map(|entry| entry.map(|entry| entry.file_name())).collect()
+        std::fs::read_dir(self.path(folder))?
+            .map(|entry| entry.map(|entry| entry.file_name()))
+            .collect()
     }
 
     /// Returns the spelling with which `name` was created in `folder`, or the name as it would be stored if
     /// no such entry exists.
     fn created_name(&self, folder: INodeNo, name: &OsStr) -> Result<OsString> {
         let name = fat_names::stored_name(name);
-        let created = self.names(folder)?.into_iter().find(|created| created.eq_ignore_ascii_case(name));
+        let created = self
+            .names(folder)?
+            .into_iter()
+            .find(|created| created.eq_ignore_ascii_case(name));
         Ok(created.unwrap_or_else(|| name.to_owned()))
     }
 
@@ -89,7 +107,10 @@ impl Items {
         let name = self.created_name(folder, name)?;
         let file = File::from(fs::openat(self.get(folder), &name, flags, Mode::empty())?);
         let id = identity(&file)?;
-        let existing_index = self.0.iter().position(|item| identity(item).is_ok_and(|other| other == id));
+        let existing_index = self
+            .0
+            .iter()
+            .position(|item| identity(item).is_ok_and(|other| other == id));
         let position = existing_index.unwrap_or_else(|| {
             self.0.push(file);
             self.0.len() - 1
@@ -165,7 +186,13 @@ impl Filesystem for CaselessFs {
         reply: ReplyStatx,
     ) {
         match self.items.lock().attributes(ino) {
-            Ok(attr) => reply.statx(&TTL, &StatxAttr { btime: Some(attr.crtime), ..attr.into() }),
+            Ok(attr) => reply.statx(
+                &TTL,
+                &StatxAttr {
+                    btime: Some(attr.crtime),
+                    ..attr.into()
+                },
+            ),
             Err(e) => reply.error(e.into()),
         }
     }
@@ -198,7 +225,10 @@ impl Filesystem for CaselessFs {
             if let Some(mode) = mode {
                 std::fs::set_permissions(&path, Permissions::from_mode(mode))?;
             }
-            let times = Timestamps { last_access: timespec(atime), last_modification: timespec(mtime) };
+            let times = Timestamps {
+                last_access: timespec(atime),
+                last_modification: timespec(mtime),
+            };
             fs::utimensat(CWD, &path, &times, AtFlags::empty())?;
             items.attributes(ino)
         };
@@ -225,7 +255,9 @@ impl Filesystem for CaselessFs {
         let mode = Mode::from_raw_mode(mode);
         send_entry(
             reply,
-            self.create_with(folder, name, |folder, name| fs::mknodat(folder, name, kind, mode, 0)),
+            self.create_with(folder, name, |folder, name| {
+                fs::mknodat(folder, name, kind, mode, 0)
+            }),
         );
     }
 
@@ -240,18 +272,33 @@ impl Filesystem for CaselessFs {
         reply: ReplyEntry,
     ) {
         let mode = Mode::from_raw_mode(mode);
-        send_entry(reply, self.create_with(folder, name, |folder, name| fs::mkdirat(folder, name, mode)));
+        send_entry(
+            reply,
+            self.create_with(folder, name, |folder, name| fs::mkdirat(folder, name, mode)),
+        );
     }
 
-    fn symlink(&self, _: &Request, folder: INodeNo, name: &OsStr, to: &Path, _: Owner, reply: ReplyEntry) {
-        send_entry(reply, self.create_with(folder, name, |folder, name| fs::symlinkat(to, folder, name)));
+    fn symlink(
+        &self,
+        _: &Request,
+        folder: INodeNo,
+        name: &OsStr,
+        to: &Path,
+        _: Owner,
+        reply: ReplyEntry,
+    ) {
+        send_entry(
+            reply,
+            self.create_with(folder, name, |folder, name| fs::symlinkat(to, folder, name)),
+        );
     }
 
     fn link(&self, _: &Request, ino: INodeNo, folder: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let path = self.items.lock().path(ino);
         let follow = AtFlags::SYMLINK_FOLLOW;
-        let result =
-            self.create_with(folder, name, |folder, name| fs::linkat(CWD, &path, folder, name, follow));
+        let result = self.create_with(folder, name, |folder, name| {
+            fs::linkat(CWD, &path, folder, name, follow)
+        });
         send_entry(reply, result);
     }
 
@@ -321,7 +368,9 @@ impl Filesystem for CaselessFs {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let file = OpenOptions::new().write(true).open(self.items.lock().path(ino));
+        let file = OpenOptions::new()
+            .write(true)
+            .open(self.items.lock().path(ino));
         match file.and_then(|file| file.write_all_at(data, offset)) {
             Ok(()) => {
                 self.writes.lock().record_write(ino.0);
@@ -341,7 +390,14 @@ impl Filesystem for CaselessFs {
         reply.ok();
     }
 
-    fn readdir(&self, _: &Request, folder: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        _: &Request,
+        folder: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         match self.items.lock().entries(folder) {
             Ok(entries) => {
                 for (attr, name) in entries.iter().filter(|(attr, _)| attr.ino.0 > offset) {
@@ -360,7 +416,16 @@ impl Filesystem for CaselessFs {
             Ok(disk) => {
                 let [block, unit] = [disk.f_bsize as u32, disk.f_frsize as u32];
                 let [blocks, free, available] = [disk.f_blocks, disk.f_bfree, disk.f_bavail];
-                reply.statfs(blocks, free, available, disk.f_files, disk.f_ffree, block, 255, unit);
+                reply.statfs(
+                    blocks,
+                    free,
+                    available,
+                    disk.f_files,
+                    disk.f_ffree,
+                    block,
+                    255,
+                    unit,
+                );
             }
             Err(e) => reply.error(Error::from(e).into()),
         }
@@ -397,11 +462,20 @@ fn send_empty(reply: ReplyEmpty, result: Result<()>) {
 
 fn timespec(time: Option<TimeOrNow>) -> Timespec {
     match time {
-        None => Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-        Some(TimeOrNow::Now) => Timespec { tv_sec: 0, tv_nsec: UTIME_NOW },
+        None => Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_OMIT,
+        },
+        Some(TimeOrNow::Now) => Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_NOW,
+        },
         Some(TimeOrNow::SpecificTime(time)) => {
             let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-            Timespec { tv_sec: since.as_secs() as i64, tv_nsec: i64::from(since.subsec_nanos()) }
+            Timespec {
+                tv_sec: since.as_secs() as i64,
+                tv_nsec: i64::from(since.subsec_nanos()),
+            }
         }
     }
 }

@@ -31,8 +31,14 @@ fn files_are_synced_to_disk_before_the_rename() {
         *disk.writes.lock() = Writes::default();
         device.sync(&[]);
         let writes = disk.writes.lock();
-        assert!(writes.renamed >= FILES && writes.renamed_before_fsync.is_empty(), "{text}: {writes:?}");
-        assert!(!writes.pending.contains(&ROOT_INODE), "{text}: a power failure could undo the renames");
+        assert!(
+            writes.renamed >= FILES && writes.renamed_before_fsync.is_empty(),
+            "{text}: {writes:?}"
+        );
+        assert!(
+            !writes.pending.contains(&ROOT_INODE),
+            "{text}: a power failure could undo the renames"
+        );
         drop(writes);
         assert_eq!(device.read("0"), text);
     }

@@ -34,14 +34,19 @@ type Contents = BTreeSet<String>;
 fn read_id(path: &Path) -> Option<String> {
     let text = fs::read_to_string(path).ok()?;
     let (name, rest) = text.split_once('\n').expect("there is a first line");
-    assert!(name.ends_with(&format!(" {}", rest.len())), "{} is incomplete", path.display());
+    assert!(
+        name.ends_with(&format!(" {}", rest.len())),
+        "{} is incomplete",
+        path.display()
+    );
     Some(name.to_owned())
 }
 
 /// Makes a random change to a device's folder, as a user would. `expected` holds the contents that no user
 /// has removed.
 fn change(device: &Device, random: &mut Random, expected: &mut Contents) {
-    let folder = |random: &mut Random| device.path(FOLDERS[random.below(FOLDERS.len() as u64) as usize]);
+    let folder =
+        |random: &mut Random| device.path(FOLDERS[random.below(FOLDERS.len() as u64) as usize]);
     let file = |random: &mut Random| folder(random).join(random.below(FILES).to_string());
     let path = file(random);
     match random.below(10) {
@@ -66,7 +71,11 @@ fn change(device: &Device, random: &mut Random, expected: &mut Contents) {
             }
         }
         3 => {
-            let item = if random.one_in(4) { folder(random) } else { path };
+            let item = if random.one_in(4) {
+                folder(random)
+            } else {
+                path
+            };
             let mode = *random.choose(&[0o700, 0o750, 0o755]);
             let _ = fs::set_permissions(item, Permissions::from_mode(mode));
         }
@@ -78,10 +87,12 @@ fn change(device: &Device, random: &mut Random, expected: &mut Contents) {
             if let Some(old) = read_id(&path) {
                 expected.remove(&old);
             }
-            fs::create_dir_all(path.parent().expect("there is a parent")).expect("the folders are created");
+            fs::create_dir_all(path.parent().expect("there is a parent"))
+                .expect("the folders are created");
             let length = random.below(2) * random.below(1 << 20);
             let name = format!("{} {length}", random.next());
-            fs::write(path, format!("{name}\n{}", "x".repeat(length as usize))).expect("the file is written");
+            fs::write(path, format!("{name}\n{}", "x".repeat(length as usize)))
+                .expect("the file is written");
             expected.insert(name);
         }
     }
@@ -97,7 +108,12 @@ fn contents(device: &Device) -> Contents {
             let path = entry.path();
             // Files that were being received may be incomplete.
             let is_partial = path.ends_with(".larder-trash/incoming");
-            if is_partial || entry.file_name().to_string_lossy().starts_with(".larder-sync") {
+            if is_partial
+                || entry
+                    .file_name()
+                    .to_string_lossy()
+                    .starts_with(".larder-sync")
+            {
                 continue;
             }
             if path.is_dir() {
@@ -119,7 +135,10 @@ fn kill_run(device: &Device, proxy: &Proxy, random: &mut Random, in_request: boo
     let run = process::start(&mut device.command(&OPTIONS));
     let is_running = if in_request {
         let has_stopped = || proxy.is_paused() || run.exits_within(Duration::ZERO);
-        assert!(within(Duration::from_secs(TIMEOUT_SECS), has_stopped), "the run neither sends nor exits");
+        assert!(
+            within(Duration::from_secs(TIMEOUT_SECS), has_stopped),
+            "the run neither sends nor exits"
+        );
         proxy.is_paused()
     } else {
         !run.exits_within(Duration::from_millis(random.below(MAX_LIFETIME_MS)))
@@ -127,7 +146,10 @@ fn kill_run(device: &Device, proxy: &Proxy, random: &mut Random, in_request: boo
     let is_killed = is_running && {
         run.kill();
         // The run may have exited on its own in the meantime.
-        run.finish(TIMEOUT_SECS).status.and_then(|status| status.signal()) == Some(libc::SIGKILL)
+        run.finish(TIMEOUT_SECS)
+            .status
+            .and_then(|status| status.signal())
+            == Some(libc::SIGKILL)
     };
     proxy.pause_sending_at(None);
     is_killed
@@ -146,7 +168,10 @@ fn killed_runs_lose_nothing_and_later_runs_finish_the_work() {
     let mut runs = 0;
     while killed < planned {
         runs += 1;
-        assert!(runs <= planned * MAX_RUNS_PER_KILL, "only {killed} of {runs} runs were killed midway");
+        assert!(
+            runs <= planned * MAX_RUNS_PER_KILL,
+            "only {killed} of {runs} runs were killed midway"
+        );
         let device = &devices[random.below(2) as usize];
         for _ in 0..random.below(20) {
             change(device, &mut random, &mut expected);
@@ -180,14 +205,21 @@ fn interrupted_run_reports_its_progress() {
     let proxy = Proxy::start(server.address());
     let device = Device::new(proxy.address());
     fs::create_dir(device.path("films")).expect("the folder is created");
-    fs::write(device.path("films/film"), Random::seeded().bytes(20 << 20)).expect("the file is written");
+    fs::write(device.path("films/film"), Random::seeded().bytes(20 << 20))
+        .expect("the file is written");
     // By this point, the folder has been created on the server.
     proxy.pause_sending_at(Some(proxy.bytes_to_server() + (5 << 20)));
     let run = process::start(&mut device.command(&[]));
-    assert!(within(Duration::from_secs(TIMEOUT_SECS), || proxy.is_paused()), "the run sends nothing");
+    assert!(
+        within(Duration::from_secs(TIMEOUT_SECS), || proxy.is_paused()),
+        "the run sends nothing"
+    );
     run.signal(libc::SIGINT);
     let output = run.finish(TIMEOUT_SECS);
-    assert!(output.code() == 75 && output.stdout.starts_with("Sent 1 "), "{output}");
+    assert!(
+        output.code() == 75 && output.stdout.starts_with("Sent 1 "),
+        "{output}"
+    );
     proxy.pause_sending_at(None);
     assert_eq!(device.sync(&[])["sent"], 1);
 }

@@ -22,22 +22,40 @@ fn names_that_differ_only_in_case_are_both_kept() {
         client.ok("MKCOL", &format!("{DAV}/{folder}"), &[], b"");
     }
     let remote_paths = ["A.txt", "a.txt", "NOTES/b", "notes/b"];
-    let local_paths = ["A.txt", "a (name conflict).txt", "NOTES/b", "notes (name conflict)/b"];
+    let local_paths = [
+        "A.txt",
+        "a (name conflict).txt",
+        "NOTES/b",
+        "notes (name conflict)/b",
+    ];
     remote_paths
         .iter()
         .for_each(|path| drop(client.ok("PUT", &format!("{DAV}/{path}"), &[], path.as_bytes())));
     let names = device.sync(&[])["aliases"].clone();
-    assert_eq!(names, json!({ "a.txt": "a (name conflict).txt", "notes": "notes (name conflict)" }));
+    assert_eq!(
+        names,
+        json!({ "a.txt": "a (name conflict).txt", "notes": "notes (name conflict)" })
+    );
     assert_eq!(local_paths.map(|path| device.read(path)), remote_paths);
     assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
 
     // Local changes reach the remote files under their original names.
-    local_paths.iter().for_each(|path| device.write(path, "changed"));
-    fs::rename(device.path("notes (name conflict)"), device.path("other")).expect("the file is renamed");
+    local_paths
+        .iter()
+        .for_each(|path| device.write(path, "changed"));
+    fs::rename(device.path("notes (name conflict)"), device.path("other"))
+        .expect("the file is renamed");
     let report = device.sync(&[]);
-    assert_eq!([&report["renamed"], &report["sent"], &report["deleted"]], [1, 4, 0]);
+    assert_eq!(
+        [&report["renamed"], &report["sent"], &report["deleted"]],
+        [1, 4, 0]
+    );
     for path in ["A.txt", "a.txt", "NOTES/b", "other/b"] {
-        assert_eq!(client.ok("GET", &format!("{DAV}/{path}"), &[], b"").text(), "changed", "{path}");
+        assert_eq!(
+            client.ok("GET", &format!("{DAV}/{path}"), &[], b"").text(),
+            "changed",
+            "{path}"
+        );
     }
 }
 
@@ -77,7 +95,9 @@ fn names_that_a_disk_rejects_are_reported_and_lose_nothing() {
     device.sync(&options);
     let rename = |from: &str, to: &str| {
         let [from, to] = [from, to].map(|name| format!("{DAV}/{name}"));
-        server.client().ok("MOVE", &from, &[("Destination", &to)], b"");
+        server
+            .client()
+            .ok("MOVE", &from, &[("Destination", &to)], b"");
     };
     rename("renamed", "re:named");
     let mut client = server.client();
@@ -99,5 +119,8 @@ fn names_that_a_disk_rejects_are_reported_and_lose_nothing() {
         rename(from, to);
     }
     device.sync(&options);
-    assert_eq!(["ab", "cd/e", "again"].map(|path| device.read(path)), ["a:b", "c:d/e", "renamed"]);
+    assert_eq!(
+        ["ab", "cd/e", "again"].map(|path| device.read(path)),
+        ["a:b", "c:d/e", "renamed"]
+    );
 }

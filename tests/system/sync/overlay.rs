@@ -29,17 +29,38 @@ fn files_of_an_overlay_are_synced() {
     if let Some(reason) = missing_requirement(true, &["mount", "unshare"]) {
         return skip(&reason);
     }
-    if !fs::read_to_string("/proc/filesystems").expect("the file is read").contains("\toverlay\n") {
+    if !fs::read_to_string("/proc/filesystems")
+        .expect("the file is read")
+        .contains("\toverlay\n")
+    {
         return skip("the kernel has no overlayfs");
     }
     let env = TestEnv::new();
     let server = env.start();
     let device = Device::new(server.address());
     let [layers, folder] = [device.env.path("layers"), device.path("")];
-    let options = ["--mount", "sh", "-c", SCRIPT, "sh", text(&layers), text(&folder)];
-    process::run(&mut wrap_command("unshare", &options, &device.command(&[])), TIMEOUT_SECS).ok();
+    let options = [
+        "--mount",
+        "sh",
+        "-c",
+        SCRIPT,
+        "sh",
+        text(&layers),
+        text(&folder),
+    ];
+    process::run(
+        &mut wrap_command("unshare", &options, &device.command(&[])),
+        TIMEOUT_SECS,
+    )
+    .ok();
     for (name, content) in [("services", "lower\n"), ("new", "upper\n")] {
-        assert_eq!(server.client().ok("GET", &format!("{DAV}/{name}"), &[], b"").text(), content);
+        assert_eq!(
+            server
+                .client()
+                .ok("GET", &format!("{DAV}/{name}"), &[], b"")
+                .text(),
+            content
+        );
     }
 }
 
@@ -55,9 +76,17 @@ fn skipped_nested_mount_is_reported_with_exit_code_1() {
     fs::create_dir(&disk).expect("the folder is created");
     let script = r#"mount -t tmpfs none "$0" && touch "$0/file" && exec "$@""#;
     let options = ["--mount", "sh", "-c", script, text(&disk)];
-    let run = || process::run(&mut wrap_command("unshare", &options, &device.command(&[])), TIMEOUT_SECS);
+    let run = || {
+        process::run(
+            &mut wrap_command("unshare", &options, &device.command(&[])),
+            TIMEOUT_SECS,
+        )
+    };
     let output = run();
-    assert!(output.code() == 1 && output.stdout.contains("Skipped: disk is a mount point"), "{output}");
+    assert!(
+        output.code() == 1 && output.stdout.contains("Skipped: disk is a mount point"),
+        "{output}"
+    );
     device.write(".larderignore", "/disk\n");
     run().ok();
 }

@@ -16,7 +16,10 @@ fn items(device: &Device) -> BTreeMap<PathBuf, Metadata> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("the folder is listed") {
             let path = entry.expect("the entry is readable").path();
-            let name = path.strip_prefix(&root).expect("the path is below the root").to_owned();
+            let name = path
+                .strip_prefix(&root)
+                .expect("the path is below the root")
+                .to_owned();
             if name.to_string_lossy().starts_with(".larder-") {
                 continue;
             }
@@ -32,15 +35,26 @@ fn items(device: &Device) -> BTreeMap<PathBuf, Metadata> {
 
 /// Returns the permissions and the times of all files and folders of a device, by path.
 pub(super) fn attributes(device: &Device) -> BTreeMap<PathBuf, (u32, SystemTime)> {
-    let mode_and_mtime =
-        |metadata: Metadata| (metadata.mode(), metadata.modified().expect("the time is readable"));
-    items(device).into_iter().map(|(path, metadata)| (path, mode_and_mtime(metadata))).collect()
+    let mode_and_mtime = |metadata: Metadata| {
+        (
+            metadata.mode(),
+            metadata.modified().expect("the time is readable"),
+        )
+    };
+    items(device)
+        .into_iter()
+        .map(|(path, metadata)| (path, mode_and_mtime(metadata)))
+        .collect()
 }
 
 /// Returns the times of all folders of a device, by path.
 fn folder_times(device: &Device) -> BTreeMap<PathBuf, SystemTime> {
-    let folders = items(device).into_iter().filter(|(_, metadata)| metadata.is_dir());
-    folders.map(|(path, metadata)| (path, metadata.modified().expect("the time is readable"))).collect()
+    let folders = items(device)
+        .into_iter()
+        .filter(|(_, metadata)| metadata.is_dir());
+    folders
+        .map(|(path, metadata)| (path, metadata.modified().expect("the time is readable")))
+        .collect()
 }
 
 #[test]
@@ -53,12 +67,18 @@ fn folders_have_the_same_times_on_all_devices() {
     one.write("in/deeper/a", "a");
     let [old, older] = [2000, 1000].map(|secs| UNIX_EPOCH + Duration::from_secs(secs));
     for (path, time) in [("in", old), ("in/deeper", older)] {
-        File::open(one.path(path)).and_then(|folder| folder.set_modified(time)).expect("the time is set");
+        File::open(one.path(path))
+            .and_then(|folder| folder.set_modified(time))
+            .expect("the time is set");
     }
     one.sync(&[]);
     other.sync(&[]);
-    let expected =
-        |time: SystemTime| BTreeMap::from([(PathBuf::from("in"), time), (PathBuf::from("in/deeper"), older)]);
+    let expected = |time: SystemTime| {
+        BTreeMap::from([
+            (PathBuf::from("in"), time),
+            (PathBuf::from("in/deeper"), older),
+        ])
+    };
     assert_eq!(folder_times(other), expected(old));
 
     one.write("in/b", "b");

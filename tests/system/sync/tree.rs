@@ -32,7 +32,14 @@ fn change(device: &Device, first: usize) {
 #[track_caller]
 fn sync_counts(device: &Device) -> [Value; 5] {
     let report = device.sync(&[]);
-    ["sent", "received", "renamed", "sent_bytes", "received_bytes"].map(|field| report[field].clone())
+    [
+        "sent",
+        "received",
+        "renamed",
+        "sent_bytes",
+        "received_bytes",
+    ]
+    .map(|field| report[field].clone())
 }
 
 #[test]
@@ -40,8 +47,9 @@ fn second_run_transfers_only_changes() {
     let env = TestEnv::new();
     let server = env.start();
     let [one, other] = [(); 2].map(|()| Device::new(server.address()));
-    (0..FOLDERS)
-        .for_each(|folder| fs::create_dir(one.path(&folder.to_string())).expect("the folder is created"));
+    (0..FOLDERS).for_each(|folder| {
+        fs::create_dir(one.path(&folder.to_string())).expect("the folder is created")
+    });
     let files = scaled(2000).min(20_000) as usize;
     (0..files).for_each(|number| one.write(&path(number), &format!("the file {number}")));
     one.sync(&[]);
@@ -50,8 +58,14 @@ fn second_run_transfers_only_changes() {
     change(&other, 0);
     change(&one, EDITS + RENAMES);
     let bytes = EDITS * EDITED_BYTES;
-    assert_eq!(sync_counts(&other), [EDITS, 0, RENAMES, bytes, 0].map(|amount| json!(amount)));
-    assert_eq!(sync_counts(&one), [EDITS, EDITS, 2 * RENAMES, bytes, bytes].map(|amount| json!(amount)));
+    assert_eq!(
+        sync_counts(&other),
+        [EDITS, 0, RENAMES, bytes, 0].map(|amount| json!(amount))
+    );
+    assert_eq!(
+        sync_counts(&one),
+        [EDITS, EDITS, 2 * RENAMES, bytes, bytes].map(|amount| json!(amount))
+    );
     other.sync(&[]);
     assert_same(&one, &other);
     assert_eq!(one.run(&[]).ok().stdout, "Nothing to do\n");

@@ -19,7 +19,8 @@ fn change(device: &Device, path: &str, name: &str, kind: u64) -> Option<String> 
     let file = device.path(path);
     let move_to = |to: String| {
         let target = device.path(&to);
-        fs::create_dir_all(target.parent().expect("the path has a parent")).expect("the folders are created");
+        fs::create_dir_all(target.parent().expect("the path has a parent"))
+            .expect("the folders are created");
         fs::rename(&file, target).expect("the file is renamed");
         Some(to)
     };
@@ -52,19 +53,26 @@ fn results_match_unison() {
     }
     let env = TestEnv::new();
     let server = env.start();
-    let [larder_devices, unison_folders] = [(); 2].map(|()| [(); 2].map(|()| Device::new(server.address())));
+    let [larder_devices, unison_folders] =
+        [(); 2].map(|()| [(); 2].map(|()| Device::new(server.address())));
     let sync = || {
         for device in [&larder_devices[0], &larder_devices[1], &larder_devices[0]] {
             device.sync(&["--max-delete", "100"]);
         }
         let mut unison = Command::new("unison");
-        unison.args(unison_folders.each_ref().map(|device| device.path(""))).args(["-batch", "-auto"]);
+        unison
+            .args(unison_folders.each_ref().map(|device| device.path("")))
+            .args(["-batch", "-auto"]);
         process::run(unison.env("HOME", env.path("home")), TIMEOUT_SECS).ok();
     };
     let mut paths: Vec<String> = (0..FILES).map(|n| format!("{}/{n}", n % FOLDERS)).collect();
     for [device, _] in [&larder_devices, &unison_folders] {
-        (0..FOLDERS).for_each(|n| fs::create_dir(device.path(&n.to_string())).expect("a folder is created"));
-        paths.iter().for_each(|path| device.write(path, &format!("the file {path}")));
+        (0..FOLDERS).for_each(|n| {
+            fs::create_dir(device.path(&n.to_string())).expect("a folder is created")
+        });
+        paths
+            .iter()
+            .for_each(|path| device.write(path, &format!("the file {path}")));
     }
     sync();
 
@@ -83,7 +91,10 @@ fn results_match_unison() {
         assert_same(&larder_devices[0], &unison_folders[0]);
         assert_same(&larder_devices[1], &unison_folders[1]);
         assert_same(&larder_devices[0], &larder_devices[1]);
-        let found = paths.iter().filter(|path| larder_devices[0].path(path).is_file()).count();
+        let found = paths
+            .iter()
+            .filter(|path| larder_devices[0].path(path).is_file())
+            .count();
         assert_eq!(found, paths.len(), "round {round}");
     }
     server.stop();

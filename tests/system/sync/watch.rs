@@ -36,28 +36,44 @@ fn watched_folders_get_each_others_changes() {
         let name = format!("new-{}", files.get());
         let started = Instant::now();
         one.write(&name, "1");
-        assert!(eventually(|| has_arrived(&name)), "a new file does not arrive");
+        assert!(
+            eventually(|| has_arrived(&name)),
+            "a new file does not arrive"
+        );
         started.elapsed()
     };
     let is_sent = |name: &str| {
-        let response = server.client().send("HEAD", &format!("{DAV}/{name}"), &[], b"");
+        let response = server
+            .client()
+            .send("HEAD", &format!("{DAV}/{name}"), &[], b"");
         response.is_ok_and(|response| response.is_success())
     };
     assert_fastest_within(SEND_LIMIT, "sending a change", || time_until(&is_sent));
     let is_received = |name: &str| other.path(name).exists();
-    assert_fastest_within(RECEIVE_LIMIT, "propagating a change to another device", || {
-        time_until(&is_received)
-    });
+    assert_fastest_within(
+        RECEIVE_LIMIT,
+        "propagating a change to another device",
+        || time_until(&is_received),
+    );
     one.write("a", "1");
-    assert!(eventually(|| other.path("a").exists()), "a new file does not arrive");
+    assert!(
+        eventually(|| other.path("a").exists()),
+        "a new file does not arrive"
+    );
     fs::rename(other.path("a"), other.path("b")).expect("the file is renamed");
-    assert!(eventually(|| one.path("b").exists() && !one.path("a").exists()), "a rename does not arrive");
+    assert!(
+        eventually(|| one.path("b").exists() && !one.path("a").exists()),
+        "a rename does not arrive"
+    );
 
     proxy.redirect(None);
     one.write("b", "changed");
     proxy.redirect(Some(server.address()));
     let has_change = || fs::read_to_string(other.path("b")).is_ok_and(|text| text == "changed");
-    assert!(eventually(has_change), "a change did not arrive after the server came back");
+    assert!(
+        eventually(has_change),
+        "a change did not arrive after the server came back"
+    );
 }
 
 #[test]
@@ -72,20 +88,33 @@ fn partially_written_file_is_not_synced() {
     // The writer pauses until later files have arrived.
     for name in ["complete", "later"] {
         one.write(name, "1");
-        assert!(eventually(|| other.path(name).exists()), "a file that is being written delays others");
+        assert!(
+            eventually(|| other.path(name).exists()),
+            "a file that is being written delays others"
+        );
     }
     assert!(!other.path("growing").exists(), "a partial file arrived");
-    growing.write_all(b" and half").expect("the data is written");
+    growing
+        .write_all(b" and half")
+        .expect("the data is written");
     drop(growing);
-    let is_complete = || fs::read(other.path("growing")).is_ok_and(|found| found == b"half and half");
+    let is_complete =
+        || fs::read(other.path("growing")).is_ok_and(|found| found == b"half and half");
     assert!(eventually(is_complete), "it never arrives");
 }
 
 /// Writes a file, and waits until the server has it.
 fn assert_sent(device: &Device, server: &Server, name: &str) {
     device.write(name, name);
-    let get = || server.client().send("GET", &format!("{DAV}/{name}"), &[], b"");
-    assert!(eventually(|| get().is_ok_and(|response| response.status == 200)), "{name} does not arrive");
+    let get = || {
+        server
+            .client()
+            .send("GET", &format!("{DAV}/{name}"), &[], b"")
+    };
+    assert!(
+        eventually(|| get().is_ok_and(|response| response.status == 200)),
+        "{name} does not arrive"
+    );
 }
 
 #[test]
@@ -102,8 +131,13 @@ fn watch_survives_a_folder_being_rebuilt() {
     assert_sent(&device, &server, "source");
     // Remove all files atomically. A run that saw only the first few deletions would propagate them.
     fs::rename(device.path("built"), device.env.path("cleaned")).expect("the folder is moved out");
-    while !running.line(TIMEOUT_SECS).contains("files would be deleted") {}
-    server.client().ok("GET", &format!("{DAV}/built/7"), &[], b"");
+    while !running
+        .line(TIMEOUT_SECS)
+        .contains("files would be deleted")
+    {}
+    server
+        .client()
+        .ok("GET", &format!("{DAV}/built/7"), &[], b"");
     assert_sent(&device, &server, "meanwhile");
     build();
     assert_sent(&device, &server, "afterwards");
@@ -125,7 +159,10 @@ fn watch_survives_a_disconnected_disk() {
     fs::remove_file(device.path("a")).expect("the file is removed");
     let is_noticed =
         || fs::read_to_string(&errors).is_ok_and(|text| text.contains("has lost its marker file"));
-    assert!(eventually(is_noticed), "the run does not say why it stopped");
+    assert!(
+        eventually(is_noticed),
+        "the run does not say why it stopped"
+    );
     server.client().ok("GET", &format!("{DAV}/a"), &[], b"");
     fs::write(&marker, text).expect("the file is written");
     assert_sent(&device, &server, "b");

@@ -20,7 +20,11 @@ pub struct DavWorker {
 impl DavWorker {
     /// Creates a worker for the folder `name`.
     pub fn new(name: &str, seed: u64) -> DavWorker {
-        DavWorker { folder: FolderModel::new(name), random: Random::new(seed), is_created: false }
+        DavWorker {
+            folder: FolderModel::new(name),
+            random: Random::new(seed),
+            is_created: false,
+        }
     }
 
     fn url(&self, name: &str) -> String {
@@ -48,12 +52,14 @@ impl DavWorker {
                 client.send("MOVE", &url, &[("Destination", &destination)], b"")
             }
             (2, Some(content)) if name != other => {
-                self.folder.begin_change(|files| drop(files.insert(other, content)));
+                self.folder
+                    .begin_change(|files| drop(files.insert(other, content)));
                 client.send("COPY", &url, &[("Destination", &destination)], b"")
             }
             _ => {
                 let content = Arc::new(new_content(&mut self.random));
-                self.folder.begin_change(|files| drop(files.insert(name, content.clone())));
+                self.folder
+                    .begin_change(|files| drop(files.insert(name, content.clone())));
                 client.send("PUT", &url, &[], &content)
             }
         };
@@ -73,7 +79,12 @@ pub fn new_content(random: &mut Random) -> Vec<u8> {
 /// Returns `None` if the connection broke. Panics if the request was rejected.
 fn expect_success(url: &str, response: std::io::Result<TestResponse>) -> Option<()> {
     let response = response.ok()?;
-    assert!(response.is_success(), "{url}: {} {}", response.status, response.text());
+    assert!(
+        response.is_success(),
+        "{url}: {} {}",
+        response.status,
+        response.text()
+    );
     Some(())
 }
 
@@ -81,8 +92,14 @@ impl Worker for DavWorker {
     fn work(&mut self, address: SocketAddr) -> usize {
         let mut client = Client::new(address, "admin", PASSWORD);
         if !self.is_created {
-            let Ok(response) = client.send("MKCOL", &self.url(""), &[], b"") else { return 0 };
-            assert!(response.is_success() || response.status == 405, "MKCOL: {}", response.status);
+            let Ok(response) = client.send("MKCOL", &self.url(""), &[], b"") else {
+                return 0;
+            };
+            assert!(
+                response.is_success() || response.status == 405,
+                "MKCOL: {}",
+                response.status
+            );
             self.is_created = true;
         }
         std::iter::from_fn(|| self.step(&mut client)).count()
@@ -107,8 +124,9 @@ impl Worker for DavWorker {
 pub fn read_over_dav(server: &Server, folder: &str) -> Result<Files, String> {
     let mut client = server.client();
     let mut send = |method: &str, path: &str, headers: &[(&str, &str)]| {
-        let response =
-            client.send(method, path, headers, b"").map_err(|e| format!("{method} {path}: {e}"))?;
+        let response = client
+            .send(method, path, headers, b"")
+            .map_err(|e| format!("{method} {path}: {e}"))?;
         if response.is_success() {
             Ok(response)
         } else {
@@ -118,8 +136,15 @@ pub fn read_over_dav(server: &Server, folder: &str) -> Result<Files, String> {
     let prefix = format!("/dav/home/{folder}/");
     let listing = send("PROPFIND", &prefix, &[("Depth", "1")])?.text();
     let mut files = Files::new();
-    for part in listing.split("href>").filter_map(|part| part.split_once("</")) {
-        let Some((_, name)) = part.0.split_once(&prefix).filter(|(_, name)| !name.is_empty()) else {
+    for part in listing
+        .split("href>")
+        .filter_map(|part| part.split_once("</"))
+    {
+        let Some((_, name)) = part
+            .0
+            .split_once(&prefix)
+            .filter(|(_, name)| !name.is_empty())
+        else {
             continue;
         };
         let content = send("GET", &format!("{prefix}{name}"), &[])?.body;

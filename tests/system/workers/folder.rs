@@ -30,7 +30,10 @@ pub struct FolderModel {
 impl FolderModel {
     /// Creates the model of an empty folder.
     pub fn new(name: &str) -> FolderModel {
-        FolderModel { name: name.to_string(), states: vec![Files::new()] }
+        FolderModel {
+            name: name.to_string(),
+            states: vec![Files::new()],
+        }
     }
 
     /// Returns the folder's only possible state. Call this only while no operation is running.
@@ -40,7 +43,11 @@ impl FolderModel {
 
     /// Records that `change` has started: the folder may be in the state before or after it.
     pub fn begin_change(&mut self, change: impl FnOnce(&mut Files)) {
-        let mut next = self.states.last().expect("a folder has at least one state").clone();
+        let mut next = self
+            .states
+            .last()
+            .expect("a folder has at least one state")
+            .clone();
         change(&mut next);
         self.states.push(next);
     }
@@ -64,8 +71,16 @@ impl FolderModel {
             self.states = vec![actual];
             return Ok(());
         }
-        let differences: Vec<String> = self.states.iter().map(|state| difference(state, &actual)).collect();
-        Err(format!("{} is in no valid state:\n{}", self.name, differences.join("\nor\n")))
+        let differences: Vec<String> = self
+            .states
+            .iter()
+            .map(|state| difference(state, &actual))
+            .collect();
+        Err(format!(
+            "{} is in no valid state:\n{}",
+            self.name,
+            differences.join("\nor\n")
+        ))
     }
 }
 
@@ -75,7 +90,11 @@ fn difference(expected: &Files, actual: &Files) -> String {
         match actual.get(name) {
             None => lines.push(format!("{name} is missing ({} bytes)", content.len())),
             Some(other) if other != content => {
-                let matching_bytes = content.iter().zip(other.iter()).take_while(|(a, b)| a == b).count();
+                let matching_bytes = content
+                    .iter()
+                    .zip(other.iter())
+                    .take_while(|(a, b)| a == b)
+                    .count();
                 let expected = content.len();
                 let actual = other.len();
                 lines.push(format!(
@@ -86,7 +105,10 @@ fn difference(expected: &Files, actual: &Files) -> String {
             Some(_) => {}
         }
     }
-    for (name, content) in actual.iter().filter(|(name, _)| !expected.contains_key(*name)) {
+    for (name, content) in actual
+        .iter()
+        .filter(|(name, _)| !expected.contains_key(*name))
+    {
         lines.push(format!("{name} should not exist ({} bytes)", content.len()));
     }
     lines.join("\n")

@@ -51,14 +51,22 @@ impl MountWorker {
     /// if the mount is already gone.
     fn open_root(&self) -> Option<File> {
         let root = File::open(&self.mount).ok()?;
-        let parent = self.mount.parent().expect("the mount point has a parent").metadata().ok()?;
+        let parent = self
+            .mount
+            .parent()
+            .expect("the mount point has a parent")
+            .metadata()
+            .ok()?;
         (root.metadata().ok()?.dev() != parent.dev()).then_some(root)
     }
 
     fn step(&mut self) -> Result<()> {
         let name = format!("m{}", self.random.below(NAME_COUNT));
         let path = self.path.join(&name);
-        match (self.random.below(10), self.folder.files().get(&name).cloned()) {
+        match (
+            self.random.below(10),
+            self.folder.files().get(&name).cloned(),
+        ) {
             (0, Some(_)) => {
                 self.folder.begin_change(|files| drop(files.remove(&name)));
                 std::fs::remove_file(path)?;
@@ -72,13 +80,18 @@ impl MountWorker {
                 std::fs::rename(path, self.path.join(other))?;
             }
             (2 | 3, Some(content)) => self.append(&name, &content)?,
-            (4 | 5, Some(content)) if !content.is_empty() => self.change_in_place(&name, &content)?,
+            (4 | 5, Some(content)) if !content.is_empty() => {
+                self.change_in_place(&name, &content)?
+            }
             (6 | 7, _) => self.write_and_sync(&name)?,
             _ => {
                 let content = Arc::new(new_content(&mut self.random));
-                self.folder.begin_change(|files| drop(files.insert(name, content.clone())));
+                self.folder
+                    .begin_change(|files| drop(files.insert(name, content.clone())));
                 let mut file = File::create(path)?;
-                content.chunks(50_000).try_for_each(|block| file.write_all(block))?;
+                content
+                    .chunks(50_000)
+                    .try_for_each(|block| file.write_all(block))?;
                 close(file)?;
             }
         }
@@ -89,7 +102,8 @@ impl MountWorker {
     fn append(&mut self, name: &str, content: &[u8]) -> Result<()> {
         let appended = new_content(&mut self.random);
         let full_content = Arc::new([content, &appended].concat());
-        self.folder.begin_change(|files| drop(files.insert(name.to_string(), full_content)));
+        self.folder
+            .begin_change(|files| drop(files.insert(name.to_string(), full_content)));
         let mut file = OpenOptions::new().append(true).open(self.path.join(name))?;
         file.write_all(&appended)?;
         close(file)
@@ -101,7 +115,8 @@ impl MountWorker {
         let length = (content.len() - offset).min(5000);
         changed[offset..offset + length].copy_from_slice(&self.random.bytes(length));
         let block = changed[offset..offset + length].to_vec();
-        self.folder.begin_change(|files| drop(files.insert(name.to_string(), Arc::new(changed))));
+        self.folder
+            .begin_change(|files| drop(files.insert(name.to_string(), Arc::new(changed))));
         let file = OpenOptions::new().write(true).open(self.path.join(name))?;
         file.write_all_at(&block, offset as u64)?;
         close(file)
@@ -112,13 +127,15 @@ impl MountWorker {
     fn write_and_sync(&mut self, name: &str) -> Result<()> {
         let first = Arc::new(new_content(&mut self.random));
         let second = new_content(&mut self.random);
-        self.folder.begin_change(|files| drop(files.insert(name.to_string(), first.clone())));
+        self.folder
+            .begin_change(|files| drop(files.insert(name.to_string(), first.clone())));
         let mut file = File::create(self.path.join(name))?;
         file.write_all(&first)?;
         file.sync_all()?;
         self.folder.acknowledge_all();
         let full_content = Arc::new([&first[..], &second].concat());
-        self.folder.begin_change(|files| drop(files.insert(name.to_string(), full_content)));
+        self.folder
+            .begin_change(|files| drop(files.insert(name.to_string(), full_content)));
         file.write_all(&second)?;
         close(file)
     }
@@ -126,10 +143,14 @@ impl MountWorker {
 
 impl Worker for MountWorker {
     fn work(&mut self, _: SocketAddr) -> usize {
-        let Some(root) = self.open_root() else { return 0 };
-        self.path = PathBuf::from(format!("/proc/self/fd/{}", root.as_raw_fd())).join(&self.folder.name);
+        let Some(root) = self.open_root() else {
+            return 0;
+        };
+        self.path =
+            PathBuf::from(format!("/proc/self/fd/{}", root.as_raw_fd())).join(&self.folder.name);
         if !self.is_created
-            && std::fs::create_dir(&self.path).is_err_and(|e| e.kind() != std::io::ErrorKind::AlreadyExists)
+            && std::fs::create_dir(&self.path)
+                .is_err_and(|e| e.kind() != std::io::ErrorKind::AlreadyExists)
         {
             return 0;
         }
@@ -139,13 +160,20 @@ impl Worker for MountWorker {
         loop {
             match self.step() {
                 Ok(()) => count += 1,
-                Err(e) if dead_mount_errors.contains(&e.raw_os_error().unwrap_or_default()) => return count,
+                Err(e) if dead_mount_errors.contains(&e.raw_os_error().unwrap_or_default()) => {
+                    return count;
+                }
                 Err(e) => panic!("{}: {e}", self.path.display()),
             }
         }
     }
 
-    fn verify(&mut self, server: &Server, _: &TestEnv, round: u64) -> std::result::Result<(), String> {
+    fn verify(
+        &mut self,
+        server: &Server,
+        _: &TestEnv,
+        round: u64,
+    ) -> std::result::Result<(), String> {
         if !self.is_created {
             return Ok(());
         }
@@ -167,7 +195,10 @@ pub fn read_through_mount(folder: &Path) -> std::result::Result<Files, String> {
     for entry in std::fs::read_dir(folder).map_err(describe_error)? {
         let entry = entry.map_err(describe_error)?;
         let content = std::fs::read(entry.path()).map_err(describe_error)?;
-        files.insert(entry.file_name().to_string_lossy().into_owned(), Arc::new(content));
+        files.insert(
+            entry.file_name().to_string_lossy().into_owned(),
+            Arc::new(content),
+        );
     }
     Ok(files)
 }

@@ -87,9 +87,15 @@ impl OtherUsers {
     /// Reads parts of files until the device is gone, and returns the number of reads. Each read must return
     /// the correct bytes, unless the file was deleted or is too new to have reached the device.
     pub fn read_until_killed(&self, mount: &Path, mut random: Random) -> usize {
-        let Ok(root) = File::open(mount) else { return 0 };
-        let parent_device =
-            mount.parent().expect("the mount point has a parent").metadata().expect("the file exists").dev();
+        let Ok(root) = File::open(mount) else {
+            return 0;
+        };
+        let parent_device = mount
+            .parent()
+            .expect("the mount point has a parent")
+            .metadata()
+            .expect("the file exists")
+            .dev();
         if root.metadata().map_or(parent_device, |root| root.dev()) == parent_device {
             return 0;
         }
@@ -98,18 +104,23 @@ impl OtherUsers {
         let mut found = HashSet::new();
         loop {
             let files = self.files.lock().clone();
-            let (name, body) =
-                files.iter().nth(random.below(files.len() as u64) as usize).expect("the file exists");
+            let (name, body) = files
+                .iter()
+                .nth(random.below(files.len() as u64) as usize)
+                .expect("the file exists");
             match read_random_range(&folder.join(name), body, &mut random) {
                 Ok(true) => {
                     count += 1;
                     found.insert(name.clone());
                 }
                 Ok(false) => panic!("wrong bytes in {name}"),
-                Err(error) if DEAD_MOUNT_ERRORS.contains(&error.raw_os_error().unwrap_or_default()) => {
+                Err(error)
+                    if DEAD_MOUNT_ERRORS.contains(&error.raw_os_error().unwrap_or_default()) =>
+                {
                     return count;
                 }
-                Err(error) if self.is_acceptable(&error, &folder.join(name), found.contains(name)) => {}
+                Err(error)
+                    if self.is_acceptable(&error, &folder.join(name), found.contains(name)) => {}
                 Err(error) => panic!("{name}: {error}"),
             }
         }
@@ -131,7 +142,10 @@ impl OtherUsers {
     }
 
     fn is_deleted(&self, path: &Path) -> bool {
-        let name = path.file_name().expect("the file has a name").to_string_lossy();
+        let name = path
+            .file_name()
+            .expect("the file has a name")
+            .to_string_lossy();
         !self.files.lock().contains_key(&*name)
     }
 
@@ -141,7 +155,11 @@ impl OtherUsers {
         let folder = mount.join(FOLDER);
         let files = self.files.lock().clone();
         let expected: Vec<String> = files.keys().cloned().collect();
-        assert!(eventually(|| names(&folder) == expected), "{:?} instead of {expected:?}", names(&folder));
+        assert!(
+            eventually(|| names(&folder) == expected),
+            "{:?} instead of {expected:?}",
+            names(&folder)
+        );
         for (name, body) in files {
             assert!(
                 std::fs::read(folder.join(&name)).expect("the file is read") == *body,
@@ -154,7 +172,10 @@ impl OtherUsers {
 /// Returns true unless the device is alive and reports that the file is missing. If the device is gone, the
 /// next read reports that.
 fn exists(path: &Path) -> bool {
-    !path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) || is_mount_dead(path)
+    !path
+        .metadata()
+        .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        || is_mount_dead(path)
 }
 
 /// Returns true if the process behind the mount is gone. This queries an extended attribute, because those

@@ -39,8 +39,13 @@ pub enum ServerKind {
 }
 
 /// All servers, Larder first.
-pub const ALL: [ServerKind; 5] =
-    [ServerKind::Larder, ServerKind::Dufs, ServerKind::Apache, ServerKind::Nginx, ServerKind::Rclone];
+pub const ALL: [ServerKind; 5] = [
+    ServerKind::Larder,
+    ServerKind::Dufs,
+    ServerKind::Apache,
+    ServerKind::Nginx,
+    ServerKind::Rclone,
+];
 
 impl ServerKind {
     /// Returns the name used in tables and for `--only`.
@@ -56,7 +61,11 @@ impl ServerKind {
 
     /// Returns the name of the executable.
     pub fn executable(self) -> &'static str {
-        if self == ServerKind::Apache { "apache2" } else { self.name() }
+        if self == ServerKind::Apache {
+            "apache2"
+        } else {
+            self.name()
+        }
     }
 }
 
@@ -70,10 +79,15 @@ impl Process {
     /// dies.
     pub fn start(mut command: Command, log: &Path) -> io::Result<Process> {
         let log = File::options().create(true).append(true).open(log)?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
         // SAFETY: the closure makes only async-signal-safe calls and touches only the new process.
         unsafe { command.pre_exec(terminate_with_parent) };
-        Ok(Process { child: command.spawn()? })
+        Ok(Process {
+            child: command.spawn()?,
+        })
     }
 
     /// Returns the process id.
@@ -132,10 +146,18 @@ fn terminate_with_parent() -> io::Result<()> {
     let status = unsafe {
         let mut empty_set = std::mem::zeroed();
         libc::sigemptyset(&raw mut empty_set);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut());
+        libc::sigprocmask(
+            libc::SIG_SETMASK,
+            &raw const empty_set,
+            std::ptr::null_mut(),
+        );
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM)
     };
-    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if status == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// A running server under test.
@@ -160,7 +182,12 @@ impl Server {
     /// # Errors
     /// Fails if the server cannot be started or does not respond in time. The message includes the end of its
     /// log.
-    pub fn start(kind: ServerKind, executable: &Path, dir: &Path, flags: &[String]) -> io::Result<Server> {
+    pub fn start(
+        kind: ServerKind,
+        executable: &Path,
+        dir: &Path,
+        flags: &[String],
+    ) -> io::Result<Server> {
         let files = dir.join("files");
         fs::create_dir_all(&files)?;
         let port = free_port()?;
@@ -168,14 +195,21 @@ impl Server {
         match kind {
             ServerKind::Larder => larder(&mut command, dir, port),
             ServerKind::Dufs => {
-                command.arg(&files).args(["-A", "-b", "127.0.0.1", "-p", &port.to_string()]);
+                command
+                    .arg(&files)
+                    .args(["-A", "-b", "127.0.0.1", "-p", &port.to_string()]);
                 command.args(["--log-format", ""]);
             }
             ServerKind::Apache => apache(&mut command, dir, port)?,
             ServerKind::Nginx => nginx(&mut command, dir, port)?,
             ServerKind::Rclone => {
                 command.args(["serve", "webdav"]).arg(&files);
-                command.args(["--config", "/dev/null", "--addr", &format!("127.0.0.1:{port}")]);
+                command.args([
+                    "--config",
+                    "/dev/null",
+                    "--addr",
+                    &format!("127.0.0.1:{port}"),
+                ]);
             }
         }
         command.args(flags);
@@ -188,7 +222,11 @@ impl Server {
         Ok(Server {
             kind,
             port,
-            url_prefix: if is_larder { "/dav/home".into() } else { String::new() },
+            url_prefix: if is_larder {
+                "/dav/home".into()
+            } else {
+                String::new()
+            },
             authorization: is_larder.then(|| ADMIN_AUTHORIZATION.to_owned()),
             files: (!is_larder).then(|| dir.join("files")),
             process: Process::start(command, &dir.join("log"))?,
@@ -238,11 +276,16 @@ pub fn output(command: &mut Command) -> io::Result<String> {
         return Ok(printed);
     }
     let args: Vec<_> = command.get_args().collect();
-    Err(io::Error::other(format!("{args:?}: {printed} {}", String::from_utf8_lossy(&result.stderr).trim())))
+    Err(io::Error::other(format!(
+        "{args:?}: {printed} {}",
+        String::from_utf8_lossy(&result.stderr).trim()
+    )))
 }
 
 fn larder(command: &mut Command, dir: &Path, port: u16) {
-    command.args(["up", "--no-mount", "--data"]).arg(dir.join("data"));
+    command
+        .args(["up", "--no-mount", "--data"])
+        .arg(dir.join("data"));
     command.args(["--listen", &format!("127.0.0.1:{port}")]);
     command.env("LARDER_ADMIN_PASSWORD", PASSWORD);
 }
@@ -250,10 +293,14 @@ fn larder(command: &mut Command, dir: &Path, port: u16) {
 fn apache(command: &mut Command, dir: &Path, port: u16) -> io::Result<()> {
     let modules = "/usr/lib/apache2/modules";
     let dir_text = dir.display();
-    let mut text = format!("ServerRoot {dir_text}\nServerName localhost\nListen 127.0.0.1:{port}\n");
-    for (name, file) in
-        [("mpm_event", "mpm_event"), ("authz_core", "authz_core"), ("dav", "dav"), ("dav_fs", "dav_fs")]
-    {
+    let mut text =
+        format!("ServerRoot {dir_text}\nServerName localhost\nListen 127.0.0.1:{port}\n");
+    for (name, file) in [
+        ("mpm_event", "mpm_event"),
+        ("authz_core", "authz_core"),
+        ("dav", "dav"),
+        ("dav_fs", "dav_fs"),
+    ] {
         text += &format!("LoadModule {name}_module {modules}/mod_{file}.so\n");
     }
     text += &format!(
@@ -292,9 +339,17 @@ fn nginx(command: &mut Command, dir: &Path, port: u16) -> io::Result<()> {
 }
 
 fn chown(user: &str, path: &Path) -> io::Result<()> {
-    if Command::new("chown").arg(user).arg(path).status()?.success() {
+    if Command::new("chown")
+        .arg(user)
+        .arg(path)
+        .status()?
+        .success()
+    {
         Ok(())
     } else {
-        Err(io::Error::other(format!("chown {user} {} failed", path.display())))
+        Err(io::Error::other(format!(
+            "chown {user} {} failed",
+            path.display()
+        )))
     }
 }

@@ -42,7 +42,9 @@ impl Device {
         if output.status.success() {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         } else {
-            Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+            Err(io::Error::other(
+                String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+            ))
         }
     }
 
@@ -67,9 +69,18 @@ impl LoggedInDevice {
         let dir = options.scratch.join(name);
         fs::create_dir_all(dir.join("mount"))?;
         let mut login = command(&options.larder, &dir);
-        login.args(["login", &format!("http://127.0.0.1:{port}"), "--user", "admin", "--password-stdin"]);
+        login.args([
+            "login",
+            &format!("http://127.0.0.1:{port}"),
+            "--user",
+            "admin",
+            "--password-stdin",
+        ]);
         let mut child = login.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-        child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(PASSWORD.as_bytes()))?;
+        child
+            .stdin
+            .take()
+            .map_or(Ok(()), |mut stdin| stdin.write_all(PASSWORD.as_bytes()))?;
         if child.wait()?.success() {
             Ok(LoggedInDevice { dir })
         } else {
@@ -89,16 +100,25 @@ impl LoggedInDevice {
     pub fn mount(self, options: &Options, port: u16) -> io::Result<Device> {
         let folder = self.dir.join("mount");
         let mut mount = command(&options.larder, &self.dir);
-        mount.arg("mount").arg(format!("http://127.0.0.1:{port}/home")).arg(&folder);
+        mount
+            .arg("mount")
+            .arg(format!("http://127.0.0.1:{port}/home"))
+            .arg(&folder);
         mount.arg("--data").arg(self.dir.join("data"));
         let process = Process::start(mount, &self.dir.join("log"))?;
         let mounted = Mounted::wait_for(options, "larder", process, &self.dir)?;
         let log = self.dir.join("log");
         // The device starts accepting commands shortly after the mount appears.
-        if !wait_until(READY_TIMEOUT, || fs::read_to_string(&log).is_ok_and(|text| text.contains("Ready"))) {
+        if !wait_until(READY_TIMEOUT, || {
+            fs::read_to_string(&log).is_ok_and(|text| text.contains("Ready"))
+        }) {
             return Err(io::Error::other("the device's mount was not ready in time"));
         }
-        Ok(Device { dir: self.dir, larder: options.larder.clone(), mounted })
+        Ok(Device {
+            dir: self.dir,
+            larder: options.larder.clone(),
+            mounted,
+        })
     }
 }
 
@@ -119,12 +139,23 @@ pub fn command(program: &Path, dir: &Path) -> Command {
 /// # Errors
 /// Fails if rclone cannot be started.
 pub fn rclone_command(rclone: &Path, port: u16, vendor: &str) -> io::Result<Command> {
-    let obscured = Command::new(rclone).args(["obscure", PASSWORD]).output()?.stdout;
+    let obscured = Command::new(rclone)
+        .args(["obscure", PASSWORD])
+        .output()?
+        .stdout;
     let mut command = Command::new(rclone);
-    command.env("RCLONE_CONFIG", "/dev/null").env("RCLONE_WEBDAV_VENDOR", vendor);
-    command.env("RCLONE_WEBDAV_URL", format!("http://127.0.0.1:{port}/dav/home"));
+    command
+        .env("RCLONE_CONFIG", "/dev/null")
+        .env("RCLONE_WEBDAV_VENDOR", vendor);
+    command.env(
+        "RCLONE_WEBDAV_URL",
+        format!("http://127.0.0.1:{port}/dav/home"),
+    );
     command.env("RCLONE_WEBDAV_USER", "admin");
-    command.env("RCLONE_WEBDAV_PASS", String::from_utf8_lossy(&obscured).trim());
+    command.env(
+        "RCLONE_WEBDAV_PASS",
+        String::from_utf8_lossy(&obscured).trim(),
+    );
     Ok(command)
 }
 
@@ -134,7 +165,9 @@ pub fn rclone_command(rclone: &Path, port: u16, vendor: &str) -> io::Result<Comm
 /// # Errors
 /// Fails if the mount does not appear in time.
 pub fn rclone(options: &Options, name: &str, port: u16) -> io::Result<Option<Mounted>> {
-    let Some(rclone) = find_executable("rclone", &options.tools) else { return Ok(None) };
+    let Some(rclone) = find_executable("rclone", &options.tools) else {
+        return Ok(None);
+    };
     let dir = options.scratch.join(name);
     let folder = dir.join("mount");
     fs::create_dir_all(&folder)?;

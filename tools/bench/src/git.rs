@@ -34,17 +34,29 @@ impl<'a> Git<'a> {
         if executable.is_none() {
             table.note("git rows skipped: git is not installed".into());
         }
-        Some(Git { executable: executable?, home: &options.scratch })
+        Some(Git {
+            executable: executable?,
+            home: &options.scratch,
+        })
     }
 
     fn run(&self, folder: &Path, arguments: &[&str]) -> io::Result<()> {
         let mut command = Command::new(&self.executable);
-        command.current_dir(folder).args(["-c", "user.name=b", "-c", "user.email=b@localhost"]);
-        command.args(arguments).env("HOME", self.home).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+            .current_dir(folder)
+            .args(["-c", "user.name=b", "-c", "user.email=b@localhost"]);
+        command
+            .args(arguments)
+            .env("HOME", self.home)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         if command.status()?.success() {
             Ok(())
         } else {
-            Err(io::Error::other(format!("git {} failed", arguments.join(" "))))
+            Err(io::Error::other(format!(
+                "git {} failed",
+                arguments.join(" ")
+            )))
         }
     }
 
@@ -60,13 +72,23 @@ impl<'a> Git<'a> {
 }
 
 /// Measures `git status` of cached files.
-pub fn status(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
-    let Some(git) = Git::find(options, table) else { return Ok(()) };
+pub fn status(
+    options: &Options,
+    server: &Server,
+    table: &mut Table,
+    round: usize,
+) -> io::Result<()> {
+    let Some(git) = Git::find(options, table) else {
+        return Ok(());
+    };
     let origin = options.scratch.join(format!("repository-{round}"));
     for n in 0..options.count(STATUS_FILES) {
         let folder = origin.join(format!("folder-{}", n / 100));
         fs::create_dir_all(&folder)?;
-        fs::write(folder.join(format!("file-{n}")), format!("{n} {}", fresh_seed()))?;
+        fs::write(
+            folder.join(format!("file-{n}")),
+            format!("{n} {}", fresh_seed()),
+        )?;
     }
     git.commit_all(&origin)?;
     let device = Device::start(options, &format!("device-git-{round}"), server.port)?;
@@ -75,7 +97,16 @@ pub fn status(options: &Options, server: &Server, table: &mut Table, round: usiz
     fs::create_dir_all(&plain)?;
     for (name, folder) in [("ext4", &plain), ("larder", &device.mounted.folder)] {
         let clone = format!("clone-{round}");
-        git.run(folder, &["clone", "-q", "--no-hardlinks", &origin.display().to_string(), &clone])?;
+        git.run(
+            folder,
+            &[
+                "clone",
+                "-q",
+                "--no-hardlinks",
+                &origin.display().to_string(),
+                &clone,
+            ],
+        )?;
         if name == "larder" {
             device.run(&["push", &device.folder(), "--wait"])?;
         }
@@ -91,8 +122,15 @@ pub fn status(options: &Options, server: &Server, table: &mut Table, round: usiz
 
 /// Measures `git clone` into a mount that uploads the files concurrently, and into a mount that cannot upload
 /// because its server is suspended.
-pub fn clone(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
-    let Some(git) = Git::find(options, table) else { return Ok(()) };
+pub fn clone(
+    options: &Options,
+    server: &Server,
+    table: &mut Table,
+    round: usize,
+) -> io::Result<()> {
+    let Some(git) = Git::find(options, table) else {
+        return Ok(());
+    };
     let device = Device::start(options, &format!("device-clone-{round}"), server.port)?;
     // Load the listing now, because the device cannot request it while the server is suspended.
     fs::read_dir(&device.mounted.folder)?.for_each(drop);
@@ -103,7 +141,9 @@ pub fn clone(options: &Options, server: &Server, table: &mut Table, round: usize
         git.commit_all(&origin)?;
         options.prepare_machine()?;
         device.mounted.arm_watchdog(WORK_TIMEOUT);
-        let suspended = (contender == "server stopped").then(|| server.process.suspend()).transpose()?;
+        let suspended = (contender == "server stopped")
+            .then(|| server.process.suspend())
+            .transpose()?;
         let start = Instant::now();
         // With a `file://` URL, git sends a single pack, as a remote server would.
         let url = format!("file://{}", origin.display());

@@ -46,7 +46,9 @@ impl HttpResponse {
     pub fn success(self, what: &str) -> io::Result<HttpResponse> {
         match self.status {
             200..=299 => Ok(self),
-            status => Err(io::Error::other(format!("{what}: unexpected status {status}"))),
+            status => Err(io::Error::other(format!(
+                "{what}: unexpected status {status}"
+            ))),
         }
     }
 }
@@ -109,7 +111,11 @@ impl Connection {
     }
 
     /// Downloads `path`, streaming the body to `sink`. Returns the body's length.
-    pub fn get(&mut self, path: &str, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<u64> {
+    pub fn get(
+        &mut self,
+        path: &str,
+        sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<u64> {
         self.send("GET", path, "", Body::Empty)?;
         Ok(self.receive(sink)?.success(path)?.length)
     }
@@ -127,7 +133,12 @@ impl Connection {
 
     /// Posts JSON to `path` and returns the response body.
     pub fn post_json(&mut self, path: &str, json: &str) -> io::Result<String> {
-        self.send("POST", path, "Content-Type: application/json\r\n", Body::Bytes(json.as_bytes()))?;
+        self.send(
+            "POST",
+            path,
+            "Content-Type: application/json\r\n",
+            Body::Bytes(json.as_bytes()),
+        )?;
         self.receive_text(path)
     }
 
@@ -159,7 +170,9 @@ impl Connection {
             self.stream.peer_addr()?.port(),
             self.prefix
         );
-        self.request(method, from, &target, Body::Empty)?.success(method).map(drop)
+        self.request(method, from, &target, Body::Empty)?
+            .success(method)
+            .map(drop)
     }
 
     fn send(&mut self, method: &str, path: &str, headers: &str, body: Body) -> io::Result<()> {
@@ -171,8 +184,11 @@ impl Connection {
         // Larder's API and metrics are not under the WebDAV prefix.
         let is_outside_webdav = path.starts_with("/api/") || path == "/metrics";
         let prefix = if is_outside_webdav { "" } else { &self.prefix };
-        let mut request =
-            format!("{method} {prefix}{path} HTTP/1.1\r\n{}{headers}", self.common_headers).into_bytes();
+        let mut request = format!(
+            "{method} {prefix}{path} HTTP/1.1\r\n{}{headers}",
+            self.common_headers
+        )
+        .into_bytes();
         if length > 0 || method == "PUT" {
             write!(request, "Content-Length: {length}\r\n")?;
         }
@@ -185,7 +201,9 @@ impl Connection {
             }
             Body::Bytes(bytes) => {
                 self.stream.write_all(&request)?;
-                bytes.chunks(BUFFER_BYTES).try_for_each(|block| self.stream.write_all(block))
+                bytes
+                    .chunks(BUFFER_BYTES)
+                    .try_for_each(|block| self.stream.write_all(block))
             }
             Body::Generated { length, fill } => {
                 self.stream.write_all(&request)?;
@@ -201,10 +219,16 @@ impl Connection {
         }
     }
 
-    fn receive(&mut self, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<HttpResponse> {
+    fn receive(
+        &mut self,
+        sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<HttpResponse> {
         let head = self.read_head()?;
         let malformed = || io::Error::other("malformed response");
-        let status: u16 = head.get(9..12).and_then(|s| s.parse().ok()).ok_or_else(malformed)?;
+        let status: u16 = head
+            .get(9..12)
+            .and_then(|s| s.parse().ok())
+            .ok_or_else(malformed)?;
         let field = |name: &str| {
             head.lines().find_map(|line| {
                 let (start, value) = line.split_at_checked(name.len())?;
@@ -269,7 +293,11 @@ impl Connection {
     }
 
     /// Passes exactly `length` bytes to `sink`.
-    fn read_exact(&mut self, length: u64, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    fn read_exact(
+        &mut self,
+        length: u64,
+        sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut remaining = length;
         while remaining > 0 {
             if self.start == self.end {
@@ -288,7 +316,10 @@ impl Connection {
         self.end = 0;
         self.end = self.stream.read(&mut self.buffer[..max_bytes])?;
         if self.end == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the server closed the connection",
+            ));
         }
         Ok(())
     }
@@ -298,7 +329,9 @@ impl Server {
     /// Returns true if the server responds successfully to an authenticated request for its root.
     pub fn is_responding(&self) -> bool {
         let probe = |mut http: Connection| http.request("OPTIONS", "/", "", Body::Empty);
-        Connection::connect(self).and_then(probe).is_ok_and(|response| response.status < 300)
+        Connection::connect(self)
+            .and_then(probe)
+            .is_ok_and(|response| response.status < 300)
     }
 }
 
@@ -308,7 +341,12 @@ pub fn run_concurrently<F>(server: &Server, clients: usize, work: F) -> io::Resu
 where
     F: Fn(usize, &mut Connection) -> io::Result<()> + Sync,
 {
-    run_on((0..clients).map(|_| Connection::connect(server)).collect::<io::Result<_>>()?, work)
+    run_on(
+        (0..clients)
+            .map(|_| Connection::connect(server))
+            .collect::<io::Result<_>>()?,
+        work,
+    )
 }
 
 /// Like `run_concurrently`, but uses existing connections.
@@ -330,7 +368,9 @@ where
         ready.wait();
         let start = Instant::now();
         for thread in threads {
-            thread.join().map_err(|_| io::Error::other("a client thread panicked"))??;
+            thread
+                .join()
+                .map_err(|_| io::Error::other("a client thread panicked"))??;
         }
         Ok(start.elapsed().as_secs_f64())
     })
@@ -344,8 +384,8 @@ mod tests {
     /// Serves the requests on one connection with `responses`, a few bytes at a time.
     fn with_fake_server(responses: &'static [&'static str], client: impl FnOnce(&mut Connection)) {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("the address is bound");
-        let stream =
-            TcpStream::connect(listener.local_addr().expect("it is known")).expect("the client connects");
+        let stream = TcpStream::connect(listener.local_addr().expect("it is known"))
+            .expect("the client connects");
         let buffer = vec![0; BUFFER_BYTES].into_boxed_slice();
         let prefix = String::new();
         let common_headers = String::new();
@@ -393,9 +433,22 @@ mod tests {
                 seen.extend_from_slice(block);
                 Ok(())
             };
-            assert_eq!(http.get("/a", &mut keep).expect("the whole response is read"), 4);
-            assert_eq!(http.get("/b", &mut keep).expect("the chunked response is read"), 13);
-            assert_eq!(http.put("/c", b"x").expect("the empty response is read").status, 204);
+            assert_eq!(
+                http.get("/a", &mut keep)
+                    .expect("the whole response is read"),
+                4
+            );
+            assert_eq!(
+                http.get("/b", &mut keep)
+                    .expect("the chunked response is read"),
+                13
+            );
+            assert_eq!(
+                http.put("/c", b"x")
+                    .expect("the empty response is read")
+                    .status,
+                204
+            );
             assert!(http.get("/d", &mut |_| Ok(())).is_err());
             assert_eq!(seen, b"bodyabc0123456789");
         });

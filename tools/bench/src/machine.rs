@@ -118,7 +118,10 @@ pub fn drop_caches(path: &Path) -> io::Result<()> {
 
 /// Raises the open file limit of this process and its future children to the hard limit.
 pub fn raise_open_files() -> io::Result<()> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
     // SAFETY: both calls access only `limit`, which outlives them.
     let raised = unsafe {
         libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 && {
@@ -126,7 +129,11 @@ pub fn raise_open_files() -> io::Result<()> {
             libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) == 0
         }
     };
-    if raised { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if raised {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Returns a free port on the loopback interface.
@@ -165,7 +172,10 @@ pub struct Memory {
 
 /// Returns the resident memory of `root` and its descendants.
 pub fn memory(root: u32) -> Memory {
-    let mut sum = Memory { current_mib: 0.0, peak_mib: 0.0 };
+    let mut sum = Memory {
+        current_mib: 0.0,
+        peak_mib: 0.0,
+    };
     for pid in process_tree(root) {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         sum.current_mib += field_mib(&status, "VmRSS:");
@@ -176,7 +186,10 @@ pub fn memory(root: u32) -> Memory {
 
 /// Returns the peak resident memory of one process in MiB, or 0 if the process has exited.
 pub fn peak_mib(pid: u32) -> f64 {
-    field_mib(&fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default(), "VmHWM:")
+    field_mib(
+        &fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default(),
+        "VmHWM:",
+    )
 }
 
 /// Resets the peak of `root` and its descendants to their current resident memory.
@@ -204,12 +217,22 @@ pub fn cpu_seconds(root: u32) -> f64 {
 fn stat_field(stat: &str, field: usize) -> u64 {
     // The command name, field 2, may contain spaces and parentheses.
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    rest.split_whitespace().nth(field - 3).and_then(|n| n.parse().ok()).unwrap_or(0)
+    rest.split_whitespace()
+        .nth(field - 3)
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(0)
 }
 
 fn field_mib(status: &str, field: &str) -> f64 {
-    let line = status.lines().find(|line| line.starts_with(field)).unwrap_or_default();
-    let kib: f64 = line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).unwrap_or(0.0);
+    let line = status
+        .lines()
+        .find(|line| line.starts_with(field))
+        .unwrap_or_default();
+    let kib: f64 = line
+        .split_whitespace()
+        .nth(1)
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(0.0);
     kib / 1024.0
 }
 
@@ -217,7 +240,13 @@ fn field_mib(status: &str, field: &str) -> f64 {
 fn process_tree(root: u32) -> Vec<u32> {
     let mut pairs = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<u32>().ok()) else { continue };
+        let Some(pid) = entry
+            .file_name()
+            .to_str()
+            .and_then(|n| n.parse::<u32>().ok())
+        else {
+            continue;
+        };
         let stat = fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
         pairs.push((pid, stat_field(&stat, 4)));
     }
@@ -225,7 +254,12 @@ fn process_tree(root: u32) -> Vec<u32> {
     let mut index = 0;
     while index < pids.len() {
         let parent = u64::from(pids[index]);
-        pids.extend(pairs.iter().filter(|(_, ppid)| *ppid == parent).map(|(pid, _)| *pid));
+        pids.extend(
+            pairs
+                .iter()
+                .filter(|(_, ppid)| *ppid == parent)
+                .map(|(pid, _)| *pid),
+        );
         index += 1;
     }
     pids
@@ -258,7 +292,10 @@ pub fn mounts() -> Vec<(String, u32)> {
 /// `scratch`.
 pub fn fuse_control(scratch: &Path) -> io::Result<PathBuf> {
     let standard = Path::new("/sys/fs/fuse/connections");
-    if mounts().iter().any(|(mount_point, _)| Path::new(mount_point) == standard) {
+    if mounts()
+        .iter()
+        .any(|(mount_point, _)| Path::new(mount_point) == standard)
+    {
         return Ok(standard.to_owned());
     }
     let private = scratch.join("fuse-connections");
@@ -268,8 +305,15 @@ pub fn fuse_control(scratch: &Path) -> io::Result<PathBuf> {
         let kind = text(b"fusectl")?;
         let mount_point = text(private.as_os_str().as_bytes())?;
         // SAFETY: all pointers are NUL-terminated strings that outlive the call; no data is passed.
-        if unsafe { libc::mount(kind.as_ptr(), mount_point.as_ptr(), kind.as_ptr(), 0, std::ptr::null()) }
-            != 0
+        if unsafe {
+            libc::mount(
+                kind.as_ptr(),
+                mount_point.as_ptr(),
+                kind.as_ptr(),
+                0,
+                std::ptr::null(),
+            )
+        } != 0
         {
             return Err(io::Error::last_os_error());
         }
@@ -281,14 +325,21 @@ pub fn fuse_control(scratch: &Path) -> io::Result<PathBuf> {
 pub fn describe() -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let info = read("/proc/cpuinfo");
-    let model = info.lines().find_map(|l| l.strip_prefix("model name")).unwrap_or("unknown processor");
+    let model = info
+        .lines()
+        .find_map(|l| l.strip_prefix("model name"))
+        .unwrap_or("unknown processor");
     format!(
         "{} × {}, {:.0} GiB, Linux {}, load {}",
         info.matches("processor\t").count(),
         model.trim_start_matches([' ', '\t', ':']).trim(),
         field_mib(&read("/proc/meminfo"), "MemTotal:") / 1024.0,
         read("/proc/sys/kernel/osrelease").trim(),
-        read("/proc/loadavg").split(' ').take(3).collect::<Vec<_>>().join(" "),
+        read("/proc/loadavg")
+            .split(' ')
+            .take(3)
+            .collect::<Vec<_>>()
+            .join(" "),
     )
 }
 
@@ -299,7 +350,10 @@ mod tests {
     #[test]
     fn stat_fields_are_parsed_after_the_command_name() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 200 3 4 31 12 5 6 20 0";
-        assert_eq!([4, 14, 15].map(|field| stat_field(stat, field)), [1, 31, 12]);
+        assert_eq!(
+            [4, 14, 15].map(|field| stat_field(stat, field)),
+            [1, 31, 12]
+        );
         assert_eq!(stat_field("", 14), 0);
     }
 }

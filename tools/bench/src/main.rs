@@ -151,12 +151,14 @@ fn clean_on_signal(scratch: &Path) -> io::Result<()> {
         libc::pthread_sigmask(libc::SIG_BLOCK, &raw const set, std::ptr::null_mut());
         set
     };
-    std::thread::Builder::new().name("signals".into()).spawn(move || {
-        let mut signal = 0;
-        // SAFETY: both pointers are valid for the call.
-        unsafe { libc::sigwait(&raw const set, &raw mut signal) };
-        clean(&scratch);
-        std::process::exit(130);
-    })?;
+    std::thread::Builder::new()
+        .name("signals".into())
+        .spawn(move || {
+            let mut signal = 0;
+            // SAFETY: both pointers are valid for the call.
+            unsafe { libc::sigwait(&raw const set, &raw mut signal) };
+            clean(&scratch);
+            std::process::exit(130);
+        })?;
     Ok(())
 }

@@ -18,7 +18,9 @@ const FILES_PER_STREAM: u64 = 5;
 
 /// Runs the `memory` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
+        return Ok(());
+    };
     let total = options.size_bytes * SIZE_FACTOR;
     let pid = server.process.id();
     reset_peak(pid);
@@ -44,7 +46,9 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     ));
     match received.into_inner() {
         bytes if bytes == total => Ok(()),
-        bytes => Err(io::Error::other(format!("received {bytes} of {total} bytes"))),
+        bytes => Err(io::Error::other(format!(
+            "received {bytes} of {total} bytes"
+        ))),
     }
 }
 
@@ -53,11 +57,17 @@ pub fn flood(server: &Server, path: &str, total: u64) -> io::Result<f64> {
     let length = total / CLIENTS as u64 / FILES_PER_STREAM;
     run_concurrently(server, CLIENTS, |stream, http| {
         for file in 0..FILES_PER_STREAM {
-            let remainder =
-                if stream == 0 && file == 0 { total - length * CLIENTS as u64 * FILES_PER_STREAM } else { 0 };
-            let body =
-                Body::Generated { length: length + remainder, fill: &mut |block| fill(fresh_seed(), block) };
-            http.request("PUT", &format!("{path}-{stream}-{file}"), "", body)?.success("PUT")?;
+            let remainder = if stream == 0 && file == 0 {
+                total - length * CLIENTS as u64 * FILES_PER_STREAM
+            } else {
+                0
+            };
+            let body = Body::Generated {
+                length: length + remainder,
+                fill: &mut |block| fill(fresh_seed(), block),
+            };
+            http.request("PUT", &format!("{path}-{stream}-{file}"), "", body)?
+                .success("PUT")?;
         }
         Ok(())
     })

@@ -45,18 +45,32 @@ impl Mounted {
         let folder = dir.join("mount");
         fs::create_dir_all(&folder)?;
         fs::create_dir_all(dir.join("files"))?;
-        let mut mounted = Mounted { name, folder, watchdog: None, process: None, _server: None };
+        let mut mounted = Mounted {
+            name,
+            folder,
+            watchdog: None,
+            process: None,
+            _server: None,
+        };
         match name {
             "larder" => {
                 let mut command = Command::new(&options.larder);
-                command.arg("mount").arg(dir.join("data")).arg(&mounted.folder);
+                command
+                    .arg("mount")
+                    .arg(dir.join("data"))
+                    .arg(&mounted.folder);
                 command.env("LARDER_ADMIN_PASSWORD", "larder-bench");
                 mounted.process = Some(Process::start(command, &dir.join("log"))?);
             }
             "rclone mount" => {
-                let Some(rclone) = find_executable("rclone", &options.tools) else { return Ok(None) };
+                let Some(rclone) = find_executable("rclone", &options.tools) else {
+                    return Ok(None);
+                };
                 let mut command = Command::new(rclone);
-                command.arg("mount").arg(dir.join("files")).arg(&mounted.folder);
+                command
+                    .arg("mount")
+                    .arg(dir.join("files"))
+                    .arg(&mounted.folder);
                 command.args([
                     "--config",
                     "/dev/null",
@@ -88,14 +102,24 @@ impl Mounted {
         dir: &Path,
     ) -> io::Result<Mounted> {
         let folder = dir.join("mount");
-        Mounted { name, folder, watchdog: None, process: Some(process), _server: None }
-            .wait_and_watch(options, dir)
+        Mounted {
+            name,
+            folder,
+            watchdog: None,
+            process: Some(process),
+            _server: None,
+        }
+        .wait_and_watch(options, dir)
     }
 
     fn wait_and_watch(mut self, options: &Options, dir: &Path) -> io::Result<Mounted> {
         let mount_point = self.folder.canonicalize()?;
         let minor = || {
-            mounts().into_iter().rev().find(|(at, _)| Path::new(at) == mount_point).map(|(_, minor)| minor)
+            mounts()
+                .into_iter()
+                .rev()
+                .find(|(at, _)| Path::new(at) == mount_point)
+                .map(|(_, minor)| minor)
         };
         if !wait_until(MOUNT_TIMEOUT, || minor().is_some()) {
             let log = fs::read_to_string(dir.join("log")).unwrap_or_default();
@@ -106,7 +130,9 @@ impl Mounted {
             )));
         }
         self.watchdog = Some(Watchdog::start(
-            fuse_control(&options.scratch)?.join(minor().unwrap_or(0).to_string()).join("abort"),
+            fuse_control(&options.scratch)?
+                .join(minor().unwrap_or(0).to_string())
+                .join("abort"),
         ));
         Ok(self)
     }
@@ -135,7 +161,10 @@ impl Drop for Mounted {
     fn drop(&mut self) {
         if self.watchdog.is_some() {
             self.arm_watchdog(UNMOUNT_TIMEOUT);
-            let unmount = Command::new("umount").arg(&self.folder).stderr(Stdio::null()).status();
+            let unmount = Command::new("umount")
+                .arg(&self.folder)
+                .stderr(Stdio::null())
+                .status();
             if !unmount.is_ok_and(|status| status.success()) {
                 detach_mounts(&self.folder);
             }
@@ -146,9 +175,10 @@ impl Drop for Mounted {
 }
 
 fn davfs(options: &Options, dir: &Path, folder: &Path) -> io::Result<Option<Server>> {
-    let (Some(davfs), Some(apache)) =
-        (find_executable("mount.davfs", &options.tools), find_executable("apache2", &options.tools))
-    else {
+    let (Some(davfs), Some(apache)) = (
+        find_executable("mount.davfs", &options.tools),
+        find_executable("apache2", &options.tools),
+    ) else {
         return Ok(None);
     };
     let server = Server::start(ServerKind::Apache, &apache, dir, &[])?;
@@ -157,15 +187,25 @@ fn davfs(options: &Options, dir: &Path, folder: &Path) -> io::Result<Option<Serv
     fs::create_dir(&cache)?;
     // The davfs2 daemon runs as a separate user and group.
     fs::set_permissions(&cache, fs::Permissions::from_mode(0o777))?;
-    fs::write(&settings, format!("{DAVFS_SETTINGS}cache_dir {}\n", cache.display()))?;
+    fs::write(
+        &settings,
+        format!("{DAVFS_SETTINGS}cache_dir {}\n", cache.display()),
+    )?;
     let mut command = Command::new(davfs);
-    command.arg(format!("http://127.0.0.1:{}/", server.port)).arg(folder);
-    command.arg("-o").arg(format!("conf={}", settings.display()));
+    command
+        .arg(format!("http://127.0.0.1:{}/", server.port))
+        .arg(folder);
+    command
+        .arg("-o")
+        .arg(format!("conf={}", settings.display()));
     let output = command.stdin(Stdio::null()).output()?;
     if output.status.success() {
         Ok(Some(server))
     } else {
-        Err(io::Error::other(format!("mount.davfs: {}", String::from_utf8_lossy(&output.stderr).trim())))
+        Err(io::Error::other(format!(
+            "mount.davfs: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        )))
     }
 }
 
@@ -181,20 +221,27 @@ impl Watchdog {
         let thread = std::thread::spawn(move || {
             let mut deadline = None;
             loop {
-                let remaining = deadline
-                    .map_or(Duration::MAX, |at: Instant| at.saturating_duration_since(Instant::now()));
+                let remaining = deadline.map_or(Duration::MAX, |at: Instant| {
+                    at.saturating_duration_since(Instant::now())
+                });
                 match received.recv_timeout(remaining) {
                     Ok(limit) => deadline = limit,
                     Err(RecvTimeoutError::Disconnected) => return,
                     Err(RecvTimeoutError::Timeout) => {
-                        eprintln!("  aborting a mount that exceeded its time limit: {}", abort.display());
+                        eprintln!(
+                            "  aborting a mount that exceeded its time limit: {}",
+                            abort.display()
+                        );
                         let _ = fs::write(&abort, "1");
                         return;
                     }
                 }
             }
         });
-        Watchdog { deadlines: Some(deadlines), thread: Some(thread) }
+        Watchdog {
+            deadlines: Some(deadlines),
+            thread: Some(thread),
+        }
     }
 
     fn set_deadline(&self, limit: Option<Instant>) {

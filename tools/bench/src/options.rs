@@ -20,12 +20,14 @@ const DEFAULT_NAMES: usize = 1_000_000;
 
 /// The benchmark's parts, in the order that `all` runs them.
 const PARTS: [&str; 14] = [
-    "webdav", "upload", "rest", "mount", "remote", "home", "tree", "sync", "send", "memory", "start",
-    "throttle", "growth", "large",
+    "webdav", "upload", "rest", "mount", "remote", "home", "tree", "sync", "send", "memory",
+    "start", "throttle", "growth", "large",
 ];
 /// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also selects these
 /// workloads.
-const GROWTH_WORKLOADS: [&str; 7] = ["writes", "cold", "mounted", "restore", "tail", "bulk", "takeover"];
+const GROWTH_WORKLOADS: [&str; 7] = [
+    "writes", "cold", "mounted", "restore", "tail", "bulk", "takeover",
+];
 /// Drive size for the `large` part, as a multiple of the disk size.
 const LARGE_SIZE_FACTOR: u64 = 20;
 
@@ -101,16 +103,25 @@ impl Options {
             stored_bytes: None,
         };
         while let Some(word) = args.next() {
-            let mut value = || args.next().ok_or_else(|| invalid(&format!("{word} needs a value")));
+            let mut value = || {
+                args.next()
+                    .ok_or_else(|| invalid(&format!("{word} needs a value")))
+            };
             match word.as_str() {
                 "all" => options.parts.extend(PARTS.map(String::from)),
                 part if PARTS.contains(&part) => options.parts.push(word),
                 "--rounds" => {
-                    options.rounds = value()?.parse().map_err(|_| invalid("--rounds needs a number"))?
+                    options.rounds = value()?
+                        .parse()
+                        .map_err(|_| invalid("--rounds needs a number"))?
                 }
                 "--size" => options.size_bytes = parse_size(&value()?)?,
                 "--names" => {
-                    options.names = Some(value()?.parse().map_err(|_| invalid("--names needs a number"))?)
+                    options.names = Some(
+                        value()?
+                            .parse()
+                            .map_err(|_| invalid("--names needs a number"))?,
+                    )
                 }
                 "--disk" => options.disk_bytes = Some(parse_size(&value()?)?),
                 "--drive" => options.drive_bytes = Some(parse_size(&value()?)?),
@@ -121,12 +132,14 @@ impl Options {
                 },
                 "--work" => options.work.extend(value()?.split(',').map(String::from)),
                 "--cutoff" => {
-                    options.cutoff_seconds =
-                        value()?.parse().map_err(|_| invalid("--cutoff needs a number"))?
+                    options.cutoff_seconds = value()?
+                        .parse()
+                        .map_err(|_| invalid("--cutoff needs a number"))?
                 }
                 "--json" => options.json = true,
                 "--scratch" => {
-                    options.scratch = PathBuf::from(value()?).join(format!("bench-{}", std::process::id()))
+                    options.scratch =
+                        PathBuf::from(value()?).join(format!("bench-{}", std::process::id()))
                 }
                 "--larder" => options.larder = std::path::absolute(value()?)?,
                 "--tools" => options.tools = std::path::absolute(value()?)?,
@@ -137,7 +150,8 @@ impl Options {
             return Err(invalid(USAGE));
         }
         // In `home`, Larder is also the server for rclone.
-        let needs_larder = options.includes_contender("larder") || options.parts.contains(&"home".into());
+        let needs_larder =
+            options.includes_contender("larder") || options.parts.contains(&"home".into());
         if options.larder.as_os_str().is_empty() && needs_larder {
             options.larder = build(&root)?;
         }
@@ -195,23 +209,35 @@ impl Options {
 }
 
 fn build(root: &Path) -> io::Result<PathBuf> {
-    let built =
-        Command::new("cargo").current_dir(root).args(["build", "--release", "--bin", "larder"]).status()?;
+    let built = Command::new("cargo")
+        .current_dir(root)
+        .args(["build", "--release", "--bin", "larder"])
+        .status()?;
     if !built.success() {
-        return Err(io::Error::other("cargo build --release --bin larder failed"));
+        return Err(io::Error::other(
+            "cargo build --release --bin larder failed",
+        ));
     }
     // Cargo puts both binaries in the same directory.
-    std::env::current_exe()?.with_file_name("larder").canonicalize()
+    std::env::current_exe()?
+        .with_file_name("larder")
+        .canonicalize()
 }
 
 fn parse_size(text: &str) -> io::Result<u64> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (digits, unit) = text.split_at(
+        text.find(|c: char| !c.is_ascii_digit())
+            .unwrap_or(text.len()),
+    );
     let unit = match unit {
         "MiB" | "M" => MIB,
         "GiB" | "G" => 1024 * MIB,
         _ => return Err(invalid("expected a size in MiB or GiB")),
     };
-    Ok(digits.parse::<u64>().map_err(|_| invalid("expected a size in MiB or GiB"))? * unit)
+    Ok(digits
+        .parse::<u64>()
+        .map_err(|_| invalid("expected a size in MiB or GiB"))?
+        * unit)
 }
 
 fn invalid(text: &str) -> io::Error {

@@ -55,10 +55,14 @@ impl PacketLoss {
         let table = format!("larder_bench_{port}");
         let chain = "type filter hook input priority filter";
         let rules = ["sport", "dport"]
-            .map(|end| format!("iif lo tcp {end} {port} numgen random mod 1000 < {LOSS_PER_MILLE} drop"))
+            .map(|end| {
+                format!("iif lo tcp {end} {port} numgen random mod 1000 < {LOSS_PER_MILLE} drop")
+            })
             .join("\n")
             + "\n";
-        nft(&format!("table inet {table} {{ chain loss {{ {chain}\n{rules}}}\n}}\n"))?;
+        nft(&format!(
+            "table inet {table} {{ chain loss {{ {chain}\n{rules}}}\n}}\n"
+        ))?;
         Ok(PacketLoss { table })
     }
 }
@@ -73,9 +77,20 @@ impl Drop for PacketLoss {
 
 fn nft(script: &str) -> io::Result<()> {
     let mut command = Command::new("nft");
-    let mut child = command.args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(script.as_bytes()))?;
-    if child.wait()?.success() { Ok(()) } else { Err(io::Error::other("nft rejected the rules")) }
+    let mut child = command
+        .args(["-f", "-"])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()?;
+    child
+        .stdin
+        .take()
+        .map_or(Ok(()), |mut stdin| stdin.write_all(script.as_bytes()))?;
+    if child.wait()?.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other("nft rejected the rules"))
+    }
 }
 
 /// One direction of the link, shared by all connections.
@@ -95,8 +110,17 @@ struct DirectionState {
 
 impl Direction {
     fn new(rtt: Duration, bytes_per_s: Option<f64>) -> Arc<Direction> {
-        let state = DirectionState { free_at: Instant::now(), is_bypassed: false, bytes: 0, requests: 0 };
-        Arc::new(Direction { rtt, bytes_per_s, state: Mutex::new(state) })
+        let state = DirectionState {
+            free_at: Instant::now(),
+            is_bypassed: false,
+            bytes: 0,
+            requests: 0,
+        };
+        Arc::new(Direction {
+            rtt,
+            bytes_per_s,
+            state: Mutex::new(state),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, DirectionState> {
@@ -106,11 +130,16 @@ impl Direction {
     /// Counts a packet that is sent at `at`, and returns the time at which it arrives.
     fn send(&self, at: Instant, packet: &[u8]) -> Instant {
         // No client pipelines its requests, so a request line is always at the start of a packet.
-        let first_line = packet.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let first_line = packet
+            .split(|byte| *byte == b'\n')
+            .next()
+            .unwrap_or_default();
         let mut state = self.state();
         state.requests += u64::from(first_line.ends_with(b" HTTP/1.1\r"));
         state.bytes += packet.len() as u64;
-        let seconds = self.bytes_per_s.map_or(0.0, |rate| packet.len() as f64 / rate);
+        let seconds = self
+            .bytes_per_s
+            .map_or(0.0, |rate| packet.len() as f64 / rate);
         if state.is_bypassed {
             state.free_at = at;
             return at;
@@ -127,7 +156,11 @@ impl SlowLink {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let down = Direction::new(rtt, bytes_per_s.map(|[down, _]| down));
         let up = Direction::new(rtt, bytes_per_s.map(|[_, up]| up));
-        let link = SlowLink { port: listener.local_addr()?.port(), down: down.clone(), up: up.clone() };
+        let link = SlowLink {
+            port: listener.local_addr()?.port(),
+            down: down.clone(),
+            up: up.clone(),
+        };
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let up = up.clone();
@@ -152,18 +185,31 @@ impl SlowLink {
 
     /// Returns the time since the link last transmitted anything.
     pub fn idle_time(&self) -> Duration {
-        self.down.state().free_at.max(self.up.state().free_at).elapsed()
+        self.down
+            .state()
+            .free_at
+            .max(self.up.state().free_at)
+            .elapsed()
     }
 
     /// Returns the traffic since the previous call.
     pub fn take_traffic(&self) -> Traffic {
         let down_bytes = take(&mut self.down.state().bytes);
         let mut up = self.up.state();
-        Traffic { requests: take(&mut up.requests), down_bytes, up_bytes: take(&mut up.bytes) }
+        Traffic {
+            requests: take(&mut up.requests),
+            down_bytes,
+            up_bytes: take(&mut up.bytes),
+        }
     }
 }
 
-fn forward(from: &TcpStream, port: u16, up: &Arc<Direction>, down: &Arc<Direction>) -> io::Result<()> {
+fn forward(
+    from: &TcpStream,
+    port: u16,
+    up: &Arc<Direction>,
+    down: &Arc<Direction>,
+) -> io::Result<()> {
     let to = TcpStream::connect(("127.0.0.1", port))?;
     from.set_nodelay(true)?;
     to.set_nodelay(true)?;
@@ -208,7 +254,10 @@ mod tests {
     fn packets_share_the_bandwidth_and_are_counted() {
         let up = Direction::new(Duration::from_secs(2), Some(16.0));
         let now = Instant::now();
-        assert_eq!(up.send(now, b"PUT / HTTP/1.1\r\n") - now, Duration::from_secs(2));
+        assert_eq!(
+            up.send(now, b"PUT / HTTP/1.1\r\n") - now,
+            Duration::from_secs(2)
+        );
         assert_eq!(up.send(now, &[0; 32]) - now, Duration::from_secs(4));
         let state = up.state();
         assert_eq!((state.requests, state.bytes), (1, 48));

@@ -38,7 +38,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let mut server = boot(&dir)?;
     let files = options.count(FILES);
     reset_peak(server.process.id());
-    let large_bytes = (options.size_bytes * SIZE_FACTOR).saturating_sub((files * SMALL_BYTES) as u64);
+    let large_bytes =
+        (options.size_bytes * SIZE_FACTOR).saturating_sub((files * SMALL_BYTES) as u64);
     flood(&server, "/large", large_bytes)?;
     let large_peak_mib = memory(server.process.id()).peak_mib;
     drop(server);
@@ -58,10 +59,18 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         "start: uploaded {files} files of {SMALL_BYTES} bytes over {SETUP_CONNECTIONS} connections at \
          {rate:.0} files/s"
     ));
-    table.record("rss_million", "larder", memory(server.process.id()).peak_mib.max(large_peak_mib));
+    table.record(
+        "rss_million",
+        "larder",
+        memory(server.process.id()).peak_mib.max(large_peak_mib),
+    );
     for round in 0..options.rounds {
         for (id, is_cold) in [("start_warm", false), ("start_cold", true)] {
-            fill_files(&server, &format!("-tail-{round}-{is_cold}"), options.count(TAIL_FILES))?;
+            fill_files(
+                &server,
+                &format!("-tail-{round}-{is_cold}"),
+                options.count(TAIL_FILES),
+            )?;
             server.process.kill();
             if is_cold && let Err(error) = options.prepare_cold() {
                 table.note(format!("cold start skipped: {error}"));
@@ -73,13 +82,20 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
             table.record(id, "larder", start.elapsed().as_secs_f64());
             // The last file that was acknowledged before the kill must exist.
             let last = options.count(TAIL_FILES) - 1;
-            let path = format!("/f{}/file-{last}-tail-{round}-{is_cold}", last / FOLDER_FILES);
+            let path = format!(
+                "/f{}/file-{last}-tail-{round}-{is_cold}",
+                last / FOLDER_FILES
+            );
             Connection::connect(&server)?.get(&path, &mut |_| Ok(()))?;
         }
     }
     let mut listing = Vec::new();
     Connection::connect(&server)?.propfind("/f0/", b"", &mut listing)?;
-    table.record("rss_restarted", "larder", memory(server.process.id()).current_mib);
+    table.record(
+        "rss_restarted",
+        "larder",
+        memory(server.process.id()).current_mib,
+    );
     drop(server);
     if let Some(speeds) = rebuild(options, &dir, table)? {
         table.record("rebuild_million", "larder", speeds.rebuild);
@@ -114,13 +130,20 @@ fn rebuild(options: &Options, dir: &Path, table: &mut Table) -> io::Result<Optio
     options.prepare_cold()?;
     let start = Instant::now();
     let _server = Server::start(ServerKind::Larder, &options.larder, dir, &[])?;
-    Ok(Some(Speeds { disk, rebuild: mib / start.elapsed().as_secs_f64() }))
+    Ok(Some(Speeds {
+        disk,
+        rebuild: mib / start.elapsed().as_secs_f64(),
+    }))
 }
 
 /// Uploads small files into the folders `/fN`, which must exist. Their names end with `suffix`.
 pub fn fill_files(server: &Server, suffix: &str, files: usize) -> io::Result<()> {
     let next = AtomicUsize::new(0);
-    let clients = if suffix.is_empty() { SETUP_CONNECTIONS } else { CLIENTS };
+    let clients = if suffix.is_empty() {
+        SETUP_CONNECTIONS
+    } else {
+        CLIENTS
+    };
     run_concurrently(server, clients, |_, http| {
         let mut bytes = [0; SMALL_BYTES];
         loop {
@@ -129,7 +152,8 @@ pub fn fill_files(server: &Server, suffix: &str, files: usize) -> io::Result<()>
                 return Ok(());
             }
             fill(fresh_seed(), &mut bytes);
-            http.put(&format!("/f{}/file-{n}{suffix}", n / FOLDER_FILES), &bytes)?.success("PUT")?;
+            http.put(&format!("/f{}/file-{n}{suffix}", n / FOLDER_FILES), &bytes)?
+                .success("PUT")?;
         }
     })
     .map(drop)

@@ -21,7 +21,11 @@ impl Table {
     /// Adds a value measured for `contender` to the row `id`.
     pub fn record(&mut self, id: &'static str, contender: &'static str, value: f64) {
         eprintln!("  {contender:>12}  {id:<20} {value:.1}");
-        match self.values.iter_mut().find(|(row, name, _)| *row == id && *name == contender) {
+        match self
+            .values
+            .iter_mut()
+            .find(|(row, name, _)| *row == id && *name == contender)
+        {
             Some((_, _, values)) => values.push(value),
             None => self.values.push((id, contender, vec![value])),
         }
@@ -46,7 +50,10 @@ impl Table {
     /// with the factor by which Larder is better.
     pub fn markdown(&self) -> String {
         let mut text = String::from(HEADER);
-        for row in ROWS.iter().filter(|row| self.values.iter().any(|(id, ..)| *id == row.id)) {
+        for row in ROWS
+            .iter()
+            .filter(|row| self.values.iter().any(|(id, ..)| *id == row.id))
+        {
             text += &self.format_row(row);
         }
         text += &self.custom_markdown;
@@ -65,18 +72,32 @@ impl Table {
             let ratio = our_median.map_or(String::new(), |ours| ratio(row, ours, *value));
             compared.push(format!("{name}: {}{ratio}", format_value(*value)));
         }
-        let goals: Vec<String> = row.goals.iter().map(|goal| format_goal(goal, row)).collect();
+        let goals: Vec<String> = row
+            .goals
+            .iter()
+            .map(|goal| format_goal(goal, row))
+            .collect();
         let checked = row.goals.iter().filter(|goal| can_check(goal, &peers));
-        let verdict = our_median.and_then(|ours| checked.map(|goal| is_met(goal, row, ours, &peers)).min());
+        let verdict =
+            our_median.and_then(|ours| checked.map(|goal| is_met(goal, row, ours, &peers)).min());
         let workload = format!("{} ({})", row.workload, row.unit);
-        markdown_row(&workload, &ours.map_or("–".into(), range), &compared, &goals.join(", "), verdict)
+        markdown_row(
+            &workload,
+            &ours.map_or("–".into(), range),
+            &compared,
+            &goals.join(", "),
+            verdict,
+        )
     }
 
     /// Returns one JSON object per line: row, contender, unit, values, median.
     pub fn json(&self) -> String {
         let mut text = String::new();
         for (id, contender, values) in &self.values {
-            let unit = ROWS.iter().find(|row| row.id == *id).map_or("", |row| row.unit);
+            let unit = ROWS
+                .iter()
+                .find(|row| row.id == *id)
+                .map_or("", |row| row.unit);
             let _ = writeln!(
                 text,
                 "{{\"row\":{id:?},\"contender\":{contender:?},\"unit\":{unit:?},\"values\":{values:?},\
@@ -88,13 +109,20 @@ impl Table {
     }
 
     fn get(&self, id: &str, contender: &str) -> Option<&[f64]> {
-        let found = self.values.iter().find(|(row, name, _)| *row == id && *name == contender)?;
+        let found = self
+            .values
+            .iter()
+            .find(|(row, name, _)| *row == id && *name == contender)?;
         Some(&found.2)
     }
 
     fn peers(&self, id: &str) -> Vec<(&'static str, f64)> {
-        let rows = self.values.iter().filter(|(row, name, _)| *row == id && *name != "larder");
-        rows.map(|(_, name, values)| (*name, median(values))).collect()
+        let rows = self
+            .values
+            .iter()
+            .filter(|(row, name, _)| *row == id && *name != "larder");
+        rows.map(|(_, name, values)| (*name, median(values)))
+            .collect()
     }
 }
 
@@ -107,7 +135,10 @@ pub fn markdown_row(
     is_met: Option<bool>,
 ) -> String {
     let verdict = is_met.map_or("", |is_met| if is_met { "yes" } else { "**no**" });
-    format!("| {workload} | {ours} | {} | {target} | {verdict} |\n", peers.join("; "))
+    format!(
+        "| {workload} | {ours} | {} | {target} | {verdict} |\n",
+        peers.join("; ")
+    )
 }
 
 /// Returns the median of `values`. For an even count, it is the mean of the two middle values.
@@ -144,7 +175,12 @@ fn range(values: &[f64]) -> String {
     let high = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     match values.len() {
         1 => format_value(low),
-        _ => format!("**{}** ({}–{})", format_value(median(values)), format_value(low), format_value(high)),
+        _ => format!(
+            "**{}** ({}–{})",
+            format_value(median(values)),
+            format_value(low),
+            format_value(high)
+        ),
     }
 }
 
@@ -164,7 +200,11 @@ fn advantage(row: &Row, ours: f64, theirs: f64) -> f64 {
     // Clamp both values to at least 0.01, because smaller values are noise, and to avoid dividing by zero.
     let ours = ours.max(0.01);
     let theirs = theirs.max(0.01);
-    if row.lower_is_better() { theirs / ours } else { ours / theirs }
+    if row.lower_is_better() {
+        theirs / ours
+    } else {
+        ours / theirs
+    }
 }
 
 fn format_goal(goal: &Goal, row: &Row) -> String {
@@ -216,7 +256,9 @@ mod tests {
 
     fn table(values: &[(&'static str, &'static str, f64)]) -> Table {
         let mut table = Table::default();
-        values.iter().for_each(|(id, name, value)| table.record(id, name, *value));
+        values
+            .iter()
+            .for_each(|(id, name, value)| table.record(id, name, *value));
         table
     }
 
@@ -229,16 +271,25 @@ mod tests {
     #[test]
     fn p99_ignores_the_top_percent() {
         let values: Vec<f64> = (1..=200).map(f64::from).collect();
-        assert_eq!([&values[..], &values[..3], &[]].map(|values| p99(values) as u32), [198, 3, 0]);
+        assert_eq!(
+            [&values[..], &values[..3], &[]].map(|values| p99(values) as u32),
+            [198, 3, 0]
+        );
     }
 
     #[test]
     fn a_row_meets_its_target_only_with_every_goal() {
-        let values =
-            [("small_get", "larder", 100.0), ("small_get", "nginx", 100.0), ("small_get", "apache", 50.0)];
+        let values = [
+            ("small_get", "larder", 100.0),
+            ("small_get", "nginx", 100.0),
+            ("small_get", "apache", 50.0),
+        ];
         assert!(table(&values).markdown().contains("| yes |"));
-        let values =
-            [("small_get", "larder", 100.0), ("small_get", "nginx", 100.0), ("small_get", "apache", 70.0)];
+        let values = [
+            ("small_get", "larder", 100.0),
+            ("small_get", "nginx", 100.0),
+            ("small_get", "apache", 70.0),
+        ];
         assert!(table(&values).markdown().contains("| **no** |"));
     }
 
@@ -251,13 +302,19 @@ mod tests {
     #[test]
     fn lower_is_better_for_times_and_memory() {
         let text = table(&[("copy", "larder", 10.0), ("copy", "nginx", 500.0)]).markdown();
-        assert!(text.contains("(×50.00)") && text.contains("| yes |"), "{text}");
+        assert!(
+            text.contains("(×50.00)") && text.contains("| yes |"),
+            "{text}"
+        );
     }
 
     #[test]
     fn time_goal_is_an_upper_bound() {
         let text = table(&[("tree_copy", "larder", 4.0), ("tree_copy", "ext4", 1.0)]).markdown();
-        assert!(text.contains("1.00 (larder takes 4.00 ×) | ≤ 5 × ext4 | yes |"), "{text}");
+        assert!(
+            text.contains("1.00 (larder takes 4.00 ×) | ≤ 5 × ext4 | yes |"),
+            "{text}"
+        );
         let text = table(&[("tree_copy", "larder", 6.0), ("tree_copy", "ext4", 1.0)]).markdown();
         assert!(text.contains("| **no** |"), "{text}");
     }

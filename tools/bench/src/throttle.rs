@@ -35,7 +35,9 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     for (rate, rate_text, seconds) in RATES {
         for flag in ["--limit-down", "--limit-up"] {
             let flags = [flag.to_owned(), format!("{rate_text}/s")];
-            let Some(server) = start(options, ServerKind::Larder, &flags, table)? else { return Ok(()) };
+            let Some(server) = start(options, ServerKind::Larder, &flags, table)? else {
+                return Ok(());
+            };
             let is_download = flag == "--limit-down";
             if is_download {
                 Connection::connect(&server)?
@@ -68,7 +70,12 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 fn download(server: &Server, streams: usize, seconds: u64) -> io::Result<Vec<f64>> {
     let counters: Vec<AtomicU64> = (0..streams).map(|_| AtomicU64::new(0)).collect();
     let is_done = AtomicBool::new(false);
-    let read = || counters.iter().map(|c| c.load(Ordering::Relaxed)).collect::<Vec<_>>();
+    let read = || {
+        counters
+            .iter()
+            .map(|c| c.load(Ordering::Relaxed))
+            .collect::<Vec<_>>()
+    };
     let mut rates = Vec::new();
     std::thread::scope(|scope| {
         let clients = scope.spawn(|| {
@@ -97,8 +104,14 @@ fn download(server: &Server, streams: usize, seconds: u64) -> io::Result<Vec<f64
         let after = read();
         let elapsed = start.elapsed().as_secs_f64();
         is_done.store(true, Ordering::Relaxed);
-        rates = after.iter().zip(&before).map(|(a, b)| (a - b) as f64 / elapsed).collect();
-        clients.join().map_err(|_| io::Error::other("a client thread panicked"))?
+        rates = after
+            .iter()
+            .zip(&before)
+            .map(|(a, b)| (a - b) as f64 / elapsed)
+            .collect();
+        clients
+            .join()
+            .map_err(|_| io::Error::other("a client thread panicked"))?
     })?;
     Ok(rates)
 }
@@ -109,10 +122,17 @@ fn upload(server: &Server, streams: usize, total: u64) -> io::Result<Vec<f64>> {
     let nanoseconds: Vec<AtomicU64> = (0..streams).map(|_| AtomicU64::new(0)).collect();
     run_concurrently(server, streams, |stream, http| {
         let start = Instant::now();
-        let body = Body::Generated { length, fill: &mut |block| fill(fresh_seed(), block) };
-        http.request("PUT", &format!("/up-{streams}-{stream}"), "", body)?.success("PUT")?;
+        let body = Body::Generated {
+            length,
+            fill: &mut |block| fill(fresh_seed(), block),
+        };
+        http.request("PUT", &format!("/up-{streams}-{stream}"), "", body)?
+            .success("PUT")?;
         nanoseconds[stream].store(start.elapsed().as_nanos() as u64, Ordering::Relaxed);
         Ok(())
     })?;
-    Ok(nanoseconds.iter().map(|ns| length as f64 * 1e9 / ns.load(Ordering::Relaxed) as f64).collect())
+    Ok(nanoseconds
+        .iter()
+        .map(|ns| length as f64 * 1e9 / ns.load(Ordering::Relaxed) as f64)
+        .collect())
 }

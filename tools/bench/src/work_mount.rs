@@ -30,10 +30,15 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(180);
 /// Runs the `mount` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let mut mounts = Vec::new();
-    for name in ALL.into_iter().filter(|name| options.includes_contender(name)) {
+    for name in ALL
+        .into_iter()
+        .filter(|name| options.includes_contender(name))
+    {
         match Mounted::start(options, name) {
             Ok(Some(mounted)) => mounts.push(mounted),
-            Ok(None) => table.note(format!("{name} skipped: a required binary is not installed")),
+            Ok(None) => table.note(format!(
+                "{name} skipped: a required binary is not installed"
+            )),
             Err(error) if name == "larder" => return Err(error),
             Err(error) => table.note(error.to_string()),
         }
@@ -77,13 +82,20 @@ fn one_round(options: &Options, mounted: &Mounted, table: &mut Table) -> io::Res
     Ok(())
 }
 
-fn sequential(options: &Options, name: &'static str, file: &Path, table: &mut Table) -> io::Result<()> {
+fn sequential(
+    options: &Options,
+    name: &'static str,
+    file: &Path,
+    table: &mut Table,
+) -> io::Result<()> {
     let mib = options.size_bytes as f64 / MIB as f64;
     let bytes = fresh_bytes(options.size_bytes);
     options.prepare_machine()?;
     let start = Instant::now();
     let mut writer = File::create(file)?;
-    bytes.chunks(BLOCK_BYTES).try_for_each(|block| writer.write_all(block))?;
+    bytes
+        .chunks(BLOCK_BYTES)
+        .try_for_each(|block| writer.write_all(block))?;
     writer.sync_all()?;
     drop(writer);
     table.record("seq_write", name, mib / start.elapsed().as_secs_f64());
@@ -112,17 +124,28 @@ fn read_back(file: &Path, expected: Option<&[u8]>) -> io::Result<f64> {
         if let Some(expected) = expected
             && expected.get(at..at + n) != Some(&block[..n])
         {
-            return Err(io::Error::other(format!("{}: wrong bytes after offset {at}", file.display())));
+            return Err(io::Error::other(format!(
+                "{}: wrong bytes after offset {at}",
+                file.display()
+            )));
         }
         at += n;
     }
     if expected.is_some_and(|expected| expected.len() != at) {
-        return Err(io::Error::other(format!("{}: ends after {at} bytes", file.display())));
+        return Err(io::Error::other(format!(
+            "{}: ends after {at} bytes",
+            file.display()
+        )));
     }
     Ok(start.elapsed().as_secs_f64())
 }
 
-fn random_reads(options: &Options, name: &'static str, file: &Path, table: &mut Table) -> io::Result<()> {
+fn random_reads(
+    options: &Options,
+    name: &'static str,
+    file: &Path,
+    table: &mut Table,
+) -> io::Result<()> {
     let blocks = options.size_bytes / SMALL_BYTES as u64;
     let mut rng = OffsetRng::new(fresh_seed());
     let mut block = [0; SMALL_BYTES];
@@ -139,7 +162,12 @@ fn random_reads(options: &Options, name: &'static str, file: &Path, table: &mut 
     Ok(())
 }
 
-fn random_writes(options: &Options, name: &'static str, file: &Path, table: &mut Table) -> io::Result<()> {
+fn random_writes(
+    options: &Options,
+    name: &'static str,
+    file: &Path,
+    table: &mut Table,
+) -> io::Result<()> {
     let blocks = options.size_bytes / SMALL_BYTES as u64;
     let mut rng = OffsetRng::new(fresh_seed());
     let mut block = [0; SMALL_BYTES];
@@ -156,7 +184,11 @@ fn random_writes(options: &Options, name: &'static str, file: &Path, table: &mut
     })?;
     table.record("random_write", name, rate);
     writer.sync_all()?;
-    table.record("random_write_fsync", name, done as f64 / start.elapsed().as_secs_f64());
+    table.record(
+        "random_write_fsync",
+        name,
+        done as f64 / start.elapsed().as_secs_f64(),
+    );
     Ok(())
 }
 
@@ -166,7 +198,9 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
     let folder = mounted.folder.join("small");
     fs::create_dir(&folder)?;
     options.prepare_machine()?;
-    let paths: Vec<PathBuf> = (0..files).map(|n| folder.join(format!("file-{n:05}.txt"))).collect();
+    let paths: Vec<PathBuf> = (0..files)
+        .map(|n| folder.join(format!("file-{n:05}.txt")))
+        .collect();
     let mut bytes = [0; SMALL_BYTES];
     let mut created = 0;
     let rate = measure_rate(files, |n| {
@@ -180,7 +214,10 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
     for id in ["stat", "stat_again"] {
         let rate = measure_rate(created, |n| match fs::metadata(&paths[n])?.len() {
             len if len == SMALL_BYTES as u64 => Ok(()),
-            len => Err(io::Error::other(format!("{}: unexpected length of {len} bytes", paths[n].display()))),
+            len => Err(io::Error::other(format!(
+                "{}: unexpected length of {len} bytes",
+                paths[n].display()
+            ))),
         })?;
         table.record(id, name, rate);
     }
@@ -189,11 +226,14 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
         let mut listed = 0;
         for entry in fs::read_dir(&folder)? {
             let entry = entry?;
-            listed += usize::from(!with_attributes || entry.metadata()?.len() == SMALL_BYTES as u64);
+            listed +=
+                usize::from(!with_attributes || entry.metadata()?.len() == SMALL_BYTES as u64);
         }
         table.record(id, name, listed as f64 / start.elapsed().as_secs_f64());
         if listed != created {
-            return Err(io::Error::other(format!("listed {listed} of {created} files")));
+            return Err(io::Error::other(format!(
+                "listed {listed} of {created} files"
+            )));
         }
     }
     mounted.arm_watchdog(WORK_TIMEOUT);

@@ -16,7 +16,8 @@ use crate::device::{Device, LoggedInDevice, rclone};
 use crate::git;
 use crate::http::{Body, Connection};
 use crate::machine::{
-    MIB, cpu_seconds, fill, fresh_bytes, fresh_seed, memory, page_aligned, reset_peak, sleep, wait_until,
+    MIB, cpu_seconds, fill, fresh_bytes, fresh_seed, memory, page_aligned, reset_peak, sleep,
+    wait_until,
 };
 use crate::mounting::Mounted;
 use crate::options::Options;
@@ -48,7 +49,9 @@ type Workload = fn(&Options, &Server, &mut Table, usize) -> io::Result<()>;
 
 /// Runs the `remote` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
+        return Ok(());
+    };
     let workloads: [(&str, Workload); 9] = [
         ("read", read),
         ("held", published::read),
@@ -63,7 +66,11 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         ("publish", published::start),
     ];
     for (name, work) in workloads {
-        let rounds = if options.includes_workload(name) { options.rounds } else { 0 };
+        let rounds = if options.includes_workload(name) {
+            options.rounds
+        } else {
+            0
+        };
         for round in 0..rounds {
             eprintln!("remote: {name}, round {} of {rounds}", round + 1);
             if let Err(error) = work(options, &server, table, round) {
@@ -76,12 +83,21 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 
 /// Uploads `len` incompressible bytes.
 fn put(server: &Server, path: &str, len: u64) -> io::Result<()> {
-    let body = Body::Generated { length: len, fill: &mut |block| fill(fresh_seed(), block) };
-    Connection::connect(server)?.request("PUT", path, "", body)?.success("PUT").map(drop)
+    let body = Body::Generated {
+        length: len,
+        fill: &mut |block| fill(fresh_seed(), block),
+    };
+    Connection::connect(server)?
+        .request("PUT", path, "", body)?
+        .success("PUT")
+        .map(drop)
 }
 
 fn make_folder(server: &Server, path: &str) -> io::Result<()> {
-    Connection::connect(server)?.request("MKCOL", path, "", Body::Empty)?.success("MKCOL").map(drop)
+    Connection::connect(server)?
+        .request("MKCOL", path, "", Body::Empty)?
+        .success("MKCOL")
+        .map(drop)
 }
 
 /// Reads a whole file and returns the elapsed seconds.
@@ -94,7 +110,12 @@ fn read_through(path: &Path, expected_bytes: u64) -> io::Result<f64> {
     loop {
         match file.read(block)? {
             0 if bytes == expected_bytes => return Ok(start.elapsed().as_secs_f64()),
-            0 => return Err(io::Error::other(format!("{}: ends after {bytes} bytes", path.display()))),
+            0 => {
+                return Err(io::Error::other(format!(
+                    "{}: ends after {bytes} bytes",
+                    path.display()
+                )));
+            }
             read => bytes += read as u64,
         }
     }
@@ -119,7 +140,9 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
         let url = format!("http://127.0.0.1:{}/dav/home/{name}", server.port);
         let start = Instant::now();
         let user = format!("admin:{PASSWORD}");
-        let status = Command::new(curl).args(["-sf", "-u", &user, "-o", "/dev/null", &url]).status()?;
+        let status = Command::new(curl)
+            .args(["-sf", "-u", &user, "-o", "/dev/null", &url])
+            .status()?;
         if status.success() {
             table.record("remote_cold", "curl", mib / start.elapsed().as_secs_f64());
         }
@@ -135,15 +158,26 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
     options.prepare_machine()?;
     device.mounted.arm_watchdog(WORK_TIMEOUT);
     let file = device.mounted.folder.join(&name);
-    let processes = [("device_cpu", device.mounted.pid()), ("server_cpu", server.process.id())];
+    let processes = [
+        ("device_cpu", device.mounted.pid()),
+        ("server_cpu", server.process.id()),
+    ];
     let before = processes.map(|(_, pid)| cpu_seconds(pid));
-    table.record("remote_cold", "larder", mib / read_through(&file, options.size_bytes)?);
+    table.record(
+        "remote_cold",
+        "larder",
+        mib / read_through(&file, options.size_bytes)?,
+    );
     sleep(STORE_TIME);
     for ((row, pid), before) in processes.into_iter().zip(before) {
         table.record(row, "larder", (cpu_seconds(pid) - before) * 1024.0 / mib);
     }
     evict_pages(&file)?;
-    table.record("remote_again", "larder", mib / read_through(&file, options.size_bytes)?);
+    table.record(
+        "remote_again",
+        "larder",
+        mib / read_through(&file, options.size_bytes)?,
+    );
     drop(device);
     if let Some(local) = Mounted::start(options, "larder")? {
         local.arm_watchdog(WORK_TIMEOUT);
@@ -156,13 +190,22 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
         evict_pages(&file)?;
         read_through(&file, options.size_bytes)?;
         evict_pages(&file)?;
-        table.record("remote_again", "local mount", mib / read_through(&file, options.size_bytes)?);
+        table.record(
+            "remote_again",
+            "local mount",
+            mib / read_through(&file, options.size_bytes)?,
+        );
         fs::remove_file(&file)?;
     }
     Ok(())
 }
 
-fn slow_link(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
+fn slow_link(
+    options: &Options,
+    server: &Server,
+    table: &mut Table,
+    round: usize,
+) -> io::Result<()> {
     let name = format!("line-{round}");
     let distant_name = format!("far-{round}");
     put(server, &format!("/{name}"), SLOW_LINK_READ_BYTES)?;
@@ -175,7 +218,11 @@ fn slow_link(options: &Options, server: &Server, table: &mut Table, round: usize
         table.note(format!("no packets were dropped: nft: {error}"));
     }
     let seconds = read_through(&device.mounted.folder.join(&name), SLOW_LINK_READ_BYTES)?;
-    table.record("line_read", "larder", SLOW_LINK_READ_BYTES as f64 / seconds / SLOW_LINK_BYTES_PER_S);
+    table.record(
+        "line_read",
+        "larder",
+        SLOW_LINK_READ_BYTES as f64 / seconds / SLOW_LINK_BYTES_PER_S,
+    );
     drop(loss);
     drop(device);
     // Without a bandwidth limit, only the round-trip time counts.
@@ -188,7 +235,11 @@ fn slow_link(options: &Options, server: &Server, table: &mut Table, round: usize
     options.prepare_machine()?;
     let start = Instant::now();
     File::open(&file)?.read_exact_at(&mut [0], 0)?;
-    table.record("first_byte", "larder", start.elapsed().as_secs_f64() / RTT.as_secs_f64());
+    table.record(
+        "first_byte",
+        "larder",
+        start.elapsed().as_secs_f64() / RTT.as_secs_f64(),
+    );
     Ok(())
 }
 
@@ -220,7 +271,9 @@ fn fetch(options: &Options, server: &Server, table: &mut Table, round: usize) ->
     let path = folder.display().to_string();
     let is_done = || {
         let status = device.run(&["status", &path, "--json"]).unwrap_or_default();
-        !["\"active\"", "\"queued\""].iter().any(|state| status.contains(state))
+        !["\"active\"", "\"queued\""]
+            .iter()
+            .any(|state| status.contains(state))
     };
     if !wait_until(WORK_TIMEOUT, is_done) {
         return Err(io::Error::other("the files were not fetched in time"));
@@ -231,7 +284,12 @@ fn fetch(options: &Options, server: &Server, table: &mut Table, round: usize) ->
     Ok(())
 }
 
-fn large_project(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
+fn large_project(
+    options: &Options,
+    server: &Server,
+    table: &mut Table,
+    round: usize,
+) -> io::Result<()> {
     let folders = options.count(LARGE_PROJECT_FILES).div_ceil(FOLDER_FILES);
     if round == 0 {
         make_folder(server, "/crowd/")?;
@@ -253,17 +311,28 @@ fn large_project(options: &Options, server: &Server, table: &mut Table, round: u
     table.record("crowd_listed", "larder", start.elapsed().as_secs_f64());
     table.record("crowd_rss", "larder", memory(device.mounted.pid()).peak_mib);
     if listed != folders {
-        return Err(io::Error::other(format!("listed {listed} of {folders} folders")));
+        return Err(io::Error::other(format!(
+            "listed {listed} of {folders} folders"
+        )));
     }
     let start = Instant::now();
     for n in 0..folders {
         let listed = fs::read_dir(device.mounted.folder.join(format!("crowd/{n}")))?.count();
         if listed != FOLDER_FILES {
-            return Err(io::Error::other(format!("listed {listed} of {FOLDER_FILES} files")));
+            return Err(io::Error::other(format!(
+                "listed {listed} of {FOLDER_FILES} files"
+            )));
         }
     }
-    table.record("crowd_known", "larder", memory(device.mounted.pid()).peak_mib);
+    table.record(
+        "crowd_known",
+        "larder",
+        memory(device.mounted.pid()).peak_mib,
+    );
     let files = folders * FOLDER_FILES;
-    table.note(format!("crowd: {files} names listed in {:.1} s", start.elapsed().as_secs_f64()));
+    table.note(format!(
+        "crowd: {files} names listed in {:.1} s",
+        start.elapsed().as_secs_f64()
+    ));
     Ok(())
 }

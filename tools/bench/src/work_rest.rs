@@ -32,8 +32,11 @@ const MAX_FIRST_PAGE_ATTEMPTS: usize = 60;
 /// Number of large, untimed pages between two timed ones, so that the samples span the whole folder.
 const UNTIMED_PAGES: usize = 9;
 /// The row id and sort key of each pagination benchmark.
-const ORDERS: [(&str, &str); 3] =
-    [("page_name", "name"), ("page_size", "size"), ("page_time", "modified_at")];
+const ORDERS: [(&str, &str); 3] = [
+    ("page_name", "name"),
+    ("page_size", "size"),
+    ("page_time", "modified_at"),
+];
 
 /// Runs the `rest` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
@@ -55,7 +58,9 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 /// Measures the cost of authentication using the invitation endpoint, which reads the same records and
 /// returns the same bytes for anonymous and authenticated clients.
 fn logins(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
+        return Ok(());
+    };
     let invite = Connection::connect(&server)?.post_json("/api/projects/home/invites", "{}")?;
     let path = format!("/api/invites/{}", field(&invite, "token")?);
     for round in 0..options.rounds {
@@ -65,33 +70,60 @@ fn logins(options: &Options, table: &mut Table) -> io::Result<()> {
         options.prepare_machine()?;
         let anonymous_rate = request_rate(options, &server, &path, &[None; CLIENTS])?;
         table.record("auth", "without a login", anonymous_rate);
-        let logins: Vec<Option<&str>> = members.iter().map(|member| Some(member.as_str())).collect();
-        table.record("auth", "larder", request_rate(options, &server, &path, &logins)?);
+        let logins: Vec<Option<&str>> =
+            members.iter().map(|member| Some(member.as_str())).collect();
+        table.record(
+            "auth",
+            "larder",
+            request_rate(options, &server, &path, &logins)?,
+        );
     }
     Ok(())
 }
 
 /// Requests `path` over one connection per login. Returns the rate in responses per second.
-fn request_rate(options: &Options, server: &Server, path: &str, logins: &[Option<&str>]) -> io::Result<f64> {
+fn request_rate(
+    options: &Options,
+    server: &Server,
+    path: &str,
+    logins: &[Option<&str>],
+) -> io::Result<f64> {
     let requests = options.count(READS);
-    let connections = logins.iter().map(|login| Connection::connect_with(server, *login));
+    let connections = logins
+        .iter()
+        .map(|login| Connection::connect_with(server, *login));
     let seconds = run_on(connections.collect::<io::Result<_>>()?, |_, http| {
-        (0..requests).try_for_each(|_| http.request("GET", path, "", Body::Empty)?.success(path).map(drop))
+        (0..requests).try_for_each(|_| {
+            http.request("GET", path, "", Body::Empty)?
+                .success(path)
+                .map(drop)
+        })
     })?;
     Ok((requests * logins.len()) as f64 / seconds)
 }
 
 fn pages(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
+        return Ok(());
+    };
     let names = options.names();
     let started = Instant::now();
     fill_folder(&server, names)?;
     let seconds = started.elapsed().as_secs_f64();
-    table.note(format!("pages: the folder had {names} files, which were added in {seconds:.0} s"));
+    table.note(format!(
+        "pages: the folder had {names} files, which were added in {seconds:.0} s"
+    ));
     let mut http = Connection::connect(&server)?;
     options.prepare_machine()?;
-    for (row, sort) in [("page_first_size", "size"), ("page_first_time", "modified_at")] {
-        table.record(row, "larder", 1000.0 * time_first_page(&mut http, &listing(sort, "asc"))?);
+    for (row, sort) in [
+        ("page_first_size", "size"),
+        ("page_first_time", "modified_at"),
+    ] {
+        table.record(
+            row,
+            "larder",
+            1000.0 * time_first_page(&mut http, &listing(sort, "asc"))?,
+        );
     }
     for round in 0..options.rounds {
         eprintln!("rest: pages, round {} of {}", round + 1, options.rounds);
@@ -127,7 +159,9 @@ fn fill_folder(server: &Server, names: usize) -> io::Result<()> {
             let changes = format!("{{\"deltas\":[{}]}}", deltas.join(","));
             let results = http.post_json("/api/projects/home/files/update", &changes)?;
             if results.matches("\"status\":201").count() != added {
-                return Err(io::Error::other(format!("not all files were added: {results}")));
+                return Err(io::Error::other(format!(
+                    "not all files were added: {results}"
+                )));
             }
         }
     })
@@ -151,7 +185,9 @@ fn time_first_page(http: &mut Connection, listing: &str) -> io::Result<f64> {
             return Ok(started.elapsed().as_secs_f64());
         }
     }
-    Err(io::Error::other(format!("{listing}: no page after {MAX_FIRST_PAGE_ATTEMPTS} requests")))
+    Err(io::Error::other(format!(
+        "{listing}: no page after {MAX_FIRST_PAGE_ATTEMPTS} requests"
+    )))
 }
 
 /// Pages through a whole folder and returns the latency of the 100-file pages in milliseconds, excluding the
@@ -162,10 +198,14 @@ fn read_pages(http: &mut Connection, listing: &str) -> io::Result<Vec<f64>> {
     let mut page = http.read_text(listing)?;
     loop {
         for _ in 0..UNTIMED_PAGES {
-            let Some(next) = next_page_path(listing, &page)? else { return Ok(latencies_ms) };
+            let Some(next) = next_page_path(listing, &page)? else {
+                return Ok(latencies_ms);
+            };
             page = http.read_text(&format!("{next}&limit=1000"))?;
         }
-        let Some(next) = next_page_path(listing, &page)? else { return Ok(latencies_ms) };
+        let Some(next) = next_page_path(listing, &page)? else {
+            return Ok(latencies_ms);
+        };
         let requested_at = Instant::now();
         page = http.read_text(&next)?;
         latencies_ms.push(requested_at.elapsed().as_secs_f64() * 1000.0);

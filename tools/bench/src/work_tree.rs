@@ -32,7 +32,11 @@ const CONTENDERS: [&str; 3] = ["larder", "ext4", "rclone mount"];
 /// Row ids for copying, searching and removing the tree in local mounts.
 const LOCAL_ROWS: [&str; 3] = ["tree_copy", "tree_search", "tree_remove"];
 /// The corresponding row ids for remote mounts.
-const REMOTE_ROWS: [&str; 3] = ["remote_tree_copy", "remote_tree_search", "remote_tree_remove"];
+const REMOTE_ROWS: [&str; 3] = [
+    "remote_tree_copy",
+    "remote_tree_search",
+    "remote_tree_remove",
+];
 
 /// Runs the `tree` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
@@ -48,8 +52,15 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 
 /// Measures ext4 and all mounts. The mounts are backed by `server` if given, and otherwise by local folders.
 fn run_round(options: &Options, server: Option<&Server>, table: &mut Table) {
-    let rows = if server.is_some() { REMOTE_ROWS } else { LOCAL_ROWS };
-    for name in CONTENDERS.into_iter().filter(|name| options.includes_contender(name)) {
+    let rows = if server.is_some() {
+        REMOTE_ROWS
+    } else {
+        LOCAL_ROWS
+    };
+    for name in CONTENDERS
+        .into_iter()
+        .filter(|name| options.includes_contender(name))
+    {
         let result = match mount(options, name, server) {
             Ok(Some(mounted)) => measure(options, &mounted, rows, table),
             Ok(None) => Err(io::Error::other("not installed")),
@@ -62,7 +73,11 @@ fn run_round(options: &Options, server: Option<&Server>, table: &mut Table) {
 }
 
 /// Mounts the project on `server`, or a local folder. Returns `None` if a required binary is missing.
-fn mount(options: &Options, name: &'static str, server: Option<&Server>) -> io::Result<Option<Mounted>> {
+fn mount(
+    options: &Options,
+    name: &'static str,
+    server: Option<&Server>,
+) -> io::Result<Option<Mounted>> {
     let dir = format!("tree-{}", fresh_seed());
     match (name, server) {
         ("larder", Some(server)) => Ok(Some(Device::start(options, &dir, server.port)?.mounted)),
@@ -83,13 +98,23 @@ fn measure(
     make_tree(&source, files)?;
     options.prepare_machine()?;
     let from = source.display().to_string();
-    let to = mounted.folder.join(format!("tree-{}", fresh_seed())).display().to_string();
-    let commands: [&[&str]; 3] =
-        [&["cp", "-a", &from, &to], &["grep", "-r", LAST_LINE, &to], &["rm", "-rf", &to]];
+    let to = mounted
+        .folder
+        .join(format!("tree-{}", fresh_seed()))
+        .display()
+        .to_string();
+    let commands: [&[&str]; 3] = [
+        &["cp", "-a", &from, &to],
+        &["grep", "-r", LAST_LINE, &to],
+        &["rm", "-rf", &to],
+    ];
     for (row, command) in rows.into_iter().zip(commands) {
         mounted.arm_watchdog(WORK_TIMEOUT);
         let start = Instant::now();
-        let output = Command::new(command[0]).args(&command[1..]).env("LC_ALL", "C").output()?;
+        let output = Command::new(command[0])
+            .args(&command[1..])
+            .env("LC_ALL", "C")
+            .output()?;
         let seconds = start.elapsed().as_secs_f64();
         if !output.status.success() {
             let message = String::from_utf8_lossy(&output.stderr);
@@ -98,7 +123,9 @@ fn measure(
         }
         let found = output.stdout.iter().filter(|byte| **byte == b'\n').count();
         if command[0] == "grep" && found != files {
-            return Err(io::Error::other(format!("grep found {found} of {files} files")));
+            return Err(io::Error::other(format!(
+                "grep found {found} of {files} files"
+            )));
         }
         table.record(row, mounted.name, seconds);
     }
@@ -116,7 +143,11 @@ pub fn make_tree(root: &Path, files: usize) -> io::Result<()> {
         let size = sizes.below(MAX_FILE_BYTES);
         let mut text = fresh_bytes(size * size / MAX_FILE_BYTES);
         for (offset, byte) in text.iter_mut().enumerate() {
-            *byte = if offset % LINE_BYTES == 0 { b'\n' } else { b'a' + *byte % 26 };
+            *byte = if offset % LINE_BYTES == 0 {
+                b'\n'
+            } else {
+                b'a' + *byte % 26
+            };
         }
         writeln!(text, "{LAST_LINE}")?;
         fs::write(folder.join(format!("file-{n}.txt")), text)?;

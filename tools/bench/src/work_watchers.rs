@@ -57,7 +57,8 @@ pub fn members(server: &Server, prefix: &str, count: usize) -> io::Result<Vec<St
     let add = |number: usize| -> io::Result<String> {
         let login = add_member(&mut admin, &format!("{prefix}{number}"))?;
         let mut member = Connection::connect_with(server, Some(&login))?;
-        let created = member.post_json("/api/tokens", "{\"name\":\"bench\",\"scopes\":\"read\"}")?;
+        let created =
+            member.post_json("/api/tokens", "{\"name\":\"bench\",\"scopes\":\"read\"}")?;
         Ok(format!("Bearer {}", field(&created, "token")?))
     };
     (0..count).map(add).collect()
@@ -65,9 +66,13 @@ pub fn members(server: &Server, prefix: &str, count: usize) -> io::Result<Vec<St
 
 /// Adds a viewer to `home` and returns a Basic Authorization header for that user.
 pub fn add_member(admin: &mut Connection, name: &str) -> io::Result<String> {
-    let new_user = format!("{{\"name\":\"{name}\",\"password\":\"{PASSWORD}\",\"role\":\"viewer\"}}");
+    let new_user =
+        format!("{{\"name\":\"{name}\",\"password\":\"{PASSWORD}\",\"role\":\"viewer\"}}");
     admin.post_json("/api/users", &new_user)?;
-    Ok(format!("Basic {}", STANDARD.encode(format!("{name}:{PASSWORD}"))))
+    Ok(format!(
+        "Basic {}",
+        STANDARD.encode(format!("{name}:{PASSWORD}"))
+    ))
 }
 
 /// Opens a WebSocket for each of `members`. Returns the milliseconds from the start of each upload until its
@@ -83,7 +88,9 @@ fn watch(server: &Server, members: &[String]) -> io::Result<Vec<f64>> {
             let ready = &ready;
             threads.push(scope.spawn(move || {
                 ready.wait();
-                (0..EVENTS).map(|event| watcher.wait_for_event(event)).collect::<io::Result<Vec<Instant>>>()
+                (0..EVENTS)
+                    .map(|event| watcher.wait_for_event(event))
+                    .collect::<io::Result<Vec<Instant>>>()
             }));
         }
         ready.wait();
@@ -91,13 +98,18 @@ fn watch(server: &Server, members: &[String]) -> io::Result<Vec<f64>> {
         for event in 0..EVENTS {
             sleep(PAUSE);
             started.push(Instant::now());
-            http.put(&format!("/{}", event_file_name(event)), b"new")?.success("PUT")?;
+            http.put(&format!("/{}", event_file_name(event)), b"new")?
+                .success("PUT")?;
         }
         let mut latencies_ms = Vec::new();
         for thread in threads {
-            let arrived = thread.join().map_err(|_| io::Error::other("a watcher panicked"))??;
+            let arrived = thread
+                .join()
+                .map_err(|_| io::Error::other("a watcher panicked"))??;
             let times = started.iter().zip(arrived);
-            latencies_ms.extend(times.map(|(started, arrived)| (arrived - *started).as_secs_f64() * 1000.0));
+            latencies_ms.extend(
+                times.map(|(started, arrived)| (arrived - *started).as_secs_f64() * 1000.0),
+            );
         }
         Ok(latencies_ms)
     })
@@ -125,7 +137,10 @@ impl Watcher {
             server.port
         );
         stream.write_all(head.as_bytes())?;
-        let mut watcher = Watcher { stream, received: Vec::new() };
+        let mut watcher = Watcher {
+            stream,
+            received: Vec::new(),
+        };
         let response = watcher.read_until(b"\r\n\r\n")?;
         if response.starts_with(b"HTTP/1.1 101 ") {
             Ok(watcher)
@@ -148,7 +163,10 @@ impl Watcher {
     fn read_until(&mut self, delimiter: &[u8]) -> io::Result<Vec<u8>> {
         let mut buffer = [0; 4096];
         loop {
-            let found = self.received.windows(delimiter.len()).position(|bytes| bytes == delimiter);
+            let found = self
+                .received
+                .windows(delimiter.len())
+                .position(|bytes| bytes == delimiter);
             if let Some(start) = found {
                 return Ok(self.received.drain(..start + delimiter.len()).collect());
             }

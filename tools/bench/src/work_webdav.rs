@@ -95,10 +95,12 @@ fn prepare(options: &Options, server: &Server) -> io::Result<()> {
     }
     if options.includes_workload("copy") {
         let mut http = Connection::connect(server)?;
-        http.request("MKCOL", "/tree/", "", Body::Empty)?.success("MKCOL")?;
+        http.request("MKCOL", "/tree/", "", Body::Empty)?
+            .success("MKCOL")?;
         for file in 0..TREE_FILES {
             let bytes = fresh_bytes(options.size_bytes / TREE_FILES);
-            http.put(&format!("/tree/{file:03}.bin"), &bytes)?.success("PUT")?;
+            http.put(&format!("/tree/{file:03}.bin"), &bytes)?
+                .success("PUT")?;
         }
     }
     Ok(())
@@ -113,7 +115,9 @@ fn populate(server: &Server, folder: &str, entries: usize) -> io::Result<()> {
         return (0..entries)
             .try_for_each(|n| std::fs::write(folder.join(format!("entry-{n:06}.txt")), b"text"));
     }
-    Connection::connect(server)?.request("MKCOL", folder, "", Body::Empty)?.success("MKCOL")?;
+    Connection::connect(server)?
+        .request("MKCOL", folder, "", Body::Empty)?
+        .success("MKCOL")?;
     let next = AtomicUsize::new(0);
     run_concurrently(server, 4 * CLIENTS, |_, http| {
         loop {
@@ -121,13 +125,19 @@ fn populate(server: &Server, folder: &str, entries: usize) -> io::Result<()> {
             if n >= entries {
                 return Ok(());
             }
-            http.put(&format!("{folder}entry-{n:06}.txt"), b"text")?.success("PUT")?;
+            http.put(&format!("{folder}entry-{n:06}.txt"), b"text")?
+                .success("PUT")?;
         }
     })?;
     Ok(())
 }
 
-fn run_round(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
+fn run_round(
+    options: &Options,
+    server: &Server,
+    round: usize,
+    table: &mut Table,
+) -> io::Result<()> {
     if options.includes_workload("put") || options.includes_workload("get") {
         bench_large_file(options, server, round, table)?;
     }
@@ -146,14 +156,21 @@ fn run_round(options: &Options, server: &Server, round: usize, table: &mut Table
     Ok(())
 }
 
-fn bench_large_file(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
+fn bench_large_file(
+    options: &Options,
+    server: &Server,
+    round: usize,
+    table: &mut Table,
+) -> io::Result<()> {
     let name = server.kind.name();
     let mib = options.size_bytes as f64 / MIB as f64;
     let path = format!("/large-{round}.bin");
     let bytes = fresh_bytes(options.size_bytes);
     options.prepare_machine()?;
     let start = Instant::now();
-    Connection::connect(server)?.put(&path, &bytes)?.success("PUT")?;
+    Connection::connect(server)?
+        .put(&path, &bytes)?
+        .success("PUT")?;
     let response_seconds = start.elapsed().as_secs_f64();
     sync_disk(&options.scratch)?;
     let synced_seconds = start.elapsed().as_secs_f64();
@@ -163,7 +180,11 @@ fn bench_large_file(options: &Options, server: &Server, round: usize, table: &mu
     table.record(
         "put_synced",
         name,
-        mib / if server.kind == ServerKind::Larder { response_seconds } else { synced_seconds },
+        mib / if server.kind == ServerKind::Larder {
+            response_seconds
+        } else {
+            synced_seconds
+        },
     );
     verify_download(server, &path, &bytes)?;
     drop(bytes);
@@ -178,12 +199,16 @@ fn bench_large_file(options: &Options, server: &Server, round: usize, table: &mu
                 table.note(format!("cold rows skipped: {error}"));
                 continue;
             }
-            let seconds =
-                run_concurrently(server, clients, |_, http| http.get(&path, &mut |_| Ok(())).map(drop))?;
+            let seconds = run_concurrently(server, clients, |_, http| {
+                http.get(&path, &mut |_| Ok(())).map(drop)
+            })?;
             table.record(id, name, mib * clients as f64 / seconds);
         }
     }
-    Connection::connect(server)?.request("DELETE", &path, "", Body::Empty)?.success("DELETE").map(drop)
+    Connection::connect(server)?
+        .request("DELETE", &path, "", Body::Empty)?
+        .success("DELETE")
+        .map(drop)
 }
 
 /// Downloads a file and compares every byte. This also warms the caches for the first timed download.
@@ -191,7 +216,9 @@ pub fn verify_download(server: &Server, path: &str, expected: &[u8]) -> io::Resu
     let mut offset = 0;
     let length = Connection::connect(server)?.get(path, &mut |block| {
         if expected.get(offset..offset + block.len()) != Some(block) {
-            return Err(io::Error::other(format!("{path}: wrong bytes after offset {offset}")));
+            return Err(io::Error::other(format!(
+                "{path}: wrong bytes after offset {offset}"
+            )));
         }
         offset += block.len();
         Ok(())
@@ -199,14 +226,24 @@ pub fn verify_download(server: &Server, path: &str, expected: &[u8]) -> io::Resu
     if length == expected.len() as u64 {
         Ok(())
     } else {
-        Err(io::Error::other(format!("{path}: received {length} bytes, expected {}", expected.len())))
+        Err(io::Error::other(format!(
+            "{path}: received {length} bytes, expected {}",
+            expected.len()
+        )))
     }
 }
 
-fn bench_small_files(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
+fn bench_small_files(
+    options: &Options,
+    server: &Server,
+    round: usize,
+    table: &mut Table,
+) -> io::Result<()> {
     let name = server.kind.name();
     let folder = format!("/small-{round}/");
-    Connection::connect(server)?.request("MKCOL", &folder, "", Body::Empty)?.success("MKCOL")?;
+    Connection::connect(server)?
+        .request("MKCOL", &folder, "", Body::Empty)?
+        .success("MKCOL")?;
     let puts = options.count(SMALL_PUTS);
     let gets = options.count(SMALL_GETS);
     options.prepare_machine()?;
@@ -230,7 +267,12 @@ fn bench_small_files(options: &Options, server: &Server, round: usize, table: &m
     table.record(
         "small_put_synced",
         name,
-        stored / if server.kind == ServerKind::Larder { response_seconds } else { synced_seconds },
+        stored
+            / if server.kind == ServerKind::Larder {
+                response_seconds
+            } else {
+                synced_seconds
+            },
     );
     if rejected > 0 {
         table.note(format!(
@@ -252,12 +294,18 @@ fn bench_small_files(options: &Options, server: &Server, round: usize, table: &m
         Ok(())
     })?;
     table.record("small_get", name, completed.into_inner() as f64 / seconds);
-    Connection::connect(server)?.request("DELETE", &folder, "", Body::Empty)?.success("DELETE").map(drop)
+    Connection::connect(server)?
+        .request("DELETE", &folder, "", Body::Empty)?
+        .success("DELETE")
+        .map(drop)
 }
 
 fn bench_listings(options: &Options, server: &Server, table: &mut Table) -> io::Result<()> {
     let name = server.kind.name();
-    for (id, folder, entries) in [("list_10k", "/list10k/", 10_000), ("list_100k", "/list100k/", 100_000)] {
+    for (id, folder, entries) in [
+        ("list_10k", "/list10k/", 10_000),
+        ("list_100k", "/list100k/", 100_000),
+    ] {
         let entries = options.count(entries);
         let mut response = Vec::with_capacity(entries * 1024);
         let pid = server.process.id();
@@ -277,7 +325,11 @@ fn bench_listings(options: &Options, server: &Server, table: &mut Table) -> io::
         }
         table.record(id, name, entries as f64 / seconds);
         if id == "list_100k" {
-            table.record("list_growth", name, (memory(pid).peak_mib - before.current_mib).max(0.0));
+            table.record(
+                "list_growth",
+                name,
+                (memory(pid).peak_mib - before.current_mib).max(0.0),
+            );
         }
     }
     Ok(())
@@ -287,13 +339,15 @@ fn bench_copy_and_move(options: &Options, server: &Server, table: &mut Table) ->
     let name = server.kind.name();
     options.prepare_machine()?;
     let mut http = Connection::connect(server)?;
-    for (id, method, from, to) in
-        [("copy", "COPY", "/tree/", "/copied/"), ("move", "MOVE", "/copied/", "/moved/")]
-    {
+    for (id, method, from, to) in [
+        ("copy", "COPY", "/tree/", "/copied/"),
+        ("move", "MOVE", "/copied/", "/moved/"),
+    ] {
         let start = Instant::now();
         http.copy_or_move(method, from, to)?;
         table.record(id, name, start.elapsed().as_secs_f64() * 1000.0);
     }
-    http.request("DELETE", "/moved/", "", Body::Empty)?.success("DELETE")?;
+    http.request("DELETE", "/moved/", "", Body::Empty)?
+        .success("DELETE")?;
     sync_disk(&options.scratch)
 }

@@ -64,7 +64,11 @@ impl OnlineDevices {
             wake: wake.clone(),
         };
         table.streams.insert(key.clone(), stream);
-        DeviceStream { devices: self.clone(), key, wake }
+        DeviceStream {
+            devices: self.clone(),
+            key,
+            wake,
+        }
     }
 
     /// Returns true if the device is online.
@@ -76,7 +80,10 @@ impl OnlineDevices {
     pub fn reports(&self, device: &str) -> Vec<(ProjectNumber, DeviceReport)> {
         let mut reports = Vec::new();
         for stream in self.0.lock().device_streams(device) {
-            if stream.requested_at.is_none_or(|at| at.elapsed() >= REPORT_RETRY_INTERVAL) {
+            if stream
+                .requested_at
+                .is_none_or(|at| at.elapsed() >= REPORT_RETRY_INTERVAL)
+            {
                 stream.request_report();
             }
             reports.extend(stream.report.clone().map(|report| (stream.project, report)));
@@ -86,10 +93,16 @@ impl OnlineDevices {
 
     /// Queues a command for a device, for one project or for all of them. Returns false if no stream accepted
     /// the command.
-    pub fn send_command(&self, device: &str, project: Option<ProjectNumber>, order: DeviceCommand) -> bool {
+    pub fn send_command(
+        &self,
+        device: &str,
+        project: Option<ProjectNumber>,
+        order: DeviceCommand,
+    ) -> bool {
         let mut is_accepted = false;
         for stream in self.0.lock().device_streams(device) {
-            if project.is_none_or(|project| project == stream.project) && stream.commands.len() < MAX_COMMANDS
+            if project.is_none_or(|project| project == stream.project)
+                && stream.commands.len() < MAX_COMMANDS
             {
                 stream.commands.push(order);
                 stream.request_report();

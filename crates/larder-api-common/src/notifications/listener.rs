@@ -59,7 +59,9 @@ pub struct Listener {
 /// The end of the feed also advances with every uploaded chunk, so that alone does not justify an event.
 /// Devices would keep requesting changes without finding any.
 pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bool)> {
-    let Some(after) = after else { return Ok((drive.catalog().latest_cursor()?, true)) };
+    let Some(after) = after else {
+        return Ok((drive.catalog().latest_cursor()?, true));
+    };
     match drive.catalog().changes(after, 1) {
         Ok((changes, next)) if changes.is_empty() => Ok((next, false)),
         Ok(_) => Ok((drive.catalog().latest_cursor()?, true)),
@@ -124,10 +126,21 @@ impl Listener {
 
     /// Also registers the caller as online if it is a device, and relays report requests to it.
     pub fn with_report_requests(self) -> Self {
-        let device = self.caller.token().filter(|token| token.kind == TokenKind::Device);
-        let device_stream =
-            device.map(|device| self.project.api.streams().devices.add(&device.id, self.project.number));
-        Self { device_stream, ..self }
+        let device = self
+            .caller
+            .token()
+            .filter(|token| token.kind == TokenKind::Device);
+        let device_stream = device.map(|device| {
+            self.project
+                .api
+                .streams()
+                .devices
+                .add(&device.id, self.project.number)
+        });
+        Self {
+            device_stream,
+            ..self
+        }
     }
 
     /// Returns the device's ID, for logging.
@@ -193,7 +206,8 @@ impl Listener {
                 Wakeup::Due => return Ok(Some(StreamAction::Commit)),
                 Wakeup::Heartbeat => {
                     let may_listen = self.may_listen().await?;
-                    self.next_heartbeat = Instant::now() + self.project.api.settings().heartbeat_interval;
+                    self.next_heartbeat =
+                        Instant::now() + self.project.api.settings().heartbeat_interval;
                     return Ok(may_listen.then_some(StreamAction::Heartbeat));
                 }
             }
@@ -214,9 +228,14 @@ impl Listener {
         self.commits.borrow_and_update();
         let drive = self.project.drive.clone();
         let last_sent_cursor = self.last_sent_cursor.clone();
-        let device = self.device_id().filter(|_| self.rules.is_some()).map(str::to_owned);
+        let device = self
+            .device_id()
+            .filter(|_| self.rules.is_some())
+            .map(str::to_owned);
         let check = move || {
-            let version = device.map(|device| rules::read(&drive, &device)).transpose()?;
+            let version = device
+                .map(|device| rules::read(&drive, &device))
+                .transpose()?;
             check_feed(&drive, last_sent_cursor.as_ref())
                 .map(|feed_state| (feed_state, version.map(|rules| rules.version)))
         };
@@ -228,7 +247,10 @@ impl Listener {
         }
         self.last_sent_cursor = Some(feed_end);
         event.rules = rules.filter(|_| rules != self.rules);
-        event.report = self.device_stream.as_ref().and_then(DeviceStream::take_request);
+        event.report = self
+            .device_stream
+            .as_ref()
+            .and_then(DeviceStream::take_request);
         if event == WireNotification::default() {
             return Ok(None);
         }
@@ -244,7 +266,9 @@ impl Listener {
         let number = self.project.number;
         let check = move || -> Result<bool> {
             Ok(services.callers().revalidate(&caller)?
-                && services.access().still_permits(&caller, number, ProjectAction::Read))
+                && services
+                    .access()
+                    .still_permits(&caller, number, ProjectAction::Read))
         };
         self.project.queue.call(check).await
     }

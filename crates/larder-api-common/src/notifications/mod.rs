@@ -51,7 +51,8 @@ impl CommitNotifier {
     pub(crate) fn new(drive: &Drive, home: &Drive) -> Self {
         let commits = watch::Sender::new(0);
         let counter = commits.clone();
-        let count_commit = move |_: &larder_drive::CommitEvent<'_>| counter.send_modify(|count| *count += 1);
+        let count_commit =
+            move |_: &larder_drive::CommitEvent<'_>| counter.send_modify(|count| *count += 1);
         let counter = commits.clone();
         let count_records = move |event: &larder_drive::CommitEvent<'_>| {
             if event.changes.is_empty() {
@@ -62,7 +63,11 @@ impl CommitNotifier {
             drive.subscribers().subscribe(Box::new(count_commit), None),
             home.subscribers().subscribe(Box::new(count_records), None),
         ];
-        Self { commits, feed_end: Mutex::default(), _subscriptions }
+        Self {
+            commits,
+            feed_end: Mutex::default(),
+            _subscriptions,
+        }
     }
 
     /// Returns the end of the change feed of `drive`, which must be this project's drive.
@@ -80,7 +85,11 @@ impl CommitNotifier {
             return Ok(end.position.clone());
         }
         let position = drive.catalog().latest_cursor()?;
-        *last = Some(FeedEnd { position: position.clone(), commits, read_at: Instant::now() });
+        *last = Some(FeedEnd {
+            position: position.clone(),
+            commits,
+            read_at: Instant::now(),
+        });
         Ok(position)
     }
 }
@@ -136,8 +145,12 @@ impl Api {
         let max = self.settings().max_streams;
         self.streams().slots.try_acquire(key, max).ok_or_else(|| {
             let message = format!("user {} already has {max} streams open", caller.user);
-            Failure::new(StatusCode::TOO_MANY_REQUESTS, ErrorKind::RateLimited, message)
-                .header(header::RETRY_AFTER, RETRY_AFTER_S.into())
+            Failure::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                ErrorKind::RateLimited,
+                message,
+            )
+            .header(header::RETRY_AFTER, RETRY_AFTER_S.into())
         })
     }
 }
@@ -159,7 +172,10 @@ impl StreamSlots {
             return None;
         }
         streams.add(user.to_owned());
-        Some(StreamSlot { slots: self.clone(), user: user.to_owned() })
+        Some(StreamSlot {
+            slots: self.clone(),
+            user: user.to_owned(),
+        })
     }
 }
 
@@ -172,6 +188,10 @@ impl Drop for StreamSlot {
 /// Returns a 426 for a request that should have been a WebSocket handshake.
 pub fn upgrade_required() -> Failure {
     let message = "expected a WebSocket handshake";
-    Failure::new(StatusCode::UPGRADE_REQUIRED, ErrorKind::Unsupported, message)
-        .header(header::UPGRADE, HeaderValue::from_static("websocket"))
+    Failure::new(
+        StatusCode::UPGRADE_REQUIRED,
+        ErrorKind::Unsupported,
+        message,
+    )
+    .header(header::UPGRADE, HeaderValue::from_static("websocket"))
 }

@@ -52,7 +52,9 @@ impl<S: EventSource> Session<S> {
                 // The socket sends its own heartbeats.
                 Some(StreamAction::Heartbeat) => {}
                 Some(StreamAction::Commit) => {
-                    self.source.send_notifications(&mut self.listener, &mut self.socket).await?
+                    self.source
+                        .send_notifications(&mut self.listener, &mut self.socket)
+                        .await?
                 }
                 None => return Err(CloseReason::Close(CloseCode::Away)),
             }
@@ -71,7 +73,12 @@ impl Listener {
     ) -> Response<Body> {
         let project = self.project().clone();
         upgrade.open(&project.api, MAX_CONTROL_BYTES, move |socket| async move {
-            let mut session = Session { socket, listener: self, source, transfers };
+            let mut session = Session {
+                socket,
+                listener: self,
+                source,
+                transfers,
+            };
             let Err(reason) = session.send_events().await;
             session.socket.close(reason).await;
         })

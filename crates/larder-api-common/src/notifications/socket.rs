@@ -43,7 +43,9 @@ impl Upgrade {
     /// # Errors
     /// 400 for an invalid handshake, and 426 for an unsupported version. Source: RFC 6455 § 4.2.1, § 4.2.2.
     pub fn from_request(head: &request::Parts) -> Result<Option<Self>, Failure> {
-        let Some(on_upgrade) = head.extensions.get::<OnUpgrade>() else { return Ok(None) };
+        let Some(on_upgrade) = head.extensions.get::<OnUpgrade>() else {
+            return Ok(None);
+        };
         let is_requested = header_contains(&head.headers, header::UPGRADE, "websocket");
         if !is_requested || head.version != Version::HTTP_11 {
             return Ok(None);
@@ -53,15 +55,29 @@ impl Upgrade {
         }
         if head.headers.get(header::SEC_WEBSOCKET_VERSION) != Some(&VERSION) {
             let message = "Sec-WebSocket-Version: expected 13";
-            return Err(Failure::new(StatusCode::UPGRADE_REQUIRED, ErrorKind::Unsupported, message)
-                .header(header::SEC_WEBSOCKET_VERSION, VERSION));
+            return Err(Failure::new(
+                StatusCode::UPGRADE_REQUIRED,
+                ErrorKind::Unsupported,
+                message,
+            )
+            .header(header::SEC_WEBSOCKET_VERSION, VERSION));
         }
-        let key = head.headers.get(header::SEC_WEBSOCKET_KEY).map_or(&[][..], HeaderValue::as_bytes);
+        let key = head
+            .headers
+            .get(header::SEC_WEBSOCKET_KEY)
+            .map_or(&[][..], HeaderValue::as_bytes);
         if STANDARD.decode(key).map_or(0, |nonce| nonce.len()) != 16 {
-            return Err(Failure::invalid("Sec-WebSocket-Key", "expected 16 bytes in base64"));
+            return Err(Failure::invalid(
+                "Sec-WebSocket-Key",
+                "expected 16 bytes in base64",
+            ));
         }
-        let accept = HeaderValue::try_from(derive_accept_key(key)).expect("base64 is a valid header value");
-        Ok(Some(Self { on_upgrade: on_upgrade.clone(), accept }))
+        let accept =
+            HeaderValue::try_from(derive_accept_key(key)).expect("base64 is a valid header value");
+        Ok(Some(Self {
+            on_upgrade: on_upgrade.clone(),
+            accept,
+        }))
     }
 
     /// Returns the response that upgrades the connection, and spawns a task that calls `serve`. A client
@@ -81,7 +97,8 @@ impl Upgrade {
         let session = async move {
             match on_upgrade.await {
                 Ok(connection) => {
-                    serve(Socket::new(connection, max_message_bytes, heartbeat, shutdown).await).await;
+                    serve(Socket::new(connection, max_message_bytes, heartbeat, shutdown).await)
+                        .await;
                 }
                 Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
             }
@@ -98,8 +115,13 @@ impl Upgrade {
 
 /// Returns true if the header's list of values contains `wanted`. Source: RFC 9110 § 5.6.1.
 fn header_contains(headers: &HeaderMap, name: header::HeaderName, wanted: &str) -> bool {
-    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(wanted))
+    let values = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .any(|value| value.trim().eq_ignore_ascii_case(wanted))
 }
 
 /// Why a session ended.
@@ -146,11 +168,18 @@ impl Socket {
             .read_buffer_size(max_message_bytes.min(MAX_READ_BYTES))
             .write_buffer_size(0);
         let connection = TokioIo::new(connection);
-        let mut stream = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
+        let mut stream =
+            WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
         // Ping immediately, so that the client knows that frames are getting through. If this fails, so will
         // the next call.
         let _ = stream.send(Message::Ping(Bytes::new())).await;
-        Self { stream, heartbeat, next_heartbeat: Instant::now() + heartbeat, missed_heartbeats: 0, shutdown }
+        Self {
+            stream,
+            heartbeat,
+            next_heartbeat: Instant::now() + heartbeat,
+            missed_heartbeats: 0,
+            shutdown,
+        }
     }
 
     /// Shortens the heartbeat interval so that a silent client is disconnected within `max_silence`.
@@ -161,7 +190,10 @@ impl Socket {
 
     /// Sends a message. Returns [`CloseReason::Disconnected`] if the connection has failed.
     pub async fn send(&mut self, message: Message) -> Result<(), CloseReason> {
-        self.stream.send(message).await.map_err(|_| CloseReason::Disconnected)
+        self.stream
+            .send(message)
+            .await
+            .map_err(|_| CloseReason::Disconnected)
     }
 
     /// Waits for a message or the next heartbeat. Returns a [`CloseReason`] if the client has disconnected or
@@ -179,9 +211,13 @@ impl Socket {
             self.missed_heartbeats = 0;
             match message {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
-                Some(Ok(Message::Text(text))) => return Ok(Received::Text(text.as_str().to_owned())),
+                Some(Ok(Message::Text(text))) => {
+                    return Ok(Received::Text(text.as_str().to_owned()));
+                }
                 Some(Ok(Message::Binary(bytes))) => return Ok(Received::Binary(bytes)),
-                Some(Err(SocketError::Capacity(_))) => return Err(CloseReason::Close(CloseCode::Size)),
+                Some(Err(SocketError::Capacity(_))) => {
+                    return Err(CloseReason::Close(CloseCode::Size));
+                }
                 _ => return Err(CloseReason::Disconnected),
             }
         }
@@ -190,7 +226,9 @@ impl Socket {
         if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
             return Err(CloseReason::Disconnected);
         }
-        self.send(Message::Ping(Bytes::new())).await.map(|()| Received::Heartbeat)
+        self.send(Message::Ping(Bytes::new()))
+            .await
+            .map(|()| Received::Heartbeat)
     }
 
     /// Sends heartbeats without reading, which applies back pressure to the client. Returns when the
@@ -218,14 +256,19 @@ impl Socket {
     pub async fn wait_for_heartbeat(&mut self) -> Result<(), CloseReason> {
         match self.receive().await? {
             Received::Heartbeat => Ok(()),
-            Received::Text(_) | Received::Binary(_) => Err(CloseReason::Close(CloseCode::Unsupported)),
+            Received::Text(_) | Received::Binary(_) => {
+                Err(CloseReason::Close(CloseCode::Unsupported))
+            }
         }
     }
 
     /// Closes the socket, sending a close frame if `reason` has a code.
     pub async fn close(mut self, reason: CloseReason) {
         if let CloseReason::Close(code) = reason {
-            let frame = CloseFrame { code, reason: "".into() };
+            let frame = CloseFrame {
+                code,
+                reason: "".into(),
+            };
             // If the client does not receive the frame, it still sees the connection close.
             let _ = self.stream.close(Some(frame)).await;
         }

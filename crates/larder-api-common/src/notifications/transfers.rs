@@ -62,7 +62,10 @@ pub struct TransferNoticeData {
 
 impl TransferNotice {
     fn from_notification(notification: &TransferNotification) -> Self {
-        let TransferStatus { transfer, speed_bytes_per_s } = &notification.status;
+        let TransferStatus {
+            transfer,
+            speed_bytes_per_s,
+        } = &notification.status;
         let file = &transfer.file;
         let remaining_bytes = file.total_bytes() - file.done_bytes();
         let percent = percent_of(file.done_bytes(), file.total_bytes());
@@ -76,9 +79,11 @@ impl TransferNotice {
             eta_seconds,
             hash: transfer.receiver_hash(),
             size: file.total_bytes(),
-            completed_at: transfer
-                .finished_at
-                .map(|at| jiff::Timestamp::from_nanosecond(at.0.into()).unwrap_or_default().to_string()),
+            completed_at: transfer.finished_at.map(|at| {
+                jiff::Timestamp::from_nanosecond(at.0.into())
+                    .unwrap_or_default()
+                    .to_string()
+            }),
             error_message: file.reason().map(str::to_owned),
         };
         Self {
@@ -98,7 +103,10 @@ impl TransferNotice {
             speed: *speed_bytes_per_s,
             eta_seconds,
             device_id: transfer.device.clone(),
-            source_device_id: file.source().and_then(TransferSource::device).map(str::to_owned),
+            source_device_id: file
+                .source()
+                .and_then(TransferSource::device)
+                .map(str::to_owned),
             error_message: file.reason().map(str::to_owned),
             data,
         }
@@ -132,9 +140,10 @@ impl TransferFeed {
         let role = project.role;
         // Only owners, and devices that send files, can see other users' transfers.
         let only_own_transfers = role != Role::Owner && !is_device_feed;
-        let notifications = services
-            .transfers()
-            .subscribe(project.number, only_own_transfers.then_some(caller.user.as_str()));
+        let notifications = services.transfers().subscribe(
+            project.number,
+            only_own_transfers.then_some(caller.user.as_str()),
+        );
         Self {
             notifications,
             services: services.clone(),
@@ -174,13 +183,21 @@ impl TransferFeed {
         let parties = transfer.roles_of(&self.caller, self.role());
         let device_id = self.caller.token().map(|device| device.id.as_str());
         let is_receiver = device_id.is_some() && transfer.device.as_deref() == device_id;
-        if self.is_device_feed { is_receiver || parties.is_source } else { parties.may_see() }
+        if self.is_device_feed {
+            is_receiver || parties.is_source
+        } else {
+            parties.may_see()
+        }
     }
 
     /// Returns the role that decides which transfers the caller may see. Anyone who is no longer an owner, or
     /// was not one when the stream was opened, is not treated as an owner.
     fn role(&self) -> Role {
-        match self.services.access().role_in(self.project, &self.caller.user) {
+        match self
+            .services
+            .access()
+            .role_in(self.project, &self.caller.user)
+        {
             Ok(Some(Role::Owner)) => self.role,
             _ => Role::Viewer,
         }

@@ -105,7 +105,13 @@ impl Candidate {
     pub fn new(url: &PostgresUrl, identity: ServerIdentity) -> Result<Self> {
         let database = Arc::new(Database::new(url)?);
         let connection = Arc::new(Connection::new(&database));
-        Ok(Self { driver: Arc::new(Driver::new()?), database, connection, identity, last_observed: None })
+        Ok(Self {
+            driver: Arc::new(Driver::new()?),
+            database,
+            connection,
+            identity,
+            last_observed: None,
+        })
     }
 
     /// Polls the state of the drive's primary, creating the tables on first use of a database. After a failed
@@ -124,7 +130,11 @@ impl Candidate {
             if is_first {
                 ensure_schema(&connection).await?;
             }
-            if let Some(row) = connection.query(READ_DRIVE, &[&name], SHORT_TIMEOUT).await?.pop() {
+            if let Some(row) = connection
+                .query(READ_DRIVE, &[&name], SHORT_TIMEOUT)
+                .await?
+                .pop()
+            {
                 return Ok(row);
             }
             connection.query(ADD_DRIVE, &[&name], SHORT_TIMEOUT).await?;
@@ -132,10 +142,11 @@ impl Candidate {
         })?;
         let has_backup = drive.get::<_, i64>("stop") > 0;
         if has_backup && drive.get::<_, &str>("mark") != self.identity.fingerprint {
-            let message =
-                format!("{}: this drive uses a different backup or different keys", self.database.url);
-            let hint =
-                "give all of its servers the same --backup and keys; a separate drive needs its own ?name=";
+            let message = format!(
+                "{}: this drive uses a different backup or different keys",
+                self.database.url
+            );
+            let hint = "give all of its servers the same --backup and keys; a separate drive needs its own ?name=";
             return Err(Error::invalid(message).with_hint(hint));
         }
         let row = DriveRow {
@@ -150,8 +161,16 @@ impl Candidate {
         let is_vacant = row.token.is_empty()
             || drive.get::<_, &str>("seat") == self.identity.instance_lock
             || now - since >= self.identity.times.take_over_after;
-        self.last_observed = Some(ObservedRow { row, since, is_vacant });
-        Ok(PrimaryState { host: drive.get("host"), is_vacant, has_backup })
+        self.last_observed = Some(ObservedRow {
+            row,
+            since,
+            is_vacant,
+        });
+        Ok(PrimaryState {
+            host: drive.get("host"),
+            is_vacant,
+            has_backup,
+        })
     }
 
     /// Becomes the primary, with an epoch greater than both the database's epoch and `last_epoch`.
@@ -160,8 +179,9 @@ impl Candidate {
     /// # Errors
     /// `Unavailable` if the database is unreachable; `Unsupported` if the schema requires a newer release.
     pub fn take_over(&mut self, last_epoch: u32, token: [u8; 16]) -> Result<Option<PrimaryLease>> {
-        let Some(ObservedRow { row, .. }) =
-            self.last_observed.take_if(|last_observed| last_observed.is_vacant)
+        let Some(ObservedRow { row, .. }) = self
+            .last_observed
+            .take_if(|last_observed| last_observed.is_vacant)
         else {
             return Ok(None);
         };
@@ -170,7 +190,12 @@ impl Candidate {
         let token = format!("{:032x}", u128::from_be_bytes(token));
         let connection = self.connection.clone();
         let name = self.database.url.name.clone();
-        let ServerIdentity { host, fingerprint, instance_lock, times } = self.identity.clone();
+        let ServerIdentity {
+            host,
+            fingerprint,
+            instance_lock,
+            times,
+        } = self.identity.clone();
         let takeover = self.driver.run(async move {
             ensure_schema(&connection).await?;
             let sent_at = boot_time();
@@ -186,7 +211,12 @@ impl Candidate {
                 &instance_lock,
             ];
             let mut rows = connection
-                .query_with_retry(TAKE_OVER, values, SHORT_TIMEOUT, Instant::now() + times.give_up_after)
+                .query_with_retry(
+                    TAKE_OVER,
+                    values,
+                    SHORT_TIMEOUT,
+                    Instant::now() + times.give_up_after,
+                )
                 .await?;
             Ok(rows.pop().map(|row| Takeover {
                 id: row.get("id"),
@@ -197,20 +227,28 @@ impl Candidate {
                 times,
             }))
         })?;
-        Ok(takeover.map(|takeover| PrimaryLease::start(self.driver.clone(), &self.database, takeover)))
+        Ok(takeover
+            .map(|takeover| PrimaryLease::start(self.driver.clone(), &self.database, takeover)))
     }
 }
 
 /// Creates the tables if they do not exist, and checks that this release supports the schema.
 async fn ensure_schema(connection: &Connection) -> Result<()> {
-    if !query_one(connection, HAS_TABLES, &[]).await?.get::<_, bool>(0) {
+    if !query_one(connection, HAS_TABLES, &[])
+        .await?
+        .get::<_, bool>(0)
+    {
         connection.query(CREATE_TABLES, &[], SHORT_TIMEOUT).await?;
     }
-    if query_one(connection, OLDEST_SUPPORTED_VERSION, &[]).await?.get::<_, Option<i32>>(0)
+    if query_one(connection, OLDEST_SUPPORTED_VERSION, &[])
+        .await?
+        .get::<_, Option<i32>>(0)
         > Some(SCHEMA_VERSION)
     {
-        return Err(Error::unsupported("the database needs a newer release of Larder")
-            .with_hint("upgrade this server"));
+        return Err(
+            Error::unsupported("the database needs a newer release of Larder")
+                .with_hint("upgrade this server"),
+        );
     }
     Ok(())
 }

@@ -41,8 +41,14 @@ pub(super) struct Driver(Option<Runtime>);
 impl Driver {
     pub(super) fn new() -> Result<Self> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).thread_name("larder-postgres").enable_all().build();
-        Ok(Self(Some(runtime.map_err(|e| Error::io("starting a thread", e))?)))
+        let runtime = builder
+            .worker_threads(1)
+            .thread_name("larder-postgres")
+            .enable_all()
+            .build();
+        Ok(Self(Some(
+            runtime.map_err(|e| Error::io("starting a thread", e))?,
+        )))
     }
 
     /// Starts `work`, and returns a function that waits for its result.
@@ -55,7 +61,11 @@ impl Driver {
         if let Some(runtime) = &self.0 {
             runtime.spawn(async move { drop(sender.send(work.await)) });
         }
-        move || receiver.recv().unwrap_or_else(|_| Err(Error::internal("a database task panicked")))
+        move || {
+            receiver
+                .recv()
+                .unwrap_or_else(|_| Err(Error::internal("a database task panicked")))
+        }
     }
 
     /// Waits for the result of `work`.
@@ -87,7 +97,12 @@ pub(super) struct Database {
 
 impl Database {
     pub(super) fn new(url: &PostgresUrl) -> Result<Self> {
-        Ok(Self { tls: Connector::new(url)?, url: url.clone(), preferred_host: 0.into(), failures: 0.into() })
+        Ok(Self {
+            tls: Connector::new(url)?,
+            url: url.clone(),
+            preferred_host: 0.into(),
+            failures: 0.into(),
+        })
     }
 
     async fn connect(&self) -> Result<Session> {
@@ -107,17 +122,31 @@ impl Database {
     }
 
     async fn connect_to(&self, config: &Config, host: usize) -> Result<Session> {
-        let (client, mut connection) = config.connect(self.tls.clone()).await.map_err(convert_error)?;
+        let (client, mut connection) = config
+            .connect(self.tls.clone())
+            .await
+            .map_err(convert_error)?;
         let has_warned = Arc::new(AtomicBool::new(false));
         let warned = has_warned.clone();
         let task = tokio::spawn(async move {
-            while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+            while let Some(Ok(message)) =
+                std::future::poll_fn(|cx| connection.poll_message(cx)).await
+            {
                 warned.fetch_or(matches!(message, AsyncMessage::Notice(_)), Ordering::SeqCst);
             }
         });
-        let session =
-            Session { client, task: task.abort_handle(), host, has_warned, prepared: HashMap::new() };
-        session.client.batch_execute(SESSION_SETTINGS).await.map_err(convert_error)?;
+        let session = Session {
+            client,
+            task: task.abort_handle(),
+            host,
+            has_warned,
+            prepared: HashMap::new(),
+        };
+        session
+            .client
+            .batch_execute(SESSION_SETTINGS)
+            .await
+            .map_err(convert_error)?;
         Ok(session)
     }
 }
@@ -133,10 +162,15 @@ struct Session {
 impl Session {
     async fn query(&mut self, sql: &'static str, params: Params<'_>) -> Result<Vec<Row>> {
         if !self.prepared.contains_key(sql) {
-            self.prepared.insert(sql, self.client.prepare(sql).await.map_err(convert_error)?);
+            self.prepared
+                .insert(sql, self.client.prepare(sql).await.map_err(convert_error)?);
         }
         self.has_warned.store(false, Ordering::SeqCst);
-        let rows = self.client.query(&self.prepared[sql], params).await.map_err(convert_error)?;
+        let rows = self
+            .client
+            .query(&self.prepared[sql], params)
+            .await
+            .map_err(convert_error)?;
         // If a commit is canceled while waiting for the standby, PostgreSQL sends a warning but reports
         // success.
         if self.has_warned.load(Ordering::SeqCst) {
@@ -162,7 +196,10 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(database: &Arc<Database>) -> Self {
-        Self { database: database.clone(), session: None.into() }
+        Self {
+            database: database.clone(),
+            session: None.into(),
+        }
     }
 
     /// Runs a statement in its own transaction, with a timeout of `time_limit`.
@@ -185,7 +222,9 @@ impl Connection {
             } else {
                 // Try another host next. A replaced database primary still accepts connections, but its
                 // commits never complete.
-                database.preferred_host.store(session.host + 1, Ordering::Relaxed);
+                database
+                    .preferred_host
+                    .store(session.host + 1, Ordering::Relaxed);
             }
             rows
         };
@@ -227,13 +266,19 @@ pub(super) async fn with_timeout<T>(
 
 /// Converts a PostgreSQL error. Source of the codes: the PostgreSQL documentation, "Error Codes".
 fn convert_error(error: tokio_postgres::Error) -> Error {
-    let io_error = std::error::Error::source(&error).and_then(|source| source.downcast_ref::<io::Error>());
-    if io_error.and_then(io::Error::get_ref).is_some_and(|cause| cause.is::<PlainPassword>()) {
+    let io_error =
+        std::error::Error::source(&error).and_then(|source| source.downcast_ref::<io::Error>());
+    if io_error
+        .and_then(io::Error::get_ref)
+        .is_some_and(|cause| cause.is::<PlainPassword>())
+    {
         return Error::denied(PlainPassword.to_string())
             .with_hint("use scram-sha-256 in pg_hba.conf, or add sslmode=verify-full to the URL");
     }
     match error.as_db_error() {
-        Some(rejection) if ["28000", "28P01", "3D000", "42501"].contains(&rejection.code().code()) => {
+        Some(rejection)
+            if ["28000", "28P01", "3D000", "42501"].contains(&rejection.code().code()) =>
+        {
             Error::denied(rejection.message())
         }
         Some(rejection) => Error::unavailable(rejection.message()),

@@ -4,7 +4,9 @@
 //! because a commit whose session was terminated becomes visible before the synchronous standby has it. A
 //! statement with an unknown outcome is therefore sent again, which rewrites the drive's row.
 
-use super::connection::{Connection, Database, Driver, Params, RETRY_DELAY, SHORT_TIMEOUT, with_timeout};
+use super::connection::{
+    Connection, Database, Driver, Params, RETRY_DELAY, SHORT_TIMEOUT, with_timeout,
+};
 use larder_core::{Error, Result};
 use larder_store::log::backup::{PendingRow, TailRow, TailStore};
 use parking_lot::Mutex;
@@ -24,8 +26,7 @@ const MIN_BYTES_PER_S: u64 = 512 << 10;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Renews the lease. The condition on the stop column detects a database that has been rolled back.
-const RENEW: &str =
-    "UPDATE larder_drives SET beat = beat + 1 WHERE name = $1 AND token = $2 AND stop >= $3 RETURNING true";
+const RENEW: &str = "UPDATE larder_drives SET beat = beat + 1 WHERE name = $1 AND token = $2 AND stop >= $3 RETURNING true";
 /// Checks the fencing token and the row order, and inserts the bytes, all in one statement.
 const APPEND: &str = "WITH owned AS (
         UPDATE larder_drives SET stop = $4, beat = beat + 1
@@ -47,7 +48,8 @@ const TRIM: &str = "WITH owned AS (
     ) SELECT (SELECT count(*) FROM deleted) FROM owned";
 const READ_ROWS: &str = "SELECT start, stop, body FROM larder_tail WHERE drive = $1 AND stop > $2
     AND stop <= (SELECT min(stop) FROM larder_tail WHERE drive = $1 AND stop > $2) + 8388608 ORDER BY stop";
-const RELEASE: &str = "UPDATE larder_drives SET token = '', beat = beat + 1 WHERE name = $1 AND token = $2";
+const RELEASE: &str =
+    "UPDATE larder_drives SET token = '', beat = beat + 1 WHERE name = $1 AND token = $2";
 
 /// The timing of a lease. Defaults are given in parentheses.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +69,12 @@ impl Default for LeaseTimes {
     fn default() -> Self {
         let [renew_interval, valid_for, take_over_after, give_up_after] =
             [3, 8, 10, 30].map(Duration::from_secs);
-        Self { renew_interval, valid_for, take_over_after, give_up_after }
+        Self {
+            renew_interval,
+            valid_for,
+            take_over_after,
+            give_up_after,
+        }
     }
 }
 
@@ -207,7 +214,11 @@ impl TailStore for PrimaryLease {
         self.end_reason().is_none() && !self.lease.is_unreachable.load(Ordering::Relaxed)
     }
 
-    fn for_each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()> {
+    fn for_each_row(
+        &self,
+        position: u64,
+        visit: &mut dyn FnMut(TailRow) -> Result<()>,
+    ) -> Result<()> {
         let mut position = to_signed(position);
         loop {
             let lease = self.lease.clone();
@@ -219,14 +230,23 @@ impl TailStore for PrimaryLease {
                     .await?;
                 // Confirm that we are still primary, because a newer primary may have deleted rows or added
                 // its own.
-                lease.execute_and_renew(&lease.others, RENEW, &[&lease.tail_end()], SHORT_TIMEOUT).await?;
+                lease
+                    .execute_and_renew(&lease.others, RENEW, &[&lease.tail_end()], SHORT_TIMEOUT)
+                    .await?;
                 Ok(rows)
             })?;
-            let Some(last) = rows.last() else { return Ok(()) };
+            let Some(last) = rows.last() else {
+                return Ok(());
+            };
             position = last.get("stop");
             for row in rows {
-                let [start, end] = ["start", "stop"].map(|name| row.get::<_, i64>(name).cast_unsigned());
-                visit(TailRow { start, end, body: row.get("body") })?;
+                let [start, end] =
+                    ["start", "stop"].map(|name| row.get::<_, i64>(name).cast_unsigned());
+                visit(TailRow {
+                    start,
+                    end,
+                    body: row.get("body"),
+                })?;
             }
         }
     }
@@ -237,7 +257,9 @@ impl TailStore for PrimaryLease {
         self.driver.run(async move {
             let before = lease.tail_end.fetch_min(position, Ordering::SeqCst);
             lease.trim(before).await?;
-            lease.execute_and_renew(&lease.appends, RESET, &[&before, &position], SHORT_TIMEOUT).await?;
+            lease
+                .execute_and_renew(&lease.appends, RESET, &[&before, &position], SHORT_TIMEOUT)
+                .await?;
             lease.tail_end.store(position, Ordering::SeqCst);
             Ok(())
         })
@@ -271,13 +293,18 @@ impl TailStore for PrimaryLease {
 
     fn trim(&self, position: u64) -> Result<()> {
         let lease = self.lease.clone();
-        self.driver.run(async move { lease.trim(to_signed(position)).await })
+        self.driver
+            .run(async move { lease.trim(to_signed(position)).await })
     }
 }
 
 impl LeaseState {
     async fn renew_loop(self: Arc<Self>) -> Result<()> {
-        let LeaseTimes { renew_interval, give_up_after, .. } = self.takeover.times;
+        let LeaseTimes {
+            renew_interval,
+            give_up_after,
+            ..
+        } = self.takeover.times;
         while self.end_reason.get().is_none() {
             // Sleep in short intervals and check the lease's age each time, because the sleep timer stops
             // while the machine is suspended.
@@ -286,13 +313,19 @@ impl LeaseState {
                 continue;
             }
             let sent_at = boot_time();
-            let params: Params<'_> = &[&self.database.url.name, &self.takeover.token, &self.tail_end()];
+            let params: Params<'_> = &[
+                &self.database.url.name,
+                &self.takeover.token,
+                &self.tail_end(),
+            ];
             match self.renewals.query(RENEW, params, SHORT_TIMEOUT).await {
                 Ok(rows) => {
                     self.require_primary(rows)?;
                     self.record_renewal(sent_at);
                 }
-                Err(error) if self.age() >= give_up_after => return Err(self.step_down(&error.to_string())),
+                Err(error) if self.age() >= give_up_after => {
+                    return Err(self.step_down(&error.to_string()));
+                }
                 Err(error) if !self.is_unreachable.swap(true, Ordering::Relaxed) => {
                     tracing::warn!(%error, "lease renewal failed")
                 }
@@ -312,13 +345,17 @@ impl LeaseState {
         time_limit: Duration,
     ) -> Result<()> {
         let sent_at = boot_time();
-        self.query_as_primary(connection, sql, extra_params, time_limit).await?;
+        self.query_as_primary(connection, sql, extra_params, time_limit)
+            .await?;
         self.record_renewal(sent_at);
         Ok(())
     }
 
     async fn trim(&self, position: i64) -> Result<()> {
-        while self.query_as_primary(&self.others, TRIM, &[&position], LONG_TIMEOUT).await?.get::<_, i64>(0)
+        while self
+            .query_as_primary(&self.others, TRIM, &[&position], LONG_TIMEOUT)
+            .await?
+            .get::<_, i64>(0)
             > 0
         {}
         Ok(())
@@ -349,8 +386,9 @@ impl LeaseState {
     }
 
     fn require_primary(&self, mut rows: Vec<Row>) -> Result<Row> {
-        rows.pop()
-            .ok_or_else(|| self.step_down("another server is the primary, or the database was rolled back"))
+        rows.pop().ok_or_else(|| {
+            self.step_down("another server is the primary, or the database was rolled back")
+        })
     }
 
     fn retry_deadline(&self) -> Instant {
@@ -362,7 +400,8 @@ impl LeaseState {
     }
 
     fn record_renewal(&self, sent_at: Duration) {
-        self.renewed_ns.fetch_max(sent_at.as_nanos() as u64, Ordering::SeqCst);
+        self.renewed_ns
+            .fetch_max(sent_at.as_nanos() as u64, Ordering::SeqCst);
         if self.is_unreachable.swap(false, Ordering::Relaxed) {
             tracing::info!("lease renewal succeeded again");
         }
@@ -382,7 +421,9 @@ impl LeaseState {
 
 /// Returns the time since boot. Unlike `Instant`, this keeps running while the machine is suspended.
 pub(super) fn boot_time() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().expect("the time since boot is not negative")
+    clock_gettime(ClockId::Boottime)
+        .try_into()
+        .expect("the time since boot is not negative")
 }
 
 fn to_signed(position: u64) -> i64 {

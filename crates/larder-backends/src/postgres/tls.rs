@@ -26,15 +26,18 @@ impl TlsMode {
         let config = tls_builder()?;
         let trusted = match self {
             Self::Unverified => {
-                let any =
-                    Arc::new(AnyCertificate(config.crypto_provider().signature_verification_algorithms));
+                let any = Arc::new(AnyCertificate(
+                    config.crypto_provider().signature_verification_algorithms,
+                ));
                 let config = config.dangerous().with_custom_certificate_verifier(any);
                 return Ok(config.with_no_client_auth());
             }
             Self::System => system_certificates(),
             Self::Roots(file) => CertificateDer::pem_file_iter(file)
                 .and_then(Iterator::collect)
-                .map_err(|e| Error::invalid(format!("sslrootcert {}", file.display())).with_source(e))?,
+                .map_err(|e| {
+                    Error::invalid(format!("sslrootcert {}", file.display())).with_source(e)
+                })?,
         };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted);

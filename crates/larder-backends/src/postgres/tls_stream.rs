@@ -55,7 +55,9 @@ pub(super) struct PlainPassword;
 
 impl fmt::Display for PlainPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the database asks for the password in plain text, but its certificate is not verified")
+        f.write_str(
+            "the database asks for the password in plain text, but its certificate is not verified",
+        )
     }
 }
 
@@ -63,12 +65,20 @@ impl std::error::Error for PlainPassword {}
 
 impl Connector {
     pub(super) fn new(url: &PostgresUrl) -> larder_core::Result<Self> {
-        let password = url.hosts[0].get_password().filter(|_| matches!(url.tls, TlsMode::Unverified));
+        let password = url.hosts[0]
+            .get_password()
+            .filter(|_| matches!(url.tls, TlsMode::Unverified));
         let forbidden_message = password.map(|password| {
             let length = 4 + password.len() as u32 + 1;
-            [b"p", &length.to_be_bytes()[..], password, b"\0"].concat().into()
+            [b"p", &length.to_be_bytes()[..], password, b"\0"]
+                .concat()
+                .into()
         });
-        Ok(Self { tls: Arc::new(url.tls.client_config()?).into(), ssl_mode: url.ssl_mode, forbidden_message })
+        Ok(Self {
+            tls: Arc::new(url.tls.client_config()?).into(),
+            ssl_mode: url.ssl_mode,
+            forbidden_message,
+        })
     }
 }
 
@@ -79,7 +89,10 @@ impl MakeTlsConnect<Socket> for Connector {
 
     fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, Infallible> {
         // This is also called for connections without TLS, so the name is only checked in the handshake.
-        Ok(Handshake { connector: self.clone(), host: host.to_owned() })
+        Ok(Handshake {
+            connector: self.clone(),
+            host: host.to_owned(),
+        })
     }
 }
 
@@ -89,7 +102,11 @@ impl TlsConnect<Socket> for Handshake {
     type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 
     fn connect(self, mut socket: Socket) -> Self::Future {
-        let Connector { tls, ssl_mode, forbidden_message } = self.connector;
+        let Connector {
+            tls,
+            ssl_mode,
+            forbidden_message,
+        } = self.connector;
         Box::pin(async move {
             if ssl_mode != SslMode::Disable {
                 socket.write_all(&SSL_REQUEST).await?;
@@ -108,14 +125,20 @@ impl TlsConnect<Socket> for Handshake {
                     return Err(io::Error::other("the server does not support TLS"));
                 }
             }
-            Ok(Stream { transport: Box::new(socket), certificate_hash: None, forbidden_message })
+            Ok(Stream {
+                transport: Box::new(socket),
+                certificate_hash: None,
+                forbidden_message,
+            })
         })
     }
 }
 
 impl TlsStream for Stream {
     fn channel_binding(&self) -> ChannelBinding {
-        self.certificate_hash.clone().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+        self.certificate_hash
+            .clone()
+            .map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 
@@ -147,7 +170,9 @@ fn split_der(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         [_, length @ 0..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {
             rest.split_at_checked((*length).into())
         }
-        [_, 0x82, high, low, rest @ ..] => rest.split_at_checked(u16::from_be_bytes([*high, *low]).into()),
+        [_, 0x82, high, low, rest @ ..] => {
+            rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())
+        }
         _ => None,
     }
 }
@@ -169,7 +194,11 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         // During authentication, each message is flushed on its own, so it begins a write.
-        if self.forbidden_message.as_ref().is_some_and(|message| bytes.starts_with(message)) {
+        if self
+            .forbidden_message
+            .as_ref()
+            .is_some_and(|message| bytes.starts_with(message))
+        {
             return Poll::Ready(Err(io::Error::other(PlainPassword)));
         }
         Pin::new(&mut self.transport).poll_write(context, bytes)
@@ -187,7 +216,9 @@ impl AsyncWrite for Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
+    use rcgen::{
+        CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519,
+    };
 
     /// Returns the skeleton of a certificate with the RSA signature algorithm 1.2.840.113549.1.1.`last`.
     fn rsa_certificate(last: u8) -> Vec<u8> {
@@ -203,7 +234,11 @@ mod tests {
     fn channel_binding_uses_the_hash_of_the_signature() {
         let signed = |algorithm| {
             let key = KeyPair::generate_for(algorithm).expect("the key is generated");
-            CertificateParams::default().self_signed(&key).expect("the certificate is signed").der().to_vec()
+            CertificateParams::default()
+                .self_signed(&key)
+                .expect("the certificate is signed")
+                .der()
+                .to_vec()
         };
         for (certificate, hash) in [
             (signed(&PKCS_ECDSA_P256_SHA256), Some(&SHA256)),

@@ -34,7 +34,11 @@ impl PostgresUrl {
 
     /// Uses `password` if the URL has none.
     pub fn or_password(mut self, password: &[u8]) -> Self {
-        for host in self.hosts.iter_mut().filter(|host| host.get_password().is_none()) {
+        for host in self
+            .hosts
+            .iter_mut()
+            .filter(|host| host.get_password().is_none())
+        {
             host.password(password);
         }
         self
@@ -45,10 +49,17 @@ impl FromStr for PostgresUrl {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let invalid_url =
-            || Error::invalid("expected postgres://USER@HOST/DATABASE, with %XX for special characters");
-        let rest = ["postgres://", "postgresql://"].iter().find_map(|scheme| text.strip_prefix(scheme));
-        let (user, rest) = rest.and_then(|rest| rest.split_once('@')).ok_or_else(invalid_url)?;
+        let invalid_url = || {
+            Error::invalid(
+                "expected postgres://USER@HOST/DATABASE, with %XX for special characters",
+            )
+        };
+        let rest = ["postgres://", "postgresql://"]
+            .iter()
+            .find_map(|scheme| text.strip_prefix(scheme));
+        let (user, rest) = rest
+            .and_then(|rest| rest.split_once('@'))
+            .ok_or_else(invalid_url)?;
         let (display, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, database) = display.split_once('/').ok_or_else(invalid_url)?;
         // Reject a second `@`. It may be an unescaped part of the password, the rest of which would then be
@@ -68,22 +79,39 @@ impl FromStr for PostgresUrl {
                 _ => other_parameters.push(parameter),
             }
         }
-        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
         {
-            return Err(Error::invalid("name: expected letters, digits, dots, hyphens and underscores"));
+            return Err(Error::invalid(
+                "name: expected letters, digits, dots, hyphens and underscores",
+            ));
         }
         let (ssl_mode, tls) = parse_ssl_mode(mode, roots)?;
         let hosts = hosts.split(',').map(|host| {
-            let url = format!("postgres://{user}@{host}/{database}?{}", other_parameters.join("&"));
-            let mut config = url.parse::<Config>().map_err(|e| invalid_url().with_source(e))?;
-            let is_local = config.get_hosts().iter().all(|host| matches!(host, Host::Unix(_)));
+            let url = format!(
+                "postgres://{user}@{host}/{database}?{}",
+                other_parameters.join("&")
+            );
+            let mut config = url
+                .parse::<Config>()
+                .map_err(|e| invalid_url().with_source(e))?;
+            let is_local = config
+                .get_hosts()
+                .iter()
+                .all(|host| matches!(host, Host::Unix(_)));
             if is_local && ssl_mode != SslMode::Require {
                 config.ssl_mode(SslMode::Disable);
             } else {
                 // This hands each new socket straight to `tls_stream`, which applies the real `ssl_mode`.
-                config.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
+                config
+                    .ssl_mode(SslMode::Require)
+                    .ssl_negotiation(SslNegotiation::Direct);
             }
-            config.target_session_attrs(TargetSessionAttrs::ReadWrite).application_name("larder");
+            config
+                .target_session_attrs(TargetSessionAttrs::ReadWrite)
+                .application_name("larder");
             Ok(config)
         });
         Ok(Self {
@@ -105,7 +133,11 @@ fn parse_ssl_mode(mode: &str, roots: Option<&str>) -> Result<(SslMode, TlsMode)>
         ("verify-full", None | Some("system")) => (SslMode::Require, TlsMode::System),
         ("verify-full", Some(file)) => (SslMode::Require, TlsMode::Roots(file.into())),
         (_, Some(_)) => return Err(Error::invalid("sslrootcert needs sslmode=verify-full")),
-        _ => return Err(Error::invalid("sslmode: expected disable, prefer, require or verify-full")),
+        _ => {
+            return Err(Error::invalid(
+                "sslmode: expected disable, prefer, require or verify-full",
+            ));
+        }
     })
 }
 
@@ -125,15 +157,25 @@ impl fmt::Debug for PostgresUrl {
 mod tests {
     use super::*;
 
-    const FULL: &str = "postgres://u:secret@a,[::1]:6/db?name=x&sslmode=verify-full&password=secret";
+    const FULL: &str =
+        "postgres://u:secret@a,[::1]:6/db?name=x&sslmode=verify-full&password=secret";
 
     #[test]
     fn password_is_never_displayed() {
         let url: PostgresUrl = FULL.parse().expect("the URL is valid");
         assert_eq!(format!("{url:?}"), "postgres://a,[::1]:6/db?name=x");
-        assert_eq!(url.hosts.iter().map(Config::get_ports).collect::<Vec<_>>(), [[5432], [6]]);
-        for wrong in ["postgres://u:x@secret@a/db", "u:secret@a/db", "postgres://u:secret@a/db?x=secret"] {
-            let error = wrong.parse::<PostgresUrl>().expect_err("the URL is invalid");
+        assert_eq!(
+            url.hosts.iter().map(Config::get_ports).collect::<Vec<_>>(),
+            [[5432], [6]]
+        );
+        for wrong in [
+            "postgres://u:x@secret@a/db",
+            "u:secret@a/db",
+            "postgres://u:secret@a/db?x=secret",
+        ] {
+            let error = wrong
+                .parse::<PostgresUrl>()
+                .expect_err("the URL is invalid");
             assert!(!error.to_string().contains("secret"), "{error}");
         }
     }

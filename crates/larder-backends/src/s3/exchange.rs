@@ -8,8 +8,8 @@ use http::{Request, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use larder_core::{Error, Result};
 use larder_http::client::{
-    BodyError, ClientOptions, HttpClient, RequestBody, ResponseBody, TransportError, UntrustedCertificate,
-    Verifier,
+    BodyError, ClientOptions, HttpClient, RequestBody, ResponseBody, TransportError,
+    UntrustedCertificate, Verifier,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -58,8 +58,14 @@ impl Deadline {
     /// Allows `first_timeout` for the first progress, and `stall_timeout` after that.
     pub(super) fn new(first_timeout: Duration, stall_timeout: Duration) -> Self {
         let now = Instant::now();
-        let times = DeadlineTimes { last_progress: now, due: now + first_timeout };
-        Self { times: Arc::new(Mutex::new(times)), stall_timeout }
+        let times = DeadlineTimes {
+            last_progress: now,
+            due: now + first_timeout,
+        };
+        Self {
+            times: Arc::new(Mutex::new(times)),
+            stall_timeout,
+        }
     }
 
     /// Returns the time since the exchange last made progress.
@@ -73,7 +79,10 @@ impl Deadline {
 
     fn extend(&self, extra: Duration) {
         let now = Instant::now();
-        *self.times.lock() = DeadlineTimes { last_progress: now, due: now + self.stall_timeout + extra };
+        *self.times.lock() = DeadlineTimes {
+            last_progress: now,
+            due: now + self.stall_timeout + extra,
+        };
     }
 }
 
@@ -86,7 +95,11 @@ pub(super) struct UploadBody {
 
 impl UploadBody {
     pub(super) fn new(body: Bytes, deadline: &Deadline) -> Self {
-        Self { remaining: body, deadline: deadline.clone(), started: Instant::now() }
+        Self {
+            remaining: body,
+            deadline: deadline.clone(),
+            started: Instant::now(),
+        }
     }
 }
 
@@ -105,7 +118,11 @@ impl Body for UploadBody {
         let frame = self.remaining.split_to(length);
         // After the last frame, network buffers may still hold megabytes. Allow them as much time as the
         // upload has taken so far.
-        self.deadline.extend(if self.remaining.is_empty() { self.started.elapsed() } else { Duration::ZERO });
+        self.deadline.extend(if self.remaining.is_empty() {
+            self.started.elapsed()
+        } else {
+            Duration::ZERO
+        });
         Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 
@@ -120,10 +137,16 @@ impl Body for UploadBody {
 
 /// Creates an HTTP client for an object store. With `uses_tls`, it trusts the system's CAs.
 pub(super) fn new_client(uses_tls: bool) -> Result<HttpClient> {
-    let verifier = if uses_tls { Verifier::new(Vec::new())? } else { Verifier::trusting_nothing() };
+    let verifier = if uses_tls {
+        Verifier::new(Vec::new())?
+    } else {
+        Verifier::trusting_nothing()
+    };
     if uses_tls && verifier.trusts_nothing() {
-        return Err(Error::unavailable("this machine has no trusted CA certificates")
-            .with_hint("install the ca-certificates package, or set SSL_CERT_FILE"));
+        return Err(
+            Error::unavailable("this machine has no trusted CA certificates")
+                .with_hint("install the ca-certificates package, or set SSL_CERT_FILE"),
+        );
     }
     HttpClient::new(verifier, OPTIONS)
 }
@@ -135,8 +158,11 @@ pub(super) async fn exchange(
     range: Option<Range<u64>>,
 ) -> Result<S3Response> {
     let deadline = request.body().deadline.clone();
-    let (head, body) =
-        client.send(request.map(RequestBody::new)).await.map_err(transport_error)?.into_parts();
+    let (head, body) = client
+        .send(request.map(RequestBody::new))
+        .await
+        .map_err(transport_error)?
+        .into_parts();
     deadline.extend(Duration::ZERO);
     let wanted = match (head.status, range) {
         (StatusCode::OK | StatusCode::NO_CONTENT, None) => 0..u64::MAX,
@@ -149,14 +175,22 @@ pub(super) async fn exchange(
                 .get(CONTENT_RANGE)
                 .is_some_and(|sent| sent.as_bytes().starts_with(start.as_bytes()))
             {
-                return Err(Error::unavailable("the store returned the wrong range of the object"));
+                return Err(Error::unavailable(
+                    "the store returned the wrong range of the object",
+                ));
             }
             0..range.end - range.start
         }
-        (StatusCode::RANGE_NOT_SATISFIABLE, Some(_)) => return Ok(S3Response::Success(Bytes::new())),
+        (StatusCode::RANGE_NOT_SATISFIABLE, Some(_)) => {
+            return Ok(S3Response::Success(Bytes::new()));
+        }
         _ => {
             let body = read(body, 0..MAX_ERROR_BODY_BYTES, &deadline).await?;
-            return Ok(S3Response::Rejected(Rejection::new(head.status, &head.headers, &body)));
+            return Ok(S3Response::Rejected(Rejection::new(
+                head.status,
+                &head.headers,
+                &body,
+            )));
         }
     };
     Ok(S3Response::Success(read(body, wanted, &deadline).await?))
@@ -184,7 +218,8 @@ async fn read(mut body: ResponseBody, wanted: Range<u64>, deadline: &Deadline) -
             }
         };
         deadline.extend(Duration::ZERO);
-        let offset = |absolute: u64| absolute.saturating_sub(position).min(data.len() as u64) as usize;
+        let offset =
+            |absolute: u64| absolute.saturating_sub(position).min(data.len() as u64) as usize;
         bytes.extend_from_slice(&data[offset(wanted.start)..offset(wanted.end)]);
         position += data.len() as u64;
     }

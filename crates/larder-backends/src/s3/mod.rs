@@ -95,7 +95,11 @@ impl S3 {
     pub fn new(url: &S3Url, credentials: S3Credentials) -> Result<Self> {
         let signer = url.signer()?;
         let client = exchange::new_client(signer.base_url().scheme() == "https")?;
-        let S3Credentials { id, secret, session_token } = credentials;
+        let S3Credentials {
+            id,
+            secret,
+            session_token,
+        } = credentials;
         let credentials = match session_token {
             Some(token) => Credentials::new_with_token(id, secret, token),
             None => Credentials::new(id, secret),
@@ -136,7 +140,11 @@ impl S3 {
     fn call(&self, name: &str, action: &Action) -> Result<Option<Bytes>> {
         let key = self.url.key(name)?;
         let was_working = self.is_working.load(Ordering::Relaxed);
-        let retry_time = if was_working { self.retry_time } else { self.retry_time.min(OUTAGE_RETRY_TIME) };
+        let retry_time = if was_working {
+            self.retry_time
+        } else {
+            self.retry_time.min(OUTAGE_RETRY_TIME)
+        };
         let mut first_timeout = match action {
             Action::Get(_) if was_working => self.stall_timeout / FIRST_GET_TIMEOUT_DIVISOR,
             _ => self.stall_timeout,
@@ -150,9 +158,10 @@ impl S3 {
             let (error, is_transient) = match self.attempt(&key, action, &deadline) {
                 Ok(S3Response::Success(body)) => break Some(body),
                 Ok(S3Response::Rejected(rejection)) if rejection.is_missing() => break None,
-                Ok(S3Response::Rejected(rejection)) => {
-                    (rejection.to_error(self.url.region()), rejection.is_transient())
-                }
+                Ok(S3Response::Rejected(rejection)) => (
+                    rejection.to_error(self.url.region()),
+                    rejection.is_transient(),
+                ),
                 Err(error) => (error, true),
             };
             stop::check()?;
@@ -182,28 +191,40 @@ impl S3 {
         let url = match action {
             Action::Put { body, md5 } => {
                 upload = body.clone();
-                request =
-                    request.method(Method::PUT).header(CONTENT_LENGTH, body.len()).header("content-md5", md5);
+                request = request
+                    .method(Method::PUT)
+                    .header(CONTENT_LENGTH, body.len())
+                    .header("content-md5", md5);
                 let mut put = self.signer.put_object(credentials, key);
                 put.headers_mut().insert("content-md5", md5.as_str());
                 put.sign(SIGNATURE_LIFETIME)
             }
             Action::Get(range) => {
                 if let Some(range) = range {
-                    request = request.header(RANGE, format!("bytes={}-{}", range.start, range.end - 1));
+                    request =
+                        request.header(RANGE, format!("bytes={}-{}", range.start, range.end - 1));
                     wanted = Some(range.clone());
                 }
-                self.signer.get_object(credentials, key).sign(SIGNATURE_LIFETIME)
+                self.signer
+                    .get_object(credentials, key)
+                    .sign(SIGNATURE_LIFETIME)
             }
             Action::Delete => {
                 request = request.method(Method::DELETE);
-                self.signer.delete_object(credentials, key).sign(SIGNATURE_LIFETIME)
+                self.signer
+                    .delete_object(credentials, key)
+                    .sign(SIGNATURE_LIFETIME)
             }
         };
-        let request = request.uri(url.as_str()).body(UploadBody::new(upload, deadline));
-        let request =
-            request.map_err(|error| Error::unavailable("cannot build the request").with_source(error))?;
-        self.block_on(exchange::exchange(self.client.clone(), request, wanted), Some(deadline))?
+        let request = request
+            .uri(url.as_str())
+            .body(UploadBody::new(upload, deadline));
+        let request = request
+            .map_err(|error| Error::unavailable("cannot build the request").with_source(error))?;
+        self.block_on(
+            exchange::exchange(self.client.clone(), request, wanted),
+            Some(deadline),
+        )?
     }
 
     /// Runs `work` on the client's runtime until it completes, is canceled or misses its deadline.
@@ -213,11 +234,15 @@ impl S3 {
         deadline: Option<&Deadline>,
     ) -> Result<T> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        let task = self.handle.spawn(async move { drop(sender.send(work.await)) });
+        let task = self
+            .handle
+            .spawn(async move { drop(sender.send(work.await)) });
         let error = loop {
             match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
                 Ok(result) => return Ok(result),
-                Err(RecvTimeoutError::Disconnected) => break Error::internal("a request task panicked"),
+                Err(RecvTimeoutError::Disconnected) => {
+                    break Error::internal("a request task panicked");
+                }
                 Err(RecvTimeoutError::Timeout) => {}
             }
             if deadline.is_some_and(Deadline::has_passed) {
@@ -236,7 +261,9 @@ impl ObjectStore for S3 {
     fn put(&self, name: &str, body: Bytes) -> Result<()> {
         let md5 = base64::engine::general_purpose::STANDARD.encode(Md5::digest(&body));
         let stored = self.call(name, &Action::Put { body, md5 })?;
-        stored.map(drop).ok_or_else(|| Error::unavailable("the store responded to an upload with 404"))
+        stored
+            .map(drop)
+            .ok_or_else(|| Error::unavailable("the store responded to an upload with 404"))
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {

@@ -9,8 +9,13 @@ use larder_core::Error;
 
 /// Phrases that stores use when a signature's timestamp is wrong. Their error codes do not distinguish this
 /// from other failures.
-const CLOCK_SKEW_PHRASES: [&str; 5] =
-    ["has expired", "not yet valid", "not valid yet", "too old", "in the future"];
+const CLOCK_SKEW_PHRASES: [&str; 5] = [
+    "has expired",
+    "not yet valid",
+    "not valid yet",
+    "too old",
+    "in the future",
+];
 
 /// An error response.
 pub(super) struct Rejection {
@@ -26,17 +31,33 @@ pub(super) struct Rejection {
 impl Rejection {
     pub(super) fn new(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
         let body = String::from_utf8_lossy(body);
-        let code = element(&body, "Code").filter(|code| is_name(code)).unwrap_or_default();
+        let code = element(&body, "Code")
+            .filter(|code| is_name(code))
+            .unwrap_or_default();
         let message = element(&body, "Message").unwrap_or_default();
-        let region = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
-        let region = region.or_else(|| element(&body, "Region")).filter(|region| is_name(region));
+        let region = headers
+            .get("x-amz-bucket-region")
+            .and_then(|value| value.to_str().ok());
+        let region = region
+            .or_else(|| element(&body, "Region"))
+            .filter(|region| is_name(region));
         let is_clock_skew = code == "RequestTimeTooSkewed"
-            || CLOCK_SKEW_PHRASES.iter().any(|phrase| message.contains(phrase));
+            || CLOCK_SKEW_PHRASES
+                .iter()
+                .any(|phrase| message.contains(phrase));
         // Ceph and MinIO have codes for a full bucket. Backblaze B2 and Garage only say so in the message.
         let is_full = status == StatusCode::INSUFFICIENT_STORAGE
             || code.ends_with("QuotaExceeded")
-            || ["storage cap exceeded", "quota is reached"].iter().any(|phrase| message.contains(phrase));
-        Self { status, code: code.to_owned(), region: region.map(str::to_owned), is_clock_skew, is_full }
+            || ["storage cap exceeded", "quota is reached"]
+                .iter()
+                .any(|phrase| message.contains(phrase));
+        Self {
+            status,
+            code: code.to_owned(),
+            region: region.map(str::to_owned),
+            is_clock_skew,
+            is_full,
+        }
     }
 
     /// Returns true if the store reports that the object does not exist. The status alone is not enough,
@@ -48,7 +69,10 @@ impl Rejection {
     /// Returns true if the failure is transient, so a retry may succeed.
     pub(super) fn is_transient(&self) -> bool {
         matches!(self.status.as_u16(), 408 | 429 | 500 | 502..=504)
-            || matches!(self.code.as_str(), "RequestTimeout" | "BadDigest" | "OperationAborted")
+            || matches!(
+                self.code.as_str(),
+                "RequestTimeout" | "BadDigest" | "OperationAborted"
+            )
     }
 
     /// Returns the error for a request that was signed for `region`.
@@ -110,12 +134,36 @@ mod tests {
     /// Responses, each with a word that the resulting error must contain.
     const RESPONSES: [(u16, &str, &str); 8] = [
         (403, "<Code>QuotaExceeded</Code>", "prune"),
-        (403, "<Code>AccessDenied</Code><Message>Request has expired</Message>", "clocks"),
-        (403, "<Code>AccessDenied</Code><Message>Access Denied</Message>", "s3:ListBucket"),
-        (400, "<Code>ExpiredToken</Code><Message>The provided token has expired.</Message>", "session"),
-        (400, "<Code>AuthorizationQueryParametersError</Code><Region>eu-west-1</Region>", "region=eu-west-1"),
-        (403, "<Code>SignatureDoesNotMatch</Code><SignatureProvided>hidden</SignatureProvided>", "wrong"),
-        (400, "<Code>token=hidden</Code><Message>hidden</Message>", "endpoint"),
+        (
+            403,
+            "<Code>AccessDenied</Code><Message>Request has expired</Message>",
+            "clocks",
+        ),
+        (
+            403,
+            "<Code>AccessDenied</Code><Message>Access Denied</Message>",
+            "s3:ListBucket",
+        ),
+        (
+            400,
+            "<Code>ExpiredToken</Code><Message>The provided token has expired.</Message>",
+            "session",
+        ),
+        (
+            400,
+            "<Code>AuthorizationQueryParametersError</Code><Region>eu-west-1</Region>",
+            "region=eu-west-1",
+        ),
+        (
+            403,
+            "<Code>SignatureDoesNotMatch</Code><SignatureProvided>hidden</SignatureProvided>",
+            "wrong",
+        ),
+        (
+            400,
+            "<Code>token=hidden</Code><Message>hidden</Message>",
+            "endpoint",
+        ),
         (404, "<html>Not Found</html>", "endpoint"),
     ];
 
@@ -126,7 +174,10 @@ mod tests {
             let rejection = Rejection::new(status, &HeaderMap::new(), body.as_bytes());
             let error = rejection.to_error("us-east-1");
             let text = format!("{error}: {:?}", error.hint());
-            assert!(text.contains(expected) && !text.contains("hidden") && !rejection.is_missing(), "{text}");
+            assert!(
+                text.contains(expected) && !text.contains("hidden") && !rejection.is_missing(),
+                "{text}"
+            );
         }
     }
 

@@ -33,10 +33,16 @@ impl S3Url {
     /// `Invalid` if a default that is used is not valid.
     pub fn with_defaults(mut self, endpoint: Option<&str>, region: Option<&str>) -> Result<Self> {
         if self.endpoint.is_none() {
-            self.endpoint = endpoint.filter(|text| !text.is_empty()).map(parse_endpoint).transpose()?;
+            self.endpoint = endpoint
+                .filter(|text| !text.is_empty())
+                .map(parse_endpoint)
+                .transpose()?;
         }
         if self.region.is_none() {
-            self.region = region.filter(|text| !text.is_empty()).map(parse_region).transpose()?;
+            self.region = region
+                .filter(|text| !text.is_empty())
+                .map(parse_region)
+                .transpose()?;
         }
         self.signer()?;
         Ok(self)
@@ -50,9 +56,15 @@ impl S3Url {
     pub(super) fn key(&self, name: &str) -> Result<String> {
         // An empty name would address the bucket itself, and `..` could escape the prefix.
         if !is_path(name) {
-            return Err(Error::invalid(format!("{name:?} is not a valid object name")));
+            return Err(Error::invalid(format!(
+                "{name:?} is not a valid object name"
+            )));
         }
-        Ok(if self.prefix.is_empty() { name.to_owned() } else { format!("{}/{name}", self.prefix) })
+        Ok(if self.prefix.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{}/{name}", self.prefix)
+        })
     }
 
     /// Returns the bucket handle that builds and signs request URLs.
@@ -62,13 +74,21 @@ impl S3Url {
         let aws = format!("https://s3.{region}.amazonaws.com{domain_suffix}");
         // Use a virtual host name only if the bucket name is a single DNS label, because AWS's wildcard
         // certificates cover only one label in front of the host.
-        let is_label = self.bucket.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        let is_label = self
+            .bucket
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         let style = match self.addressing.as_deref() {
             Some("virtual") => UrlStyle::VirtualHost,
             None if self.endpoint.is_none() && is_label => UrlStyle::VirtualHost,
             _ => UrlStyle::Path,
         };
-        let endpoint = self.endpoint.as_ref().unwrap_or(&aws).parse().map_err(|_| bad_endpoint())?;
+        let endpoint = self
+            .endpoint
+            .as_ref()
+            .unwrap_or(&aws)
+            .parse()
+            .map_err(|_| bad_endpoint())?;
         Bucket::new(endpoint, style, self.bucket.clone(), region.to_owned())
             .map_err(|_| invalid("the bucket's name and the endpoint do not form a valid address"))
     }
@@ -87,7 +107,9 @@ impl FromStr for S3Url {
             return Err(credentials_error());
         }
         if !is_name(bucket) {
-            return Err(invalid("a bucket name may contain only letters, digits, dots and hyphens"));
+            return Err(invalid(
+                "a bucket name may contain only letters, digits, dots and hyphens",
+            ));
         }
         let prefix = prefix.trim_end_matches(|last: char| last == '/' || last.is_whitespace());
         if prefix.len() > MAX_PREFIX_BYTES || !(prefix.is_empty() || is_path(prefix)) {
@@ -97,7 +119,9 @@ impl FromStr for S3Url {
         }
         // Without this check, a forgotten question mark would send the backup to AWS.
         if prefix.contains(['&', '=', '#']) {
-            return Err(invalid("a prefix cannot contain &, = or #, and options follow a question mark"));
+            return Err(invalid(
+                "a prefix cannot contain &, = or #, and options follow a question mark",
+            ));
         }
         let mut url = Self {
             bucket: bucket.into(),
@@ -111,7 +135,9 @@ impl FromStr for S3Url {
                 Some(("endpoint", value)) if url.endpoint.is_none() => {
                     url.endpoint = Some(parse_endpoint(value)?);
                 }
-                Some(("region", value)) if url.region.is_none() => url.region = Some(parse_region(value)?),
+                Some(("region", value)) if url.region.is_none() => {
+                    url.region = Some(parse_region(value)?)
+                }
                 Some(("addressing", value @ ("virtual" | "path"))) if url.addressing.is_none() => {
                     url.addressing = Some(value.to_owned());
                 }
@@ -135,9 +161,11 @@ impl fmt::Display for S3Url {
             write!(f, "/{}", self.prefix)?;
         }
         let mut separator = '?';
-        for (name, value) in
-            [("endpoint", &self.endpoint), ("region", &self.region), ("addressing", &self.addressing)]
-        {
+        for (name, value) in [
+            ("endpoint", &self.endpoint),
+            ("region", &self.region),
+            ("addressing", &self.addressing),
+        ] {
             if let Some(value) = value {
                 write!(f, "{separator}{name}={value}")?;
                 separator = '&';
@@ -154,27 +182,40 @@ fn parse_endpoint(text: &str) -> Result<String> {
     }
     let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
     let endpoint = format!("{scheme}://{}", rest.trim_end_matches('/'));
-    let is_plain = rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:/[]".contains(&byte));
-    let is_valid = matches!(scheme, "http" | "https") && is_plain && endpoint.parse::<http::Uri>().is_ok();
-    if is_valid { Ok(endpoint) } else { Err(bad_endpoint()) }
+    let is_plain = rest
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._:/[]".contains(&byte));
+    let is_valid =
+        matches!(scheme, "http" | "https") && is_plain && endpoint.parse::<http::Uri>().is_ok();
+    if is_valid {
+        Ok(endpoint)
+    } else {
+        Err(bad_endpoint())
+    }
 }
 
 fn parse_region(text: &str) -> Result<String> {
     if is_name(text) {
         Ok(text.to_owned())
     } else {
-        Err(invalid("a region may contain only letters, digits and hyphens"))
+        Err(invalid(
+            "a region may contain only letters, digits and hyphens",
+        ))
     }
 }
 
 /// Returns true if `text` is a plausible bucket name, region or error code.
 pub(super) fn is_name(text: &str) -> bool {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let is_plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     is_plain && text.len() <= 63 && text.starts_with(|first: char| first.is_ascii_alphanumeric())
 }
 
 fn is_path(text: &str) -> bool {
-    text.split('/').all(|part| !matches!(part.trim(), "" | "." | "..")) && !text.contains(char::is_control)
+    text.split('/')
+        .all(|part| !matches!(part.trim(), "" | "." | ".."))
+        && !text.contains(char::is_control)
 }
 
 fn invalid(message: &str) -> Error {
@@ -199,24 +240,54 @@ mod tests {
 
     /// URLs, and where they store the object `a/1`.
     const VALID: [[&str; 2]; 10] = [
-        ["s3://photos", "https://photos.s3.us-east-1.amazonaws.com/a/1"],
+        [
+            "s3://photos",
+            "https://photos.s3.us-east-1.amazonaws.com/a/1",
+        ],
         [
             "s3://photos/my drive/?region=eu-west-1",
             "https://photos.s3.eu-west-1.amazonaws.com/my%20drive/a/1",
         ],
-        ["s3://a.example/p", "https://s3.us-east-1.amazonaws.com/a.example/p/a/1"],
-        ["s3://photos?region=cn-north-1", "https://photos.s3.cn-north-1.amazonaws.com.cn/a/1"],
-        ["s3://photos/p/q?endpoint=s3.example/", "https://s3.example/photos/p/q/a/1"],
-        ["s3://photos/?region=garage&endpoint=http://[::1]:3900", "http://[::1]:3900/photos/a/1"],
-        ["s3://photos?endpoint=xn--bcher-kva.example", "https://xn--bcher-kva.example/photos/a/1"],
-        ["s3://photos?endpoint=https://example.org/s3", "https://example.org/s3/photos/a/1"],
-        ["s3://photos/p?addressing=virtual&endpoint=s3.example:9000", "https://photos.s3.example:9000/p/a/1"],
-        ["s3://photos?addressing=path", "https://s3.us-east-1.amazonaws.com/photos/a/1"],
+        [
+            "s3://a.example/p",
+            "https://s3.us-east-1.amazonaws.com/a.example/p/a/1",
+        ],
+        [
+            "s3://photos?region=cn-north-1",
+            "https://photos.s3.cn-north-1.amazonaws.com.cn/a/1",
+        ],
+        [
+            "s3://photos/p/q?endpoint=s3.example/",
+            "https://s3.example/photos/p/q/a/1",
+        ],
+        [
+            "s3://photos/?region=garage&endpoint=http://[::1]:3900",
+            "http://[::1]:3900/photos/a/1",
+        ],
+        [
+            "s3://photos?endpoint=xn--bcher-kva.example",
+            "https://xn--bcher-kva.example/photos/a/1",
+        ],
+        [
+            "s3://photos?endpoint=https://example.org/s3",
+            "https://example.org/s3/photos/a/1",
+        ],
+        [
+            "s3://photos/p?addressing=virtual&endpoint=s3.example:9000",
+            "https://photos.s3.example:9000/p/a/1",
+        ],
+        [
+            "s3://photos?addressing=path",
+            "https://s3.us-east-1.amazonaws.com/photos/a/1",
+        ],
     ];
 
     fn object_url(url: &S3Url) -> String {
         let key = url.key("a/1").expect("the name is valid");
-        url.signer().expect("the URL was checked").object_url(&key).to_string()
+        url.signer()
+            .expect("the URL was checked")
+            .object_url(&key)
+            .to_string()
     }
 
     #[test]
@@ -229,8 +300,13 @@ mod tests {
     #[test]
     fn defaults_do_not_override_the_url() {
         let url: S3Url = "s3://photos?region=own".parse().expect("the URL is valid");
-        let url = url.with_defaults(Some("http://host:9000"), Some("other")).expect("they are valid");
-        assert_eq!(url.to_string(), "s3://photos?endpoint=http://host:9000&region=own");
+        let url = url
+            .with_defaults(Some("http://host:9000"), Some("other"))
+            .expect("they are valid");
+        assert_eq!(
+            url.to_string(),
+            "s3://photos?endpoint=http://host:9000&region=own"
+        );
     }
 
     #[test]
@@ -253,14 +329,21 @@ mod tests {
             "s3://photos?region=a&region=secret",
         ] {
             let error = text.parse::<S3Url>().expect_err(text);
-            assert!(!error.to_string().contains("secret") && error.hint().is_some(), "{text}: {error}");
+            assert!(
+                !error.to_string().contains("secret") && error.hint().is_some(),
+                "{text}: {error}"
+            );
         }
     }
 
     #[test]
     fn names_cannot_escape_the_prefix() {
         let url: S3Url = "s3://photos/p".parse().expect("the URL is valid");
-        assert!(["", "/", "..", "a/../..", "a/"].iter().all(|name| url.key(name).is_err()));
+        assert!(
+            ["", "/", "..", "a/../..", "a/"]
+                .iter()
+                .all(|name| url.key(name).is_err())
+        );
     }
 
     #[test]

@@ -17,7 +17,12 @@ fn create() -> (Directory, PathBuf, TempDir) {
     let scratch = tempfile::tempdir().expect("the folder is created");
     let path = scratch.path().join("backup");
     let marker = Directory::create(&path, [1; 8]).expect("the store is created");
-    assert_eq!(Directory::find_marker(&path).expect("the folder is read").as_ref(), Some(&marker));
+    assert_eq!(
+        Directory::find_marker(&path)
+            .expect("the folder is read")
+            .as_ref(),
+        Some(&marker)
+    );
     (Directory::new(&path, &marker), path, scratch)
 }
 
@@ -49,9 +54,15 @@ fn absent_or_foreign_disk_is_neither_empty_nor_written_to() -> Result<()> {
     let unplugged = scratch.path().join("unplugged");
     fs::rename(&path, &unplugged).expect("the folder is moved");
     let assert_unavailable = |entries: usize| {
-        for result in [store.get("state/1", None).map(drop), store.put("a/b", "x".into()), store.delete("a")]
-        {
-            assert_eq!(result.expect_err("the disk is absent").kind(), ErrorKind::Unavailable);
+        for result in [
+            store.get("state/1", None).map(drop),
+            store.put("a/b", "x".into()),
+            store.delete("a"),
+        ] {
+            assert_eq!(
+                result.expect_err("the disk is absent").kind(),
+                ErrorKind::Unavailable
+            );
         }
         assert_eq!(entry_count(&path), entries);
     };
@@ -61,7 +72,9 @@ fn absent_or_foreign_disk_is_neither_empty_nor_written_to() -> Result<()> {
     Directory::create(&path, [2; 8])?;
     assert_unavailable(1);
 
-    fs::remove_dir_all(&path).and_then(|()| fs::rename(&unplugged, &path)).expect("the folder is moved back");
+    fs::remove_dir_all(&path)
+        .and_then(|()| fs::rename(&unplugged, &path))
+        .expect("the folder is moved back");
     assert_eq!(store.get("state/1", None)?, Some("kept".into()));
     Ok(())
 }
@@ -74,7 +87,9 @@ fn concurrent_writers_never_expose_a_partial_object() {
         for body in &bodies {
             scope.spawn(|| {
                 for _ in 0..5 {
-                    store.put("a/b/c", body.clone()).expect("the object is stored");
+                    store
+                        .put("a/b/c", body.clone())
+                        .expect("the object is stored");
                     let found = store.get("a/b/c", None).expect("the object is read");
                     assert!(found.is_some_and(|found| bodies.contains(&found)));
                 }
@@ -88,7 +103,13 @@ fn concurrent_writers_never_expose_a_partial_object() {
 fn failed_write_is_transient_and_leaves_nothing_behind() -> Result<()> {
     let (store, path, _scratch) = create();
     store.put("a/b/c", "x".into())?;
-    assert_eq!(store.put("a/b", "x".into()).expect_err("it is a folder").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        store
+            .put("a/b", "x".into())
+            .expect_err("it is a folder")
+            .kind(),
+        ErrorKind::Unavailable
+    );
     assert_eq!(entry_count(&path.join("a")), 1);
     Ok(())
 }
@@ -106,15 +127,23 @@ fn symlinks_are_not_followed() {
 fn call_on_a_hung_file_system_can_be_canceled() {
     let (store, path, _scratch) = create();
     let fifo = path.join("hung");
-    rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, rustix::fs::Mode::RWXU).expect("the FIFO is created");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, rustix::fs::Mode::RWXU)
+        .expect("the FIFO is created");
     let stop = Stop::new();
     std::thread::scope(|scope| {
         let call = scope.spawn(|| stop.scope(|| store.get("hung", None)));
         // The outcome is the same if the call has not started by then.
         stop.pause(std::time::Duration::from_millis(100));
         stop.set();
-        let error = call.join().expect("no panic").expect_err("the call never completes");
+        let error = call
+            .join()
+            .expect("no panic")
+            .expect_err("the call never completes");
         assert!(error.to_string().contains("canceled"), "{error}");
     });
-    fs::File::options().read(true).write(true).open(fifo).expect("the blocked thread is released");
+    fs::File::options()
+        .read(true)
+        .write(true)
+        .open(fifo)
+        .expect("the blocked thread is released");
 }

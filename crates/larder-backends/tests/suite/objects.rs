@@ -15,7 +15,10 @@ pub fn check_conformance(store: &dyn ObjectStore) -> Result<()> {
     assert!(store.get("log/1", None)? == Some(body.clone()));
     assert!(store.get("log/1", Some(5..2_000_000))? == Some(body.slice(5..2_000_000)));
     assert!(store.get("log/1", Some(3_000_000..4_000_000))? == Some(body.slice(3_000_000..)));
-    assert_eq!(store.get("log/1", Some(4_000_000..4_000_001))?, Some(Bytes::new()));
+    assert_eq!(
+        store.get("log/1", Some(4_000_000..4_000_001))?,
+        Some(Bytes::new())
+    );
     store.put("log/1", Bytes::new())?;
     assert_eq!(store.get("log/1", None)?, Some(Bytes::new()));
     store.delete("log/1")?;

@@ -42,7 +42,8 @@ fn identity(instance_lock: &str) -> ServerIdentity {
 }
 
 fn candidate(url: &str, identity: ServerIdentity) -> Candidate {
-    Candidate::new(&url.parse().expect("the URL is valid"), identity).expect("the candidate is created")
+    Candidate::new(&url.parse().expect("the URL is valid"), identity)
+        .expect("the candidate is created")
 }
 
 fn token() -> [u8; 16] {
@@ -58,13 +59,21 @@ fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(started.elapsed() < Duration::from_secs(120), "timed out waiting for the condition");
+        assert!(
+            started.elapsed() < Duration::from_secs(120),
+            "timed out waiting for the condition"
+        );
         let _ = never.recv_timeout(Duration::from_millis(10));
     }
 }
 
 fn take_over(candidate: &mut Candidate) -> PrimaryLease {
-    eventually(|| candidate.poll().and_then(|_| candidate.take_over(0, token())).ok()?)
+    eventually(|| {
+        candidate
+            .poll()
+            .and_then(|_| candidate.take_over(0, token()))
+            .ok()?
+    })
 }
 
 /// Returns a primary whose rows start at 100. A successor with the same instance lock can take over
@@ -76,7 +85,11 @@ fn first_primary(url: &str) -> PrimaryLease {
 }
 
 fn row(start: u64, bytes: usize) -> TailRow {
-    TailRow { start, end: start + bytes as u64, body: vec![start as u8; bytes] }
+    TailRow {
+        start,
+        end: start + bytes as u64,
+        body: vec![start as u8; bytes],
+    }
 }
 
 fn rows(lease: &PrimaryLease, position: u64) -> Vec<TailRow> {
@@ -101,16 +114,28 @@ fn next_primary_gets_the_rows_and_fences_its_predecessor() {
     let other_drive = first_primary(&format!("{}?name=other", server.url()));
     // Enough data that reading or deleting it takes more than one statement.
     let stored: Vec<TailRow> = (0..8).map(|n| row(100 + n * (3 << 20), 3 << 20)).collect();
-    stored.iter().for_each(|row| former.append(row.clone())().expect("the row is stored"));
+    stored
+        .iter()
+        .for_each(|row| former.append(row.clone())().expect("the row is stored"));
     former.trim(stored[1].end - 1).expect("rows are deleted");
     let mut next = candidate(&server.url(), identity("a"));
     assert!(
         next.poll().expect("the row is read").is_vacant,
         "a primary with the same instance lock must be dead"
     );
-    let next = next.take_over(41, token()).expect("the database responds").expect("the drive is vacant");
-    assert_eq!((former.epoch(), next.epoch(), next.initial_end()), (1, 42, stored[7].end));
-    let late = [former.trim(u64::MAX), former.append(row(next.initial_end(), 1))(), former.reset(7)];
+    let next = next
+        .take_over(41, token())
+        .expect("the database responds")
+        .expect("the drive is vacant");
+    assert_eq!(
+        (former.epoch(), next.epoch(), next.initial_end()),
+        (1, 42, stored[7].end)
+    );
+    let late = [
+        former.trim(u64::MAX),
+        former.append(row(next.initial_end(), 1))(),
+        former.reset(7),
+    ];
     assert_eq!(late.map(error_kind), [Some(ErrorKind::Unavailable); 3]);
     assert!(former.end_reason().is_some() && former.remaining().is_zero());
     assert!(rows(&next, 0) == stored[1..] && rows(&next, stored[2].end) == stored[3..]);
@@ -143,16 +168,39 @@ fn failovers_under_load_store_exactly_the_acknowledged_rows() {
             assert_eq!(acknowledged_ends.iter().take(wanted).count(), wanted);
             // Unlike a real candidate, the test does not wait for the primary to go silent.
             server.sql("UPDATE larder_drives SET token = ''");
-            rivals.iter_mut().for_each(|rival| drop(rival.poll().expect("the row is read")));
-            let taking = rivals.each_mut().map(|rival| scope.spawn(|| rival.take_over(0, token())));
-            let taken = taking.map(|taking| taking.join().expect("no panic").expect("the database responds"));
+            rivals
+                .iter_mut()
+                .for_each(|rival| drop(rival.poll().expect("the row is read")));
+            let taking = rivals
+                .each_mut()
+                .map(|rival| scope.spawn(|| rival.take_over(0, token())));
+            let taken = taking.map(|taking| {
+                taking
+                    .join()
+                    .expect("no panic")
+                    .expect("the database responds")
+            });
             taken.into_iter().flatten().collect::<Vec<_>>()
         });
-        let [next] = <[PrimaryLease; 1]>::try_from(next).ok().expect("exactly one rival takes over");
-        let acknowledged = acknowledged_ends.iter().last().unwrap_or(start + 4096 * wanted as u64);
-        assert_eq!((next.initial_end(), next.epoch()), (acknowledged, lease.epoch() + 1));
-        let expected: Vec<TailRow> = (start..acknowledged).step_by(4096).map(|at| row(at, 4096)).collect();
-        assert!(rows(&next, 0) == expected, "exactly the acknowledged rows are stored");
+        let [next] = <[PrimaryLease; 1]>::try_from(next)
+            .ok()
+            .expect("exactly one rival takes over");
+        let acknowledged = acknowledged_ends
+            .iter()
+            .last()
+            .unwrap_or(start + 4096 * wanted as u64);
+        assert_eq!(
+            (next.initial_end(), next.epoch()),
+            (acknowledged, lease.epoch() + 1)
+        );
+        let expected: Vec<TailRow> = (start..acknowledged)
+            .step_by(4096)
+            .map(|at| row(at, 4096))
+            .collect();
+        assert!(
+            rows(&next, 0) == expected,
+            "exactly the acknowledged rows are stored"
+        );
         start = acknowledged + 1;
         next.reset(start).expect("the tail is reset");
         lease = next;
@@ -169,7 +217,10 @@ fn concurrent_first_starts_create_the_tables_once() {
             scope.spawn(|| eventually(|| candidate(&url, identity("a")).poll().ok()));
         }
     });
-    assert_eq!(server.sql("SELECT count(*) FROM larder_schema, larder_drives"), "1");
+    assert_eq!(
+        server.sql("SELECT count(*) FROM larder_schema, larder_drives"),
+        "1"
+    );
 }
 
 #[test]
@@ -184,16 +235,26 @@ fn lease_expires_before_another_server_takes_over() {
     lease.append(row(100, 1))().expect("the primary continues");
     let mut next = candidate(&server.url(), identity("b"));
     assert!(!next.poll().expect("the row is read").is_vacant);
-    assert!(next.take_over(0, token()).expect("nothing is sent").is_none());
+    assert!(
+        next.take_over(0, token())
+            .expect("nothing is sent")
+            .is_none()
+    );
     // Cut off only the primary. The candidate keeps its connection.
-    std::fs::write(server.data_dir().join("pg_hba.conf"), "local all all trust\n")
-        .expect("the file is written");
+    std::fs::write(
+        server.data_dir().join("pg_hba.conf"),
+        "local all all trust\n",
+    )
+    .expect("the file is written");
     server.sql("SELECT pg_reload_conf()");
     let terminate_others = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                       WHERE application_name = 'larder' AND query NOT LIKE 'SELECT mark%'";
     eventually(|| {
         server.sql(terminate_others);
-        next.poll().expect("the row is read").is_vacant.then_some(())
+        next.poll()
+            .expect("the row is read")
+            .is_vacant
+            .then_some(())
     });
     assert!(lease.remaining().is_zero());
 }
@@ -205,20 +266,36 @@ fn released_drive_can_be_taken_over_immediately() {
     let lease = first_primary(&server.url());
     lease.release().expect("the drive is released");
     assert!(lease.remaining().is_zero() && lease.append(row(100, 1))().is_err());
-    let seen = candidate(&server.url(), identity("b")).poll().expect("the row is read");
-    assert!(seen.is_vacant && seen.has_backup && seen.host == "a", "{seen:?}");
+    let seen = candidate(&server.url(), identity("b"))
+        .poll()
+        .expect("the row is read");
+    assert!(
+        seen.is_vacant && seen.has_backup && seen.host == "a",
+        "{seen:?}"
+    );
 }
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
 fn a_cancelled_commit_counts_only_once_the_standby_has_it() {
-    let Some(mut primary) = postgres() else { return };
+    let Some(mut primary) = postgres() else {
+        return;
+    };
     let mut standby = primary.start_standby(Machine::default());
     primary.set("synchronous_commit", "off");
     // Delay lease renewal, so that the commit that waits is the row and not a renewal.
-    let times = LeaseTimes { renew_interval: Duration::from_secs(600), ..TIMES };
+    let times = LeaseTimes {
+        renew_interval: Duration::from_secs(600),
+        ..TIMES
+    };
     let url = primary.url_with(&standby);
-    let lease = take_over(&mut candidate(&url, ServerIdentity { times, ..identity("a") }));
+    let lease = take_over(&mut candidate(
+        &url,
+        ServerIdentity {
+            times,
+            ..identity("a")
+        },
+    ));
     lease.reset(100).expect("the tail is reset");
     standby.kill();
     let stored = lease.append(row(100, 9));
@@ -232,7 +309,11 @@ fn a_cancelled_commit_counts_only_once_the_standby_has_it() {
         eventually(|| (lease.status().failures > failures).then_some(()));
     }
     primary.wait_for(COMMIT_WAITS);
-    assert_eq!(lease.status().rows, 0, "the row is visible, but only on the primary");
+    assert_eq!(
+        lease.status().rows,
+        0,
+        "the row is visible, but only on the primary"
+    );
     standby.restart();
     stored().expect("the row is stored");
     primary.kill();
@@ -265,10 +346,22 @@ fn primary_steps_down_if_the_database_is_rolled_back_or_unreachable() {
     lease.append(row(100, 1))().expect("the row is stored");
     server.sql("UPDATE larder_drives SET stop = 100; DELETE FROM larder_tail");
     assert!(eventually(|| lease.end_reason()).contains("rolled back"));
-    let times = LeaseTimes { give_up_after: Duration::from_secs(1), ..TIMES };
-    let lease = take_over(&mut candidate(&server.url(), ServerIdentity { times, ..identity("a") }));
+    let times = LeaseTimes {
+        give_up_after: Duration::from_secs(1),
+        ..TIMES
+    };
+    let lease = take_over(&mut candidate(
+        &server.url(),
+        ServerIdentity {
+            times,
+            ..identity("a")
+        },
+    ));
     server.kill();
-    assert_eq!(error_kind(lease.append(row(100, 1))()), Some(ErrorKind::Unavailable));
+    assert_eq!(
+        error_kind(lease.append(row(100, 1))()),
+        Some(ErrorKind::Unavailable)
+    );
     assert!(lease.end_reason().is_some());
 }
 
@@ -276,7 +369,15 @@ fn primary_steps_down_if_the_database_is_rolled_back_or_unreachable() {
 #[ignore = "needs PostgreSQL; tests/run runs it"]
 fn rejects_different_keys_and_newer_schemas() {
     let Some(server) = postgres() else { return };
-    let other = || candidate(&server.url(), ServerIdentity { fingerprint: "other".into(), ..identity("a") });
+    let other = || {
+        candidate(
+            &server.url(),
+            ServerIdentity {
+                fingerprint: "other".into(),
+                ..identity("a")
+            },
+        )
+    };
     // The fingerprint of a server that never stored a backup is not binding, so a server with a different one
     // can still become primary.
     drop(take_over(&mut other()));
@@ -286,7 +387,10 @@ fn rejects_different_keys_and_newer_schemas() {
     let mut earlier = candidate(&server.url(), identity("a"));
     earlier.poll().expect("the schema may be extended");
     server.sql("UPDATE larder_schema SET oldest = 2");
-    assert_eq!(error_kind(earlier.take_over(0, token())), Some(ErrorKind::Unsupported));
+    assert_eq!(
+        error_kind(earlier.take_over(0, token())),
+        Some(ErrorKind::Unsupported)
+    );
 }
 
 #[test]
@@ -301,16 +405,30 @@ fn database_passwords_and_certificates_are_verified() {
     };
     eventually(|| poll("", b"secret").ok());
     assert_eq!(error_kind(poll("", b"wrong")), Some(ErrorKind::Denied));
-    assert!(poll("sslmode=require", b"secret").is_err(), "the server has no TLS yet");
+    assert!(
+        poll("sslmode=require", b"secret").is_err(),
+        "the server has no TLS yet"
+    );
     let [certificate, key] = ["server.crt", "server.key"].map(|name| server.data_dir().join(name));
     let options = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=db \
                    -addext basicConstraints=critical,CA:FALSE -addext";
     let mut openssl = Command::new("openssl");
-    openssl.args(options.split(' ')).arg(format!("subjectAltName=IP:{}", server.address().ip()));
-    let output =
-        openssl.arg("-out").arg(&certificate).arg("-keyout").arg(&key).output().expect("openssl runs");
+    openssl
+        .args(options.split(' '))
+        .arg(format!("subjectAltName=IP:{}", server.address().ip()));
+    let output = openssl
+        .arg("-out")
+        .arg(&certificate)
+        .arg("-keyout")
+        .arg(&key)
+        .output()
+        .expect("openssl runs");
     assert!(output.status.success(), "{output:?}");
-    let user = server.data_dir().metadata().expect("the folder exists").uid();
+    let user = server
+        .data_dir()
+        .metadata()
+        .expect("the folder exists")
+        .uid();
     for file in [&certificate, &key] {
         std::os::unix::fs::chown(file, Some(user), None).expect("the owner is changed");
     }
@@ -318,7 +436,10 @@ fn database_passwords_and_certificates_are_verified() {
     eventually(|| poll("sslmode=require", b"secret").ok());
     let trusting = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
     eventually(|| poll(&trusting, b"secret").ok());
-    assert!(poll("sslmode=verify-full", b"secret").is_err(), "the system does not trust it");
+    assert!(
+        poll("sslmode=verify-full", b"secret").is_err(),
+        "the system does not trust it"
+    );
 
     let rules = "local all all trust\nhost all all all password\n";
     std::fs::write(server.data_dir().join("pg_hba.conf"), rules).expect("the file is written");
@@ -331,18 +452,29 @@ fn database_passwords_and_certificates_are_verified() {
 #[test]
 fn unverified_server_does_not_get_the_password_by_asking() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let url = format!("postgres://larder:secret@{}/db", listener.local_addr().expect("it is bound"));
+    let url = format!(
+        "postgres://larder:secret@{}/db",
+        listener.local_addr().expect("it is bound")
+    );
     let impostor = std::thread::spawn(move || {
         let (mut socket, _) = listener.accept()?;
         socket.read_exact(&mut [0; 8])?;
         // Decline TLS, and send `AuthenticationCleartextPassword`.
         socket.write_all(b"NR\0\0\0\x08\0\0\0\x03")?;
         let mut received = Vec::new();
-        socket.read_to_end(&mut received).map(|_| String::from_utf8_lossy(&received).into_owned())
+        socket
+            .read_to_end(&mut received)
+            .map(|_| String::from_utf8_lossy(&received).into_owned())
     });
     let url: PostgresUrl = url.parse().expect("the URL is valid");
     let polled = Candidate::new(&url, identity("a")).and_then(|mut candidate| candidate.poll());
-    let received = impostor.join().expect("no panic").expect("the client closes the connection");
-    assert!(received.contains("larder") && !received.contains("secret"), "{received:?}");
+    let received = impostor
+        .join()
+        .expect("no panic")
+        .expect("the client closes the connection");
+    assert!(
+        received.contains("larder") && !received.contains("secret"),
+        "{received:?}"
+    );
     assert_eq!(error_kind(polled), Some(ErrorKind::Denied));
 }

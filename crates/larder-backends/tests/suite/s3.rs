@@ -15,7 +15,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 fn client_with(url: &str, id: &str, secret: &str) -> S3 {
-    let credentials = S3Credentials { id: id.into(), secret: secret.into(), session_token: None };
+    let credentials = S3Credentials {
+        id: id.into(),
+        secret: secret.into(),
+        session_token: None,
+    };
     S3::new(&url.parse().expect("the URL is valid"), credentials).expect("the client starts")
 }
 
@@ -35,27 +39,41 @@ fn message_with_hint(error: &Error) -> String {
 fn listen(serve: impl Fn(TcpStream) -> io::Result<()> + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("the address is bound");
-    std::thread::spawn(move || listener.incoming().for_each(|stream| drop(stream.and_then(&serve))));
+    std::thread::spawn(move || {
+        listener
+            .incoming()
+            .for_each(|stream| drop(stream.and_then(&serve)))
+    });
     address
 }
 
 /// Reads the headers of a request that has no body, and sends the given response.
 fn response(stream: &mut (impl Read + Write), response: &str) -> io::Result<()> {
     let mut lines = BufReader::new(&mut *stream).lines();
-    while !lines.next().ok_or(io::ErrorKind::UnexpectedEof)??.is_empty() {}
+    while !lines
+        .next()
+        .ok_or(io::ErrorKind::UnexpectedEof)??
+        .is_empty()
+    {}
     stream.write_all(response.as_bytes())
 }
 
 /// Returns a client for a store that always responds with `text`.
 fn client_with_response(text: &'static str) -> S3 {
-    client(&Bucket::url_at(listen(move |mut stream| response(&mut stream, text)), ""))
+    client(&Bucket::url_at(
+        listen(move |mut stream| response(&mut stream, text)),
+        "",
+    ))
 }
 
 /// Starts a TCP proxy to `store` and returns its address. `intercept` sees the bytes in both directions.
 fn proxy_to(store: SocketAddr, intercept: fn(&mut [u8])) -> SocketAddr {
     listen(move |downstream| {
         let upstream = TcpStream::connect(store)?;
-        for (mut from, mut to) in [(downstream.try_clone()?, upstream.try_clone()?), (upstream, downstream)] {
+        for (mut from, mut to) in [
+            (downstream.try_clone()?, upstream.try_clone()?),
+            (upstream, downstream),
+        ] {
             std::thread::spawn(move || {
                 let mut buffer = vec![0; 64 << 10];
                 while let Ok(length @ 1..) = from.read(&mut buffer) {
@@ -87,19 +105,39 @@ fn wrong_settings_are_reported_and_never_look_like_missing_objects() {
 fn check_wrong_settings(bucket: &Bucket) {
     let url = bucket.url("p");
     let mut cases = vec![
-        (client(&url.replace(Bucket::NAME, "other")), "does not exist"),
-        (client(&url.replace(Bucket::REGION, "mars")), "set region=garage"),
-        (client_with(&url, "GK000000000000000000000000", Bucket::SECRET), "AWS_ACCESS_KEY_ID"),
+        (
+            client(&url.replace(Bucket::NAME, "other")),
+            "does not exist",
+        ),
+        (
+            client(&url.replace(Bucket::REGION, "mars")),
+            "set region=garage",
+        ),
+        (
+            client_with(&url, "GK000000000000000000000000", Bucket::SECRET),
+            "AWS_ACCESS_KEY_ID",
+        ),
     ];
     if bucket.objects().is_none() {
-        cases.push((client_with(&url, Bucket::KEY_ID, "wrong"), "AWS_SECRET_ACCESS_KEY"));
+        cases.push((
+            client_with(&url, Bucket::KEY_ID, "wrong"),
+            "AWS_SECRET_ACCESS_KEY",
+        ));
     }
     for (s3, expected) in cases {
-        for result in [s3.get("a", None).map(drop), s3.put("a", "text".into()), s3.delete("a")] {
+        for result in [
+            s3.get("a", None).map(drop),
+            s3.put("a", "text".into()),
+            s3.delete("a"),
+        ] {
             let error = result.expect_err(expected);
             let text = message_with_hint(&error);
             assert!(text.contains(expected) && !text.contains("X-Amz"), "{text}");
-            assert_eq!(error.kind() == ErrorKind::Denied, expected.starts_with("AWS"), "{text}");
+            assert_eq!(
+                error.kind() == ErrorKind::Denied,
+                expected.starts_with("AWS"),
+                "{text}"
+            );
         }
     }
 }
@@ -113,15 +151,24 @@ fn check_outages(bucket: &Bucket) -> larder_core::Result<()> {
     let s3 = client(&bucket.url("p")).with_retry_time(Duration::from_secs(1));
     s3.put("a", "text".into())?;
     bucket.kill();
-    assert_eq!(s3.get("a", None).expect_err("the store is down").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        s3.get("a", None).expect_err("the store is down").kind(),
+        ErrorKind::Unavailable
+    );
     bucket.restart();
     assert_eq!(s3.get("a", None)?, Some("text".into()));
     bucket.pause();
     let impatient = client(&bucket.url("p"))
         .with_stall_timeout(Duration::from_millis(200))
         .with_retry_time(Duration::ZERO);
-    for result in [impatient.get("a", None).map(drop), impatient.put("b", vec![0; 16 << 20].into())] {
-        assert!(message_with_hint(&result.expect_err("the store is paused")).contains("is not responding"));
+    for result in [
+        impatient.get("a", None).map(drop),
+        impatient.put("b", vec![0; 16 << 20].into()),
+    ] {
+        assert!(
+            message_with_hint(&result.expect_err("the store is paused"))
+                .contains("is not responding")
+        );
     }
     bucket.resume();
     assert_eq!(s3.get("a", None)?, Some("text".into()));
@@ -141,7 +188,9 @@ fn minio_behaves_like_the_in_memory_store() -> larder_core::Result<()> {
 }
 
 fn check_real_server(server: S3Server) -> larder_core::Result<()> {
-    let Some(bucket) = Bucket::start_real(server) else { return Ok(()) };
+    let Some(bucket) = Bucket::start_real(server) else {
+        return Ok(());
+    };
     check_objects(&bucket)?;
     check_wrong_settings(&bucket);
     check_outages(&bucket)
@@ -160,16 +209,30 @@ fn backup_in_minio_survives_the_loss_of_each_object() {
 }
 
 fn check_losses(server: S3Server) {
-    let Some(bucket) = Bucket::start_real(server) else { return };
-    check_each_object(Arc::new(client(&bucket.url("healed"))), Damage::Lose, ServerState::Running);
-    check_each_object(Arc::new(client(&bucket.url("restored"))), Damage::Corrupt, ServerState::Gone);
+    let Some(bucket) = Bucket::start_real(server) else {
+        return;
+    };
+    check_each_object(
+        Arc::new(client(&bucket.url("healed"))),
+        Damage::Lose,
+        ServerState::Running,
+    );
+    check_each_object(
+        Arc::new(client(&bucket.url("restored"))),
+        Damage::Corrupt,
+        ServerState::Gone,
+    );
 }
 
 /// Fails the next `count` requests with a transient error.
 fn fail_next(objects: &MemoryObjects, count: u32) {
     let calls = AtomicU32::new(0);
     objects.set_hook(move |_, _| {
-        if calls.fetch_add(1, Ordering::Relaxed) < count { Err(Error::unavailable("busy")) } else { Ok(()) }
+        if calls.fetch_add(1, Ordering::Relaxed) < count {
+            Err(Error::unavailable("busy"))
+        } else {
+            Ok(())
+        }
     });
 }
 
@@ -178,9 +241,19 @@ fn store_that_has_not_worked_yet_is_retried_only_a_few_times() {
     let bucket = in_memory();
     let objects = bucket.objects().expect("the store is in memory");
     fail_next(objects, 2);
-    client(&bucket.url("")).put("a", "text".into()).expect("the third request succeeds");
-    objects.set_faults(0, Faults { busy: 1, ..Faults::default() });
-    let error = client(&bucket.url("")).get("a", None).expect_err("the store stays busy");
+    client(&bucket.url(""))
+        .put("a", "text".into())
+        .expect("the third request succeeds");
+    objects.set_faults(
+        0,
+        Faults {
+            busy: 1,
+            ..Faults::default()
+        },
+    );
+    let error = client(&bucket.url(""))
+        .get("a", None)
+        .expect_err("the store stays busy");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert_eq!(objects.counts().gets, 4);
 }
@@ -199,11 +272,16 @@ fn reader_rides_out_a_burst_of_errors() -> larder_core::Result<()> {
 #[test]
 fn stalled_get_is_repeated() -> larder_core::Result<()> {
     let connections = AtomicU32::new(0);
-    let address = listen(move |mut stream| match connections.fetch_add(1, Ordering::Relaxed) {
-        // Never respond, and wait for the client to hang up.
-        1 => io::copy(&mut stream, &mut io::sink()).map(drop),
-        _ => response(&mut stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nab"),
-    });
+    let address = listen(
+        move |mut stream| match connections.fetch_add(1, Ordering::Relaxed) {
+            // Never respond, and wait for the client to hang up.
+            1 => io::copy(&mut stream, &mut io::sink()).map(drop),
+            _ => response(
+                &mut stream,
+                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nab",
+            ),
+        },
+    );
     let s3 = client(&Bucket::url_at(address, "")).with_stall_timeout(Duration::from_secs(5));
     for _ in 0..2 {
         assert_eq!(s3.get("a", None)?, Some("ab".into()));
@@ -215,7 +293,10 @@ fn stalled_get_is_repeated() -> larder_core::Result<()> {
 fn time_spent_transferring_does_not_use_up_the_retries() -> larder_core::Result<()> {
     let connections = AtomicU32::new(0);
     let address = listen(move |mut stream| {
-        response(&mut stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 13\r\n\r\n")?;
+        response(
+            &mut stream,
+            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 13\r\n\r\n",
+        )?;
         if connections.fetch_add(1, Ordering::Relaxed) > 0 {
             return stream.write_all(b"the whole one");
         }
@@ -226,7 +307,10 @@ fn time_spent_transferring_does_not_use_up_the_retries() -> larder_core::Result<
         }
         Ok(())
     });
-    assert_eq!(client(&Bucket::url_at(address, "")).get("a", None)?, Some("the whole one".into()));
+    assert_eq!(
+        client(&Bucket::url_at(address, "")).get("a", None)?,
+        Some("the whole one".into())
+    );
     Ok(())
 }
 
@@ -239,7 +323,9 @@ fn blocked_call_can_be_cancelled() {
         io::copy(&mut stream, &mut io::sink()).map(drop)
     });
     let s3 = client(&Bucket::url_at(address, "")).with_stall_timeout(Duration::from_secs(3600));
-    let error = stop.scope(|| s3.get("a", None)).expect_err("the store never responds");
+    let error = stop
+        .scope(|| s3.get("a", None))
+        .expect_err("the store never responds");
     assert!(error.to_string().contains("canceled"), "{error}");
 }
 
@@ -248,7 +334,9 @@ fn blocked_call_can_be_cancelled() {
 fn slow_connection_does_not_time_out() -> larder_core::Result<()> {
     let bucket = in_memory();
     // At most 4 MB/s, so that each transfer takes twice as long as the stall timeout.
-    let proxy = proxy_to(bucket.address(), |_| std::thread::park_timeout(Duration::from_millis(16)));
+    let proxy = proxy_to(bucket.address(), |_| {
+        std::thread::park_timeout(Duration::from_millis(16))
+    });
     let s3 = client(&Bucket::url_at(proxy, "")).with_stall_timeout(Duration::from_secs(2));
     s3.put("a", vec![7; 16 << 20].into())?;
     assert_eq!(s3.get("a", None)?.map(|body| body.len()), Some(16 << 20));
@@ -258,20 +346,32 @@ fn slow_connection_does_not_time_out() -> larder_core::Result<()> {
 #[test]
 #[ignore = "needs Garage; tests/run runs it"]
 fn store_rejects_an_upload_corrupted_in_transit() {
-    let Some(bucket) = Bucket::start_real(S3Server::Garage) else { return };
+    let Some(bucket) = Bucket::start_real(S3Server::Garage) else {
+        return;
+    };
     let proxy = proxy_to(bucket.address(), |bytes| {
-        bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = 1)
+        bytes
+            .iter_mut()
+            .filter(|byte| **byte == 0)
+            .for_each(|byte| *byte = 1)
     });
     let error = client(&Bucket::url_at(proxy, ""))
         .put("a", vec![0; 100_000].into())
         .expect_err("the checksum does not match");
     assert!(error.to_string().contains("Digest"), "{error}");
-    assert_eq!(client(&bucket.url("")).get("a", None).expect("the store responds"), None);
+    assert_eq!(
+        client(&bucket.url(""))
+            .get("a", None)
+            .expect("the store responds"),
+        None
+    );
 }
 
 #[test]
 fn a_store_may_ignore_ranges() -> larder_core::Result<()> {
-    let s3 = client_with_response("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 6\r\n\r\nabcdef");
+    let s3 = client_with_response(
+        "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 6\r\n\r\nabcdef",
+    );
     assert_eq!(s3.get("a", Some(2..4))?, Some("cd".into()));
     assert_eq!(s3.get("a", Some(4..9))?, Some("ef".into()));
     Ok(())
@@ -282,11 +382,20 @@ fn invalid_responses_are_errors() {
     for (text, range) in [
         ("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", None),
         ("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nabc", None),
-        ("HTTP/1.1 200 OK\r\ncontent-length: 99999999999999\r\n\r\nabc", None),
-        ("HTTP/1.1 206 Part\r\ncontent-range: bytes 0-1/6\r\ncontent-length: 2\r\n\r\nab", Some(2..4)),
+        (
+            "HTTP/1.1 200 OK\r\ncontent-length: 99999999999999\r\n\r\nabc",
+            None,
+        ),
+        (
+            "HTTP/1.1 206 Part\r\ncontent-range: bytes 0-1/6\r\ncontent-length: 2\r\n\r\nab",
+            Some(2..4),
+        ),
     ] {
         assert_eq!(
-            client_with_response(text).get("a", range).expect_err(text).kind(),
+            client_with_response(text)
+                .get("a", range)
+                .expect_err(text)
+                .kind(),
             ErrorKind::Unavailable
         );
     }
@@ -311,32 +420,50 @@ fn requests_share_a_connection() -> larder_core::Result<()> {
 
 #[test]
 fn client_can_be_dropped_inside_a_task() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .expect("the runtime starts");
     runtime.block_on(async { drop(client("s3://bucket?endpoint=http://localhost")) });
 }
 
 /// The test re-runs itself in a child process, because a process cannot safely change its own environment.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the second process gets its URL in a variable")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the second process gets its URL in a variable"
+)]
 fn tls_needs_a_certificate_that_the_system_trusts() -> Result<(), Box<dyn std::error::Error>> {
     if let Ok(url) = std::env::var("LARDER_TEST_BUCKET") {
-        println!("{:?}", client(&url).get("a", None).map_err(|error| message_with_hint(&error)));
+        println!(
+            "{:?}",
+            client(&url)
+                .get("a", None)
+                .map_err(|error| message_with_hint(&error))
+        );
         return Ok(());
     }
     // Like `openssl req -x509`, mark the certificate as a CA.
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?;
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let signing_key = rcgen::KeyPair::generate()?;
-    let own = rcgen::CertifiedKey { cert: params.self_signed(&signing_key)?, signing_key };
+    let own = rcgen::CertifiedKey {
+        cert: params.self_signed(&signing_key)?,
+        signing_key,
+    };
     let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let key = rustls::pki_types::PrivateKeyDer::try_from(own.signing_key.serialize_der())?;
-    #[expect(deprecated, reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes")]
+    #[expect(
+        deprecated,
+        reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes"
+    )]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let tls = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?;
     let tls = tls.with_no_client_auth();
     let tls = Arc::new(tls.with_single_cert(vec![own.cert.der().clone()], key)?);
     let address = listen(move |stream| {
-        let connection = rustls::ServerConnection::new(Arc::clone(&tls)).map_err(io::Error::other)?;
+        let connection =
+            rustls::ServerConnection::new(Arc::clone(&tls)).map_err(io::Error::other)?;
         let text = "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nsealed";
         response(&mut rustls::StreamOwned::new(connection, stream), text)
     });
@@ -344,11 +471,20 @@ fn tls_needs_a_certificate_that_the_system_trusts() -> Result<(), Box<dyn std::e
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(&file, trusted.pem())?;
         let output = std::process::Command::new(std::env::current_exe()?)
-            .args(["--nocapture", "tls_needs_a_certificate_that_the_system_trusts"])
-            .env("LARDER_TEST_BUCKET", format!("s3://bucket?endpoint={address}"))
+            .args([
+                "--nocapture",
+                "tls_needs_a_certificate_that_the_system_trusts",
+            ])
+            .env(
+                "LARDER_TEST_BUCKET",
+                format!("s3://bucket?endpoint={address}"),
+            )
             .env("SSL_CERT_FILE", file.path())
             .output()?;
-        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains(expected),
+            "{output:?}"
+        );
     }
     Ok(())
 }

@@ -89,18 +89,35 @@ impl<'a> AppPassword<'a> {
         };
         let created = server.request("POST", "/api/tokens", Some(json!(request)))?;
         let CreatedAppPassword { entry, token } = decode(&created)?;
-        Ok(Self { server, running, id: entry.id, token })
+        Ok(Self {
+            server,
+            running,
+            id: entry.id,
+            token,
+        })
     }
 
     fn connection(&self) -> Result<ApiClient> {
-        let RunningServer { local_url: url, fingerprint, .. } = &self.running;
-        ApiClient::new(url, &Credentials::Token(&self.token), parse_trust_anchors(fingerprint.as_deref())?)
+        let RunningServer {
+            local_url: url,
+            fingerprint,
+            ..
+        } = &self.running;
+        ApiClient::new(
+            url,
+            &Credentials::Token(&self.token),
+            parse_trust_anchors(fingerprint.as_deref())?,
+        )
     }
 }
 
 impl Drop for AppPassword<'_> {
     fn drop(&mut self) {
         // If this fails, the password still expires.
-        let _ = self.server.request("DELETE", &format!("/api/tokens/{}", encoded(&self.id)), None);
+        let _ = self.server.request(
+            "DELETE",
+            &format!("/api/tokens/{}", encoded(&self.id)),
+            None,
+        );
     }
 }

@@ -90,7 +90,10 @@ impl<'de, T: Default + Serialize + DeserializeOwned> Deserialize<'de> for ApiObj
         let fields: Map<String, Value> = Map::deserialize(deserializer)?;
         let mut filled = Map::deserialize(json!(T::default())).map_err(D::Error::custom)?;
         filled.extend(fields.clone());
-        Ok(Self { entry: T::deserialize(&filled).map_err(D::Error::custom)?, fields })
+        Ok(Self {
+            entry: T::deserialize(&filled).map_err(D::Error::custom)?,
+            fields,
+        })
     }
 }
 
@@ -114,8 +117,13 @@ enum ServerLocation {
 
 /// Returns a warning if people on other machines may be unable to open `link`.
 pub(super) fn link_warning(link: &str) -> Option<&'static str> {
-    let note = "this link only works on this machine; to share it, run `larder up --listen 0.0.0.0`";
-    if is_loopback_url(link) { Some(note) } else { unqualified_name_warning(link) }
+    let note =
+        "this link only works on this machine; to share it, run `larder up --listen 0.0.0.0`";
+    if is_loopback_url(link) {
+        Some(note)
+    } else {
+        unqualified_name_warning(link)
+    }
 }
 
 impl CliContext {
@@ -133,7 +141,9 @@ impl CliContext {
         T: Default + Serialize + DeserializeOwned,
     {
         self.show(response, |objects: Vec<ApiObject<T>>| {
-            format(&Vec::from_iter(objects.into_iter().map(|object| object.entry)))
+            format(&Vec::from_iter(
+                objects.into_iter().map(|object| object.entry),
+            ))
         })
     }
 }
@@ -141,7 +151,10 @@ impl CliContext {
 impl ServerOption {
     /// Falls back to the server at `url` if the user did not specify one.
     pub fn or(self, url: Option<&str>) -> Self {
-        Self { server: self.server.or_else(|| url.map(str::to_owned)), ..self }
+        Self {
+            server: self.server.or_else(|| url.map(str::to_owned)),
+            ..self
+        }
     }
 
     /// Sets the two-factor code to send with the password.
@@ -154,7 +167,11 @@ impl ServerOption {
     /// # Errors
     /// Errors from [`target::last_server`] and [`CliContext::store`].
     pub fn find(&self, context: &CliContext) -> Result<ApiServer> {
-        let drive = if self.server.is_none() { local_drive(context)? } else { None };
+        let drive = if self.server.is_none() {
+            local_drive(context)?
+        } else {
+            None
+        };
         Ok(match drive {
             Some(store) => {
                 warn_if_ambiguous(context, &store);
@@ -198,7 +215,9 @@ impl ServerOption {
 /// served, and this machine is also logged in to a server.
 fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
     let is_chosen = context.options.data.is_some() || context.options.json;
-    if let Some(last) = RegisteredServer::registered_urls().first().filter(|_| !is_chosen)
+    if let Some(last) = RegisteredServer::registered_urls()
+        .first()
+        .filter(|_| !is_chosen)
         && client::is_running(store).is_ok_and(|is_served| !is_served)
     {
         let data = store.data.display();
@@ -226,7 +245,10 @@ impl ApiServer {
     /// Returns a server for the same local drive that also handles the requests that need user accounts.
     pub fn with_accounts(self) -> Self {
         match self.location {
-            ServerLocation::History(store, _) => Self { location: ServerLocation::Local(store), ..self },
+            ServerLocation::History(store, _) => Self {
+                location: ServerLocation::Local(store),
+                ..self
+            },
             _ => self,
         }
     }
@@ -248,7 +270,11 @@ impl ApiServer {
         if let ServerLocation::Remote(server) = &self.location
             && server.user != user
         {
-            let RegisteredServer { url, user: logged_in_user, .. } = &**server;
+            let RegisteredServer {
+                url,
+                user: logged_in_user,
+                ..
+            } = &**server;
             return Err(Error::invalid(format!(
                 "{url}: this machine is logged in as {logged_in_user}, not as {user}"
             )));
@@ -259,27 +285,47 @@ impl ApiServer {
     /// Authenticates every request with the user's password, because an admin's devices do not have admin
     /// rights.
     pub fn with_password(self) -> Self {
-        Self { always_use_session: true, ..self }
+        Self {
+            always_use_session: true,
+            ..self
+        }
     }
 
     /// Returns the running server of the local drive, if any.
     pub fn running(&self) -> Option<RunningServer> {
-        let ServerLocation::Local(store) = &self.location else { return None };
-        let StatusResponse { url, local_url, public_url, fingerprint, .. } = client::status(store).ok()??;
+        let ServerLocation::Local(store) = &self.location else {
+            return None;
+        };
+        let StatusResponse {
+            url,
+            local_url,
+            public_url,
+            fingerprint,
+            ..
+        } = client::status(store).ok()??;
         let url = url?.strip_suffix("/dav/home/")?.to_owned();
         let local_url = local_url.unwrap_or_else(|| url.clone());
-        Some(RunningServer { url, local_url, public_url, fingerprint })
+        Some(RunningServer {
+            url,
+            local_url,
+            public_url,
+            fingerprint,
+        })
     }
 
     /// Returns the URL that links for other people start with, or `None` if the local drive has no running
     /// server. This is a loopback URL only if the server has no other.
     pub fn url_for_others(&self) -> Option<String> {
         let Some(login) = self.login() else {
-            return self.running().map(|running| running.public_url.unwrap_or(running.url));
+            return self
+                .running()
+                .map(|running| running.public_url.unwrap_or(running.url));
         };
         if is_loopback_url(&login.url)
             && let Ok(server) = self.request("GET", "/api/server", None)
-            && let Some(url) = server["public_url"].as_str().or(server["network_url"].as_str())
+            && let Some(url) = server["public_url"]
+                .as_str()
+                .or(server["network_url"].as_str())
         {
             return Some(url.to_owned());
         }
@@ -291,7 +337,9 @@ impl ApiServer {
     /// A server without a public URL returns relative links, because it does not know how others reach it.
     /// Returns a warning if people on other machines may be unable to open the link.
     pub fn make_link_absolute(&self, created: &mut Value) -> Option<&'static str> {
-        let link = created["link"].as_str().filter(|link| link.starts_with('/'))?;
+        let link = created["link"]
+            .as_str()
+            .filter(|link| link.starts_with('/'))?;
         let link = self.url_for_others()? + link;
         let note = link_warning(&link);
         created["link"] = Value::String(link);
@@ -327,13 +375,19 @@ impl ApiServer {
     /// `Denied` for a wrong password; `Unavailable` if the server is unreachable; errors returned by the
     /// server.
     pub fn request(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
-        let call = RestCall { method: method.to_owned(), path: path.to_owned(), body };
+        let call = RestCall {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            body,
+        };
         let server = match &self.location {
             ServerLocation::Local(store) => {
                 let user = self.user.clone();
                 return progress::send_request(store, ControlRequest::Rest { call, user });
             }
-            ServerLocation::History(store, path) => return client::request_history(store, path, call),
+            ServerLocation::History(store, path) => {
+                return client::request_history(store, path, call);
+            }
             ServerLocation::Remote(server) => server,
         };
         if !self.always_use_session && !call.needs_password() {
@@ -364,14 +418,23 @@ impl ApiServer {
             ServerLocation::Local(store) => {
                 return client::execute(
                     store,
-                    ControlRequest::Rest { call, user: self.user.clone() },
+                    ControlRequest::Rest {
+                        call,
+                        user: self.user.clone(),
+                    },
                     report,
                 );
             }
-            ServerLocation::History(store, path) => return client::request_history(store, path, call),
+            ServerLocation::History(store, path) => {
+                return client::request_history(store, path, call);
+            }
             ServerLocation::Remote(server) => server,
         };
-        let mut signals = if is_cancelable { Some(BlockingSignals::listen()?) } else { None };
+        let mut signals = if is_cancelable {
+            Some(BlockingSignals::listen()?)
+        } else {
+            None
+        };
         server.call_as_job(&call, &mut |progress| {
             report(progress);
             match &mut signals {
@@ -390,7 +453,11 @@ impl ApiServer {
                 None => prompt::password(&server.user, false)?,
             },
         };
-        server.start_session(&Login { user: server.user.clone(), password, code: self.code.take() })
+        server.start_session(&Login {
+            user: server.user.clone(),
+            password,
+            code: self.code.take(),
+        })
     }
 
     /// Returns all entries of a list. `path` may have a query.
@@ -417,14 +484,21 @@ impl ApiServer {
         max: usize,
     ) -> Result<ListPage<T>> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let mut combined = ListPage { items: Vec::new(), next_cursor: after };
+        let mut combined = ListPage {
+            items: Vec::new(),
+            next_cursor: after,
+        };
         loop {
             let limit = PAGE_SIZE.min(max - combined.items.len());
             let cursor = combined
                 .next_cursor
                 .map(|cursor| format!("&cursor={}", encoded(&cursor)))
                 .unwrap_or_default();
-            let page = self.request("GET", &format!("{path}{separator}limit={limit}{cursor}"), None)?;
+            let page = self.request(
+                "GET",
+                &format!("{path}{separator}limit={limit}{cursor}"),
+                None,
+            )?;
             let ListPage::<T> { items, next_cursor } = client::decode(&page)?;
             combined.items.extend(items.into_iter().take(limit));
             combined.next_cursor = next_cursor;
@@ -442,7 +516,10 @@ impl ApiServer {
         match &self.list::<Project>("/api/projects")?[..] {
             [only] => Ok(only.id.clone()),
             several => {
-                let names: Vec<&str> = several.iter().map(|project| project.name.as_str()).collect();
+                let names: Vec<&str> = several
+                    .iter()
+                    .map(|project| project.name.as_str())
+                    .collect();
                 Err(Error::invalid("no project given")
                     .with_hint(format!("choose one of {}", names.join(", "))))
             }
@@ -454,7 +531,10 @@ impl ApiServer {
     /// # Errors
     /// Same as [`ApiServer::resolve_project`].
     pub fn project_api_path(&self, project: &str) -> Result<String> {
-        Ok(format!("/api/projects/{}", encoded(&self.resolve_project(project)?)))
+        Ok(format!(
+            "/api/projects/{}",
+            encoded(&self.resolve_project(project)?)
+        ))
     }
 
     /// Resolves `project` to a name or ID that the server recognizes. An admin can also refer to other users'
@@ -465,7 +545,9 @@ impl ApiServer {
     pub fn resolve_project(&self, project: &str) -> Result<String> {
         if project.is_empty() {
             let message = "expected a project, or a path that starts with one, such as photos/2026";
-            return Err(Error::invalid(message).with_hint("list projects with `larder project list`"));
+            return Err(
+                Error::invalid(message).with_hint("list projects with `larder project list`")
+            );
         }
         match self.request("GET", &format!("/api/projects/{}", encoded(project)), None) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -481,7 +563,8 @@ impl ApiServer {
                     [only] => Ok(only.id.clone()),
                     several => {
                         let message = format!("{} projects are named {project}", several.len());
-                        Err(Error::invalid(message).with_hint("use the ID shown by `larder project list`"))
+                        Err(Error::invalid(message)
+                            .with_hint("use the ID shown by `larder project list`"))
                     }
                 }
             }
@@ -493,7 +576,9 @@ impl ApiServer {
 /// Parses an API object the same way commands do.
 #[cfg(test)]
 pub fn entry<T: Default + Serialize + DeserializeOwned>(response: Value) -> T {
-    client::decode::<ApiObject<T>>(&response).expect("the response is valid").entry
+    client::decode::<ApiObject<T>>(&response)
+        .expect("the response is valid")
+        .entry
 }
 
 #[cfg(test)]
@@ -503,13 +588,23 @@ mod tests {
     #[test]
     fn warns_about_links_that_others_may_not_reach() {
         for (link, start) in [
-            ("http://[::1]:4918/s/SECRET", Some("this link only works on this machine")),
-            ("https://box:4918/s/SECRET", Some("phones and other networks may not know")),
+            (
+                "http://[::1]:4918/s/SECRET",
+                Some("this link only works on this machine"),
+            ),
+            (
+                "https://box:4918/s/SECRET",
+                Some("phones and other networks may not know"),
+            ),
             ("https://drive.example/s/SECRET", None),
         ] {
             let note = link_warning(link);
             assert_eq!(note.is_some(), start.is_some(), "{link}");
-            assert!(note.unwrap_or_default().starts_with(start.unwrap_or_default()), "{link}");
+            assert!(
+                note.unwrap_or_default()
+                    .starts_with(start.unwrap_or_default()),
+                "{link}"
+            );
         }
     }
 }

@@ -44,20 +44,43 @@ impl AuditArgs {
     /// # Errors
     /// `Invalid` for a malformed time, an out-of-range limit or an unknown cursor; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Self { server, user, project, since, limit, after } = self;
-        let since = since.map(|since| time::parse(&since, Clock::system().now())).transpose()?;
+        let Self {
+            server,
+            user,
+            project,
+            since,
+            limit,
+            after,
+        } = self;
+        let since = since
+            .map(|since| time::parse(&since, Clock::system().now()))
+            .transpose()?;
         let server = server.find(context)?;
-        let project = project.map(|project| server.resolve_project(&project)).transpose()?;
-        let filters =
-            [("actor", user), ("project", project), ("since", since.map(rfc3339)), ("cursor", after)];
-        let given = filters.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        let query: String = given.map(|(name, value)| format!("&{name}={}", encoded(&value))).collect();
+        let project = project
+            .map(|project| server.resolve_project(&project))
+            .transpose()?;
+        let filters = [
+            ("actor", user),
+            ("project", project),
+            ("since", since.map(rfc3339)),
+            ("cursor", after),
+        ];
+        let given = filters
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)));
+        let query: String = given
+            .map(|(name, value)| format!("&{name}={}", encoded(&value)))
+            .collect();
         let page = server.request("GET", &format!("/api/audit?limit={limit}{query}"), None)?;
-        let ListPage { items: mut events, next_cursor } =
-            client::decode::<ListPage<ApiObject<Event>>>(&page)?;
+        let ListPage {
+            items: mut events,
+            next_cursor,
+        } = client::decode::<ListPage<ApiObject<Event>>>(&page)?;
         add_project_names(&server, &mut events)?;
         let response = json!({ "events": events, "next": next_cursor });
-        context.show(&response, |_: Value| format_events(&events, next_cursor.as_deref()))?;
+        context.show(&response, |_: Value| {
+            format_events(&events, next_cursor.as_deref())
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -67,12 +90,18 @@ impl AuditArgs {
 fn add_project_names(server: &ApiServer, events: &mut [ApiObject<Event>]) -> Result<()> {
     let mut names: BTreeMap<String, String> = BTreeMap::new();
     for path in ["/api/projects", "/api/projects?deleted=true"] {
-        let mut ids = events.iter().filter_map(|event| event.entry.project.as_ref());
+        let mut ids = events
+            .iter()
+            .filter_map(|event| event.entry.project.as_ref());
         if ids.all(|id| names.contains_key(id)) {
             break;
         }
         let projects: Vec<Project> = server.list(path)?;
-        names.extend(projects.into_iter().map(|project| (project.id, project.name)));
+        names.extend(
+            projects
+                .into_iter()
+                .map(|project| (project.id, project.name)),
+        );
     }
     for ApiObject { entry, fields } in events {
         let name = entry.project.as_ref().and_then(|id| names.get(id));
@@ -87,19 +116,47 @@ fn format_events(events: &[ApiObject<Event>], next: Option<&str>) -> String {
     }
     let mut table = Table::new(["Time", "By", "From", "Event", "About"]);
     for api_event in events {
-        let Event { time, actor, address, event, reason, settings, purged_at, result, others, .. } =
-            &api_event.entry;
+        let Event {
+            time,
+            actor,
+            address,
+            event,
+            reason,
+            settings,
+            purged_at,
+            result,
+            others,
+            ..
+        } = &api_event.entry;
         let address = address.map_or_else(|| "-".to_owned(), |address| address.to_string());
         let subject = subject(api_event);
         let mut details = settings.clone();
         details.extend(reason.clone());
-        details.extend(purged_at.as_ref().map(|at| format!("can be undone until {}", to_local(at))));
+        details.extend(
+            purged_at
+                .as_ref()
+                .map(|at| format!("can be undone until {}", to_local(at))),
+        );
         // A run that had nothing to do has an empty summary.
-        details.extend(result.as_ref().map(format_run_summary).filter(|result| !result.is_empty()));
+        details.extend(
+            result
+                .as_ref()
+                .map(format_run_summary)
+                .filter(|result| !result.is_empty()),
+        );
         details.extend((*others > 0).then(|| format!("and {} more", number(*others))));
-        let subject_cell =
-            if details.is_empty() { subject } else { format!("{subject} ({})", details.join(", ")) };
-        table.add([to_local(time), actor.clone(), address, event.clone(), subject_cell]);
+        let subject_cell = if details.is_empty() {
+            subject
+        } else {
+            format!("{subject} ({})", details.join(", "))
+        };
+        table.add([
+            to_local(time),
+            actor.clone(),
+            address,
+            event.clone(),
+            subject_cell,
+        ]);
     }
     let more = next.map(|next| format!("\nFor more events, use --after {next}\n"));
     format!("{table}{}", more.unwrap_or_default())
@@ -107,13 +164,22 @@ fn format_events(events: &[ApiObject<Event>], next: Option<&str>) -> String {
 
 /// Returns the subject of an event, including its project.
 fn subject(api_event: &ApiObject<Event>) -> String {
-    let Event { event, project, object, .. } = &api_event.entry;
+    let Event {
+        event,
+        project,
+        object,
+        ..
+    } = &api_event.entry;
     // Accounts belong to the server rather than a project, even though owners of `home` can see their events.
     let Some(project) = project.as_ref().filter(|_| !event.starts_with("user-")) else {
         return object.clone();
     };
     let name = api_event.added_field("project_name").unwrap_or(project);
-    if project == object { name.to_owned() } else { format!("{object} in {name}") }
+    if project == object {
+        name.to_owned()
+    } else {
+        format!("{object} in {name}")
+    }
 }
 
 #[cfg(test)]
@@ -181,6 +247,9 @@ mod tests {
             "object": "anna",
         }));
         let output = format_events(&[event], None);
-        assert!(output.ends_with("  log-in-failed  anna (wrong-password)\n"), "{output}");
+        assert!(
+            output.ends_with("  log-in-failed  anna (wrong-password)\n"),
+            "{output}"
+        );
     }
 }

@@ -11,7 +11,9 @@ use crate::project_path::{ProjectPath, is_local_path};
 use crate::sync_state::shared_ids;
 use clap::Args;
 use larder_client::HttpOrigin;
-use larder_client::transfer::{DownloadOptions, DownloadedFile, RemoteFile, TransferDeps, download, upload};
+use larder_client::transfer::{
+    DownloadOptions, DownloadedFile, RemoteFile, TransferDeps, download, upload,
+};
 use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_daemon::clock::tick;
 use larder_daemon::random::{self, jitter};
@@ -70,51 +72,93 @@ impl CopyArgs {
             paths => paths.split_last().expect("clap requires a path"),
         };
         if self.is_move && is_local_path(to) {
-            return Err(Error::invalid("--move only moves local files into a project")
-                .with_hint("name a project as the destination: `larder copy --move Photos home`"));
+            return Err(
+                Error::invalid("--move only moves local files into a project").with_hint(
+                    "name a project as the destination: `larder copy --move Photos home`",
+                ),
+            );
         }
-        let output = Output { context, bar: Bar::default(), has_skipped: AtomicBool::new(false) };
-        let deps = TransferDeps { report: &|progress| output.bar.show(progress), tick, jitter };
+        let output = Output {
+            context,
+            bar: Bar::default(),
+            has_skipped: AtomicBool::new(false),
+        };
+        let deps = TransferDeps {
+            report: &|progress| output.bar.show(progress),
+            tick,
+            jitter,
+        };
         let outcome = match direction(from, to, &|path| path.symlink_metadata().is_ok()) {
-            Direction::Download if !self.is_move => {
-                from.iter().try_for_each(|from| self.download(from, to, &output, deps))
-            }
+            Direction::Download if !self.is_move => from
+                .iter()
+                .try_for_each(|from| self.download(from, to, &output, deps)),
             // When a move is resumed, some of its sources no longer exist.
             Direction::Upload | Direction::Download => self.upload(from, to, &output, deps),
         };
         output.bar.clear();
         outcome?;
-        Ok(if output.has_skipped.into_inner() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+        Ok(if output.has_skipped.into_inner() {
+            ExitCode::FAILURE
+        } else {
+            ExitCode::SUCCESS
+        })
     }
 
     /// Uploads files and folders into the folder `to`.
-    fn upload(&self, from: &[String], to: &str, output: &Output<'_>, deps: TransferDeps<'_>) -> Result<()> {
+    fn upload(
+        &self,
+        from: &[String],
+        to: &str,
+        output: &Output<'_>,
+        deps: TransferDeps<'_>,
+    ) -> Result<()> {
         let to = ProjectPath::parse(to)?;
         let project = &to.project;
         let server = self.server.find_for(output.context, &to)?;
         let access = ProjectAccess::acquire(&server, project, Scopes::Write)?;
         let origin = &HttpOrigin::new(access.connection()?, project);
-        let id = if project == HOME { HOME.to_owned() } else { origin.project_id()? };
+        let id = if project == HOME {
+            HOME.to_owned()
+        } else {
+            origin.project_id()?
+        };
         let ids = &shared_ids(output.context, access.url(), &id)?;
         let on_event = &|event: UploadEvent<'_>| match event {
-            UploadEvent::Uploaded { file, path, version } => {
+            UploadEvent::Uploaded {
+                file,
+                path,
+                version,
+            } => {
                 let file = file.display().to_string();
                 let path = path.to_text();
                 let path = path.trim_start_matches('/');
-                let mut value = json!({ "file": file, "project": project, "path": path, "version": version });
+                let mut value =
+                    json!({ "file": file, "project": project, "path": path, "version": version });
                 if self.is_move {
                     value["moved"] = true.into();
                 }
                 let verb = if self.is_move { "Moved" } else { "Uploaded" };
                 output.copied(&format!("{verb} {file} to {project}/{path}"), &value);
             }
-            UploadEvent::Skipped(file, error) => output.skipped(&file.display().to_string(), &error),
+            UploadEvent::Skipped(file, error) => {
+                output.skipped(&file.display().to_string(), &error)
+            }
         };
         let sources: Vec<PathBuf> = from.iter().map(PathBuf::from).collect();
-        let upload_deps = UploadDeps { origin, ids, clock: Clock::system(), random: random::fill, on_event };
+        let upload_deps = UploadDeps {
+            origin,
+            ids,
+            clock: Clock::system(),
+            random: random::fill,
+            on_event,
+        };
         let folder = DrivePath::from_text(&to.path)?;
         if !self.is_move {
-            return upload(&Upload::new(upload_deps, &sources, &folder)?, self.wait, deps);
+            return upload(
+                &Upload::new(upload_deps, &sources, &folder)?,
+                self.wait,
+                deps,
+            );
         }
         let guard = MoveGuard::new(output.context)?;
         let files = Upload::new_move(upload_deps, &sources, &folder, &|path| guard.check(path))?;
@@ -127,8 +171,15 @@ impl CopyArgs {
     }
 
     /// Downloads a file or folder. `to` is either the destination path or its parent folder.
-    fn download(&self, source: &str, to: &str, output: &Output<'_>, deps: TransferDeps<'_>) -> Result<()> {
-        let from = ProjectPath::parse(source).map_err(|error| explain_bad_source(error, source, to))?;
+    fn download(
+        &self,
+        source: &str,
+        to: &str,
+        output: &Output<'_>,
+        deps: TransferDeps<'_>,
+    ) -> Result<()> {
+        let from =
+            ProjectPath::parse(source).map_err(|error| explain_bad_source(error, source, to))?;
         let project = &from.project;
         let server = self.server.find_for(output.context, &from)?;
         let access = ProjectAccess::acquire(&server, project, Scopes::Read);
@@ -143,7 +194,11 @@ impl CopyArgs {
             use_peers: output.context.has_peers(),
         };
         let on_done = |path: &str, outcome| match outcome {
-            Ok(DownloadedFile { path: file, size_bytes, received_bytes }) => {
+            Ok(DownloadedFile {
+                path: file,
+                size_bytes,
+                received_bytes,
+            }) => {
                 let file = file.display().to_string();
                 let value = json!({
                     "project": project,
@@ -156,14 +211,27 @@ impl CopyArgs {
             }
             Err(error) => output.skipped(path, &error),
         };
-        download(&|| access.connection(), &RemoteFile { project, path: &from.path }, options, deps, &on_done)
+        download(
+            &|| access.connection(),
+            &RemoteFile {
+                project,
+                path: &from.path,
+            },
+            options,
+            deps,
+            &on_done,
+        )
     }
 }
 
 /// Determines whether the command uploads or downloads, based on which side is local. `exists` checks whether
 /// a local path exists.
 fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direction {
-    if !is_local_path(to) && from.iter().all(|path| is_local_path(path) || exists(Path::new(path))) {
+    if !is_local_path(to)
+        && from
+            .iter()
+            .all(|path| is_local_path(path) || exists(Path::new(path)))
+    {
         Direction::Upload
     } else {
         Direction::Download
@@ -204,8 +272,15 @@ impl Output<'_> {
     fn skipped(&self, path: &str, error: &Error) {
         self.has_skipped.store(true, Ordering::Relaxed);
         // The message of an I/O error only repeats the path.
-        let reason = std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
-        self.bar.suspend(|| eprintln!("larder: skipped {}: {}", escape::line(path), escape::line(&reason)));
+        let reason =
+            std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
+        self.bar.suspend(|| {
+            eprintln!(
+                "larder: skipped {}: {}",
+                escape::line(path),
+                escape::line(&reason)
+            )
+        });
     }
 }
 
@@ -223,9 +298,18 @@ mod tests {
     #[test]
     fn paths_are_required_unless_uploads_are_listed_or_canceled() {
         let parse = |line: &str| TestCli::try_parse_from(line.split(' ')).map(|line| line.copy);
-        assert_eq!(parse("copy a b home").expect("the paths are valid").paths, ["a", "b", "home"]);
+        assert_eq!(
+            parse("copy a b home").expect("the paths are valid").paths,
+            ["a", "b", "home"]
+        );
         for line in ["copy --list", "copy --cancel 7"] {
-            assert!(parse(line).expect("no path is needed").unfinished.is_requested(), "{line}");
+            assert!(
+                parse(line)
+                    .expect("no path is needed")
+                    .unfinished
+                    .is_requested(),
+                "{line}"
+            );
         }
         for invalid in ["copy", "copy a home --list", "copy --list --cancel 7"] {
             assert!(parse(invalid).is_err(), "{invalid}");
@@ -234,16 +318,23 @@ mod tests {
 
     #[test]
     fn local_source_is_not_reported_as_missing() {
-        let explain =
-            |file| explain_bad_source(Error::not_found("no such project"), file, "/mount").to_string();
+        let explain = |file| {
+            explain_bad_source(Error::not_found("no such project"), file, "/mount").to_string()
+        };
         // Tests run in the crate's directory.
-        assert_eq!(explain("Cargo.toml"), "both Cargo.toml and /mount are local paths");
+        assert_eq!(
+            explain("Cargo.toml"),
+            "both Cargo.toml and /mount are local paths"
+        );
         assert!(explain("film.mkv").starts_with("film.mkv is not on this machine"));
     }
 
     #[test]
     fn higher_priority_gets_more_connections() {
-        assert_eq!([1, 2, 3, 5, 7, 8, 10].map(connection_count), [1, 1, 2, 2, 3, 4, 4]);
+        assert_eq!(
+            [1, 2, 3, 5, 7, 8, 10].map(connection_count),
+            [1, 1, 2, 2, 3, 4, 4]
+        );
     }
 
     #[test]
@@ -256,7 +347,11 @@ mod tests {
             ("photos/film.mkv", ".", Direction::Download),
             ("photos/film.mkv", "film.mkv", Direction::Download),
         ] {
-            assert_eq!(direction(&[from.to_owned()], to, &exists), expected, "{from} {to}");
+            assert_eq!(
+                direction(&[from.to_owned()], to, &exists),
+                expected,
+                "{from} {to}"
+            );
         }
     }
 }

@@ -82,15 +82,27 @@ impl InviteArgs {
             Ok(format!("{}/invites", server.project_api_path(&project)?))
         };
         match command {
-            InviteCommand::Create { project, role, expires, uses } => {
+            InviteCommand::Create {
+                project,
+                role,
+                expires,
+                uses,
+            } => {
                 let expires = parse_expiry(expires.as_deref())?;
-                let body = json!(NewInvite { role: Some(role.into()), expires, uses: Some(uses) });
+                let body = json!(NewInvite {
+                    role: Some(role.into()),
+                    expires,
+                    uses: Some(uses)
+                });
                 let mut created = server.request("POST", &invites_path(project)?, Some(body))?;
                 let note = server.make_link_absolute(&mut created);
                 context.show_entry(&created, |invite| format_created(&invite, note))?;
             }
             InviteCommand::List { project } => {
-                context.show_entries(&Value::Array(server.list(&invites_path(project)?)?), format_invites)?;
+                context.show_entries(
+                    &Value::Array(server.list(&invites_path(project)?)?),
+                    format_invites,
+                )?;
             }
             InviteCommand::Revoke { project, id } => {
                 server.request(
@@ -103,9 +115,14 @@ impl InviteArgs {
             InviteCommand::Accept { link } => {
                 let path = format!("/api/invites/{}/accept", encoded(split_link(&link).1));
                 let joined = server.request("POST", &path, None)?;
-                context.show_entry(&joined, |Membership { user, name, role, .. }| {
-                    format!("{user} is now {} of {name}\n", role.name())
-                })?;
+                context.show_entry(
+                    &joined,
+                    |Membership {
+                         user, name, role, ..
+                     }| {
+                        format!("{user} is now {} of {name}\n", role.name())
+                    },
+                )?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -120,8 +137,15 @@ fn split_link(link: &str) -> (Option<&str>, &str) {
     }
 }
 
-fn format_created(CreatedInvite { invite, link, .. }: &CreatedInvite, note: Option<&str>) -> String {
-    let server = if link.starts_with('/') { "https://HOST:PORT" } else { "" };
+fn format_created(
+    CreatedInvite { invite, link, .. }: &CreatedInvite,
+    note: Option<&str>,
+) -> String {
+    let server = if link.starts_with('/') {
+        "https://HOST:PORT"
+    } else {
+        ""
+    };
     let mut fields = Fields::default();
     fields.add("Link", format!("{server}{link} (shown only once)"));
     fields.add("Role", invite.role.name());
@@ -137,8 +161,22 @@ fn format_invites(invites: &[Invite]) -> String {
         return "No invitations. Create one with `larder invite create`.\n".to_owned();
     }
     let mut table = Table::new(["ID", "Role", "Uses", "Expires", "Created by"]);
-    for Invite { id, role, by, expires, uses, .. } in invites {
-        table.add([id.clone(), role.name().into(), number((*uses).into()), to_local(expires), by.clone()]);
+    for Invite {
+        id,
+        role,
+        by,
+        expires,
+        uses,
+        ..
+    } in invites
+    {
+        table.add([
+            id.clone(),
+            role.name().into(),
+            number((*uses).into()),
+            to_local(expires),
+            by.clone(),
+        ]);
     }
     table.to_string()
 }
@@ -151,7 +189,10 @@ mod tests {
     #[test]
     fn splits_a_link_into_server_and_secret() {
         for (link, expected) in [
-            ("https://host:1/invite/SECRET\n", (Some("https://host:1"), "SECRET")),
+            (
+                "https://host:1/invite/SECRET\n",
+                (Some("https://host:1"), "SECRET"),
+            ),
             ("/invite/SECRET", (None, "SECRET")),
             ("SECRET", (None, "SECRET")),
         ] {

@@ -43,7 +43,12 @@ pub enum MemberCommand {
         /// User name
         user: String,
         /// New role of the member
-        #[arg(long, value_enum, value_name = "owner|editor|viewer", hide_possible_values = true)]
+        #[arg(
+            long,
+            value_enum,
+            value_name = "owner|editor|viewer",
+            hide_possible_values = true
+        )]
         role: RoleArg,
     },
     /// Remove a member from a project
@@ -62,30 +67,57 @@ impl MemberCommand {
             Ok(format!("{}/members", server.project_api_path(project)?))
         };
         match self {
-            MemberCommand::Add { project, user, role } => {
-                let body = json!(NewMember { user: user.clone(), role: role.into() });
+            MemberCommand::Add {
+                project,
+                user,
+                role,
+            } => {
+                let body = json!(NewMember {
+                    user: user.clone(),
+                    role: role.into()
+                });
                 let added = server.request("POST", &members_path(&project)?, Some(body))?;
                 context.show(&added, |_: Value| format!("Added {user} to {project}\n"))?;
             }
             MemberCommand::List { project } => {
-                context
-                    .show_entries(&Value::Array(server.list(&members_path(&project)?)?), format_members)?;
+                context.show_entries(
+                    &Value::Array(server.list(&members_path(&project)?)?),
+                    format_members,
+                )?;
             }
-            MemberCommand::Change { project, user, role } => {
+            MemberCommand::Change {
+                project,
+                user,
+                role,
+            } => {
                 let path = format!("{}/{}", members_path(&project)?, encoded(&user));
                 let role = Role::from(role);
                 let changed = server.request("PATCH", &path, Some(json!(MemberChange { role })))?;
-                context.show(&changed, |_: Value| format!("{user} is now {} of {project}\n", role.name()))?;
+                context.show(&changed, |_: Value| {
+                    format!("{user} is now {} of {project}\n", role.name())
+                })?;
             }
             MemberCommand::Remove { project, user } => {
                 let members_path = members_path(&project)?;
                 // The DELETE request is idempotent and succeeds for non-members too, so check first.
                 let members: Vec<Member> = server.list(&members_path)?;
-                if !members.iter().any(|member| member.user.to_lowercase() == user.to_lowercase()) {
-                    return Err(Error::not_found(format!("{user} is not a member of {project}")));
+                if !members
+                    .iter()
+                    .any(|member| member.user.to_lowercase() == user.to_lowercase())
+                {
+                    return Err(Error::not_found(format!(
+                        "{user} is not a member of {project}"
+                    )));
                 }
-                server.request("DELETE", &format!("{members_path}/{}", encoded(&user)), None)?;
-                context.print(&format!("Removed {user} from {project}"), &json!({ "user": user }));
+                server.request(
+                    "DELETE",
+                    &format!("{members_path}/{}", encoded(&user)),
+                    None,
+                )?;
+                context.print(
+                    &format!("Removed {user} from {project}"),
+                    &json!({ "user": user }),
+                );
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -94,7 +126,10 @@ impl MemberCommand {
 
 fn format_members(members: &[Member]) -> String {
     let mut table = Table::new(["User", "Role", "Joined"]);
-    for Member { user, role, joined, .. } in members {
+    for Member {
+        user, role, joined, ..
+    } in members
+    {
         table.add([user.clone(), role.name().into(), to_local(joined)]);
     }
     table.to_string()

@@ -54,7 +54,11 @@ impl From<RoleArg> for Role {
 /// # Errors
 /// `Invalid`, with an example of a size.
 fn parse_quota(text: &str) -> Result<Option<u64>> {
-    if text.eq_ignore_ascii_case("off") { Ok(None) } else { parse_size(text).map(Some) }
+    if text.eq_ignore_ascii_case("off") {
+        Ok(None)
+    } else {
+        parse_size(text).map(Some)
+    }
 }
 
 /// Converts text such as `90d` or `2027-11-20` to an expiration time in the REST API's format.
@@ -62,7 +66,9 @@ fn parse_quota(text: &str) -> Result<Option<u64>> {
 /// # Errors
 /// `Invalid`, with examples of valid times.
 fn parse_expiry(text: Option<&str>) -> Result<Option<String>> {
-    let expires_at = text.map(|text| time::parse_expiry(text, Clock::system().now())).transpose()?;
+    let expires_at = text
+        .map(|text| time::parse_expiry(text, Clock::system().now()))
+        .transpose()?;
     Ok(expires_at.map(time::rfc3339))
 }
 

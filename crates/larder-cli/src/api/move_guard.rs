@@ -31,7 +31,10 @@ impl MoveGuard {
         }
         for (data, dir) in publication::recorded() {
             let data = data.display();
-            in_use.push((dir, format!("a published folder (if you no longer publish it, delete {data})")));
+            in_use.push((
+                dir,
+                format!("a published folder (if you no longer publish it, delete {data})"),
+            ));
         }
         let own = [
             paths::config_directory(),
@@ -55,8 +58,14 @@ impl MoveGuard {
     /// `Invalid`, with the reason.
     pub(super) fn check(&self, path: &Path) -> Result<()> {
         let known = self.0.iter().find(|(in_use, _)| in_use == path);
-        match known.map(|(_, description)| description.as_str()).or_else(|| recognize(path)) {
-            Some(description) => Err(Error::invalid(format!("{} is {description}", path.display()))),
+        match known
+            .map(|(_, description)| description.as_str())
+            .or_else(|| recognize(path))
+        {
+            Some(description) => Err(Error::invalid(format!(
+                "{} is {description}",
+                path.display()
+            ))),
             None => Ok(()),
         }
     }
@@ -65,12 +74,31 @@ impl MoveGuard {
 /// Returns the certificates and secrets that any configuration file names. The server may use a different
 /// configuration file than this command does.
 fn configured_files(context: &CliContext) -> Vec<PathBuf> {
-    let configs = [context.options.config.clone(), paths::user_config(), Some(SYSTEM_CONFIG_FILE.into())];
+    let configs = [
+        context.options.config.clone(),
+        paths::user_config(),
+        Some(SYSTEM_CONFIG_FILE.into()),
+    ];
     let mut files = Vec::new();
-    for text in configs.into_iter().flatten().filter_map(|path| fs::read_to_string(path).ok()) {
+    for text in configs
+        .into_iter()
+        .flatten()
+        .filter_map(|path| fs::read_to_string(path).ok())
+    {
         let settings: toml::Table = toml::from_str(&text).unwrap_or_default();
-        for key in ["tls-cert", "tls-key", "encryption-key", "backup-key", "oidc-client-secret"] {
-            files.extend(settings.get(key).and_then(toml::Value::as_str).map(PathBuf::from));
+        for key in [
+            "tls-cert",
+            "tls-key",
+            "encryption-key",
+            "backup-key",
+            "oidc-client-secret",
+        ] {
+            files.extend(
+                settings
+                    .get(key)
+                    .and_then(toml::Value::as_str)
+                    .map(PathBuf::from),
+            );
         }
     }
     files
@@ -79,14 +107,21 @@ fn configured_files(context: &CliContext) -> Vec<PathBuf> {
 /// Returns the target of `path`, and the components of `path` that are symlinks.
 fn target_and_links(path: &Path) -> Vec<PathBuf> {
     let locate = |link: &Path| Some(link.parent()?.canonicalize().ok()?.join(link.file_name()?));
-    let links = path.ancestors().filter(|part| part.is_symlink()).filter_map(locate);
+    let links = path
+        .ancestors()
+        .filter(|part| part.is_symlink())
+        .filter_map(locate);
     links.chain(path.canonicalize().ok()).collect()
 }
 
 /// Describes the PEM block that `line` starts, if a server could need it for TLS. Source: RFC 7468.
 fn recognize_pem(line: &str) -> Option<&'static str> {
-    let label = line.strip_prefix("-----BEGIN ")?.trim_end().strip_suffix("-----")?;
-    (label.ends_with("PRIVATE KEY") || label == "CERTIFICATE").then_some("a private key or a certificate")
+    let label = line
+        .strip_prefix("-----BEGIN ")?
+        .trim_end()
+        .strip_suffix("-----")?;
+    (label.ends_with("PRIVATE KEY") || label == "CERTIFICATE")
+        .then_some("a private key or a certificate")
 }
 
 /// Recognizes a protected path by its content, which also works for the drives of other users.
@@ -95,8 +130,8 @@ fn recognize(path: &Path) -> Option<&'static str> {
     // Only the server knows where its key file is. A key inside the drive that it encrypts would be lost.
     if metadata.is_file() && metadata.len() <= MAX_KEY_FILE_BYTES {
         let text = fs::read_to_string(path).ok()?;
-        let is_key =
-            text.trim().len() == KEY_DIGITS && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_key = text.trim().len() == KEY_DIGITS
+            && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit());
         return is_key
             .then_some("possibly an encryption key")
             .or_else(|| text.lines().find_map(recognize_pem));
@@ -104,10 +139,16 @@ fn recognize(path: &Path) -> Option<&'static str> {
     if !metadata.is_dir() {
         return None;
     }
-    if paths::DRIVE_ENTRIES.iter().all(|name| path.join(name).exists()) {
+    if paths::DRIVE_ENTRIES
+        .iter()
+        .all(|name| path.join(name).exists())
+    {
         return Some("a data directory");
     }
-    fs::read_dir(path).ok()?.flatten().find_map(|entry| recognize_marker(&entry))
+    fs::read_dir(path)
+        .ok()?
+        .flatten()
+        .find_map(|entry| recognize_marker(&entry))
 }
 
 /// Describes the folder that contains `entry`, if the entry is a marker.
@@ -115,7 +156,8 @@ fn recognize_marker(entry: &DirEntry) -> Option<&'static str> {
     let name = entry.file_name();
     let name = name.to_str()?;
     // The desktop clients of Nextcloud and ownCloud keep their journal at the top of a synced folder.
-    let is_journal = (name.starts_with(".sync_") || name.starts_with("._sync_")) && name.ends_with(".db");
+    let is_journal =
+        (name.starts_with(".sync_") || name.starts_with("._sync_")) && name.ends_with(".db");
     if (name == MARKER_FILE || is_journal) && entry.file_type().ok()?.is_file() {
         return Some("a synced folder, whose deletions would reach the server");
     }
@@ -138,10 +180,15 @@ mod tests {
         ] {
             let folder = tempfile::tempdir().expect("the folder is created");
             for path in files.iter().map(|file| folder.path().join(file)) {
-                fs::create_dir_all(path.parent().expect("there is a parent")).expect("the folder is created");
+                fs::create_dir_all(path.parent().expect("there is a parent"))
+                    .expect("the folder is created");
                 fs::write(path, "").expect("the file is written");
             }
-            assert_eq!(recognize(folder.path()).is_some(), is_protected, "{files:?}");
+            assert_eq!(
+                recognize(folder.path()).is_some(),
+                is_protected,
+                "{files:?}"
+            );
         }
         let file = tempfile::NamedTempFile::new().expect("the file is created");
         for (digit, is_key) in [("a", true), ("z", false)] {

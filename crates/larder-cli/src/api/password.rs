@@ -34,7 +34,10 @@ impl PasswordArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = target::server(self.url.as_deref())?;
         let (current, password) = prompt::password_change()?;
-        let new_password = NewPassword { password, revoke_devices: self.revoke_devices };
+        let new_password = NewPassword {
+            password,
+            revoke_devices: self.revoke_devices,
+        };
         let changed = server.change_password(&current, self.code.as_deref(), &new_password)?;
         let text = format!(
             "Changed the password for {} on {}\n{}",
@@ -62,7 +65,11 @@ fn format_access(changed: &ChangedPassword) -> String {
                 CredentialKind::Passkey => "passkey",
                 CredentialKind::Identity => "linked identity",
             };
-            table.add([kind.to_owned(), credential.name.clone(), to_local(&credential.created_at)]);
+            table.add([
+                kind.to_owned(),
+                credential.name.clone(),
+                to_local(&credential.created_at),
+            ]);
         }
         text += &format!(
             "These can still log in without the password; use --revoke-devices to revoke them:\n{table}"

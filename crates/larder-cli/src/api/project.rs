@@ -98,23 +98,54 @@ impl ProjectArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
         match self.command {
-            ProjectCommand::Add { name, owner, quota, keep_days } => {
+            ProjectCommand::Add {
+                name,
+                owner,
+                quota,
+                keep_days,
+            } => {
                 let quota = quota.as_deref().map(parse_quota).transpose()?.flatten();
                 // Only admins can set a quota.
-                let server = if quota.is_some() { server.with_password() } else { server };
-                let body = json!(NewProject { name, quota, history_days: keep_days });
-                let added = server.on_behalf_of(owner)?.request("POST", "/api/projects", Some(body))?;
+                let server = if quota.is_some() {
+                    server.with_password()
+                } else {
+                    server
+                };
+                let body = json!(NewProject {
+                    name,
+                    quota,
+                    history_days: keep_days
+                });
+                let added =
+                    server
+                        .on_behalf_of(owner)?
+                        .request("POST", "/api/projects", Some(body))?;
                 context.show_entry(&added, |project| format_projects(&[project]))?;
             }
             ProjectCommand::List { deleted } => {
-                let path = if deleted { "/api/projects?deleted=true" } else { "/api/projects" };
+                let path = if deleted {
+                    "/api/projects?deleted=true"
+                } else {
+                    "/api/projects"
+                };
                 context.show_entries(&Value::Array(server.list(path)?), format_projects)?;
             }
-            ProjectCommand::Change { project, name, quota, keep_days, member_peers } => {
+            ProjectCommand::Change {
+                project,
+                name,
+                quota,
+                keep_days,
+                member_peers,
+            } => {
                 let quota = quota.as_deref().map(parse_quota).transpose()?;
                 let history_days = keep_days.as_deref().map(parse_retention).transpose()?;
-                let change =
-                    json!(ProjectChange { name, quota, history_days, member_peers, if_version: None });
+                let change = json!(ProjectChange {
+                    name,
+                    quota,
+                    history_days,
+                    member_peers,
+                    if_version: None
+                });
                 context.show_entry(
                     &server.request("PATCH", &server.project_api_path(&project)?, Some(change))?,
                     format_changed,
@@ -122,11 +153,13 @@ impl ProjectArgs {
             }
             ProjectCommand::Transfer { project, user } => {
                 let path = format!("{}/owner", server.project_api_path(&project)?);
-                let response = server.request("POST", &path, Some(json!(NewOwner { user: user.clone() })))?;
+                let response =
+                    server.request("POST", &path, Some(json!(NewOwner { user: user.clone() })))?;
                 context.show_entry(&response, |project| format_transferred(project, &user))?;
             }
             ProjectCommand::Remove { project } => {
-                let deleted = server.request("DELETE", &server.project_api_path(&project)?, None)?;
+                let deleted =
+                    server.request("DELETE", &server.project_api_path(&project)?, None)?;
                 context.show_entry(&deleted, |DeletedProject { purged_at }| {
                     let until = to_local(&purged_at);
                     format!(
@@ -157,23 +190,39 @@ fn parse_retention(text: &str) -> Result<Option<u32>> {
     if text == "default" {
         return Ok(None);
     }
-    text.parse()
-        .map(Some)
-        .map_err(|_| Error::invalid(format!("invalid number of days {text:?}: expected 90, or default")))
+    text.parse().map(Some).map_err(|_| {
+        Error::invalid(format!(
+            "invalid number of days {text:?}: expected 90, or default"
+        ))
+    })
 }
 
 fn format_changed(project: Project) -> String {
     let until = project.history_purged_at.as_deref().map(to_local);
-    let note =
-        until.map(|until| format!("Older history is kept until {until}, in case you want to undo this\n"));
-    let peers = if project.member_peers { MEMBER_PEERS_NOTE } else { "" };
-    format!("{}{}{peers}", format_projects(&[project]), note.unwrap_or_default())
+    let note = until.map(|until| {
+        format!("Older history is kept until {until}, in case you want to undo this\n")
+    });
+    let peers = if project.member_peers {
+        MEMBER_PEERS_NOTE
+    } else {
+        ""
+    };
+    format!(
+        "{}{}{peers}",
+        format_projects(&[project]),
+        note.unwrap_or_default()
+    )
 }
 
 fn format_transferred(project: Project, user: &str) -> String {
     let is_offered = project.payer.as_deref() != Some(user);
-    let note = is_offered.then(|| format!("{user} can accept the transfer by running the same command\n"));
-    format!("{}{}", format_projects(&[project]), note.unwrap_or_default())
+    let note =
+        is_offered.then(|| format!("{user} can accept the transfer by running the same command\n"));
+    format!(
+        "{}{}",
+        format_projects(&[project]),
+        note.unwrap_or_default()
+    )
 }
 
 fn format_projects(projects: &[Project]) -> String {
@@ -181,7 +230,17 @@ fn format_projects(projects: &[Project]) -> String {
         return "No projects\n".to_owned();
     }
     let mut table = Table::new(["Name", "Role", "Members", "Used", "Quota", "Paid by", "ID"]);
-    for Project { id, name, role, payer, quota: quota_bytes, used, members, .. } in projects {
+    for Project {
+        id,
+        name,
+        role,
+        payer,
+        quota: quota_bytes,
+        used,
+        members,
+        ..
+    } in projects
+    {
         let payer = payer.clone().unwrap_or_else(|| "-".to_owned());
         let [members, used] = [output::number(*members), output::size(*used)];
         table.add([
@@ -215,7 +274,13 @@ mod tests {
         });
         let project: Project = entry(project);
         assert_eq!(
-            format_projects(&[project, Project { name: "home".into(), ..Project::default() }]),
+            format_projects(&[
+                project,
+                Project {
+                    name: "home".into(),
+                    ..Project::default()
+                }
+            ]),
             "Name    Role   Members  Used     Quota  Paid by  ID\n\
              photos  owner  2        1.5 KiB  -      anna     p1\n\
              home    -      0        0 B      -      -\n"
@@ -226,25 +291,43 @@ mod tests {
     #[test]
     fn retention_is_a_number_of_days_or_the_default() {
         let parsed = |text: &str| parse_retention(text).ok();
-        assert_eq!(["90", "0", "default"].map(parsed), [Some(Some(90)), Some(Some(0)), Some(None)]);
+        assert_eq!(
+            ["90", "0", "default"].map(parsed),
+            [Some(Some(90)), Some(Some(0)), Some(None)]
+        );
         assert_eq!(["", "-1", "off", "90d"].map(parsed), [None; 4]);
     }
 
     #[test]
     fn pending_transfer_explains_how_to_accept() {
         let paid_by = |payer: &str| {
-            format_transferred(Project { payer: Some(payer.to_owned()), ..Project::default() }, "anna")
+            format_transferred(
+                Project {
+                    payer: Some(payer.to_owned()),
+                    ..Project::default()
+                },
+                "anna",
+            )
         };
-        assert!(paid_by("ben").ends_with("\nanna can accept the transfer by running the same command\n"));
+        assert!(
+            paid_by("ben")
+                .ends_with("\nanna can accept the transfer by running the same command\n")
+        );
         assert_eq!(paid_by("anna").lines().count(), 2);
     }
 
     #[test]
     fn reduced_retention_shows_the_undo_deadline() {
         let output_with_deadline = |at: Option<&str>| {
-            format_changed(Project { history_purged_at: at.map(str::to_owned), ..Project::default() })
+            format_changed(Project {
+                history_purged_at: at.map(str::to_owned),
+                ..Project::default()
+            })
         };
         let note = "Older history is kept until then, in case you want to undo this\n";
-        assert_eq!(output_with_deadline(Some("then")), format!("{}{note}", output_with_deadline(None)));
+        assert_eq!(
+            output_with_deadline(Some("then")),
+            format!("{}{note}", output_with_deadline(None))
+        );
     }
 }

@@ -33,15 +33,25 @@ impl SearchArgs {
     /// # Errors
     /// `Invalid` for a limit of 0; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Self { server, text, project, limit } = self;
+        let Self {
+            server,
+            text,
+            project,
+            limit,
+        } = self;
         // An empty list would wrongly suggest that nothing matched.
         if limit == 0 {
             return Err(Error::invalid("--limit: expected 1 or more"));
         }
         let project_path = ProjectPath::parse(&project)?;
         let server = server.find_for(context, &project_path)?;
-        let path = format!("{}/search?q={}", server.project_api_path(&project_path.project)?, encoded(&text));
-        let mut files: Vec<ApiObject<FileEntry>> = server.list_up_to(&path, limit.saturating_add(1))?;
+        let path = format!(
+            "{}/search?q={}",
+            server.project_api_path(&project_path.project)?,
+            encoded(&text)
+        );
+        let mut files: Vec<ApiObject<FileEntry>> =
+            server.list_up_to(&path, limit.saturating_add(1))?;
         let has_more = files.len() > limit;
         files.truncate(limit);
         let found = json!({ "files": files, "more": has_more });
@@ -55,13 +65,32 @@ fn format_results(files: &[ApiObject<FileEntry>], has_more: bool) -> String {
         return "No matching files or folders\n".to_owned();
     }
     let mut table = Table::new(["Path", "Size", "Changed"]);
-    for FileEntry { path, kind, size: size_bytes, modified_at, .. } in files.iter().map(|file| &file.entry) {
+    for FileEntry {
+        path,
+        kind,
+        size: size_bytes,
+        modified_at,
+        ..
+    } in files.iter().map(|file| &file.entry)
+    {
         let is_folder = *kind == FileType::Folder;
-        let path = if is_folder { format!("{path}/") } else { path.clone() };
-        let size = if is_folder { "-".to_owned() } else { size(*size_bytes) };
+        let path = if is_folder {
+            format!("{path}/")
+        } else {
+            path.clone()
+        };
+        let size = if is_folder {
+            "-".to_owned()
+        } else {
+            size(*size_bytes)
+        };
         table.add([path, size, to_local(modified_at)]);
     }
-    let more = if has_more { "\nThere are more results: use --limit N to see them\n" } else { "" };
+    let more = if has_more {
+        "\nThere are more results: use --limit N to see them\n"
+    } else {
+        ""
+    };
     format!("{table}{more}")
 }
 
@@ -72,8 +101,15 @@ mod tests {
     #[test]
     fn rejects_a_limit_of_zero() {
         let project = "home".to_owned();
-        let search = SearchArgs { server: ServerOption::default(), text: "a".to_owned(), project, limit: 0 };
-        let rejected = search.run(&CliContext::default()).expect_err("a limit of 0 is invalid");
+        let search = SearchArgs {
+            server: ServerOption::default(),
+            text: "a".to_owned(),
+            project,
+            limit: 0,
+        };
+        let rejected = search
+            .run(&CliContext::default())
+            .expect_err("a limit of 0 is invalid");
         assert_eq!(rejected.to_string(), "--limit: expected 1 or more");
     }
 
@@ -83,7 +119,8 @@ mod tests {
             { "path": "Photos", "type": "folder", "size": 0, "modified_at": "now" },
             { "path": "Photos/a\u{1b}.jpg", "type": "file", "size": 5, "modified_at": "then" },
         ]);
-        let found: Vec<ApiObject<FileEntry>> = serde_json::from_value(found).expect("the list is valid");
+        let found: Vec<ApiObject<FileEntry>> =
+            serde_json::from_value(found).expect("the list is valid");
         assert_eq!(
             format_results(&found, true),
             "Path              Size  Changed\n\

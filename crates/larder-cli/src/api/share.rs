@@ -85,8 +85,12 @@ impl ShareArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let target = match &self.command {
             ShareCommand::Create(CreateArgs { path: target, .. })
-            | ShareCommand::Revoke { project: target, .. }
-            | ShareCommand::List { project: Some(target) } => ProjectPath::parse(target)?,
+            | ShareCommand::Revoke {
+                project: target, ..
+            }
+            | ShareCommand::List {
+                project: Some(target),
+            } => ProjectPath::parse(target)?,
             ShareCommand::List { project: None } => {
                 list_all(context, &self.server.find(context)?)?;
                 return Ok(ExitCode::SUCCESS);
@@ -118,11 +122,29 @@ impl ShareArgs {
 impl CreateArgs {
     /// Creates a link to `path` by posting to the API path `shares_path`.
     fn create(self, server: &ApiServer, shares_path: &str, path: &str) -> Result<Value> {
-        let Self { upload, both, expires, password, password_stdin, downloads, files, size, .. } = self;
+        let Self {
+            upload,
+            both,
+            expires,
+            password,
+            password_stdin,
+            downloads,
+            files,
+            size,
+            ..
+        } = self;
         let upload_bytes = size.as_deref().map(parse_size).transpose()?;
-        let expires = if expires == "never" { None } else { parse_expiry(Some(&expires))? };
+        let expires = if expires == "never" {
+            None
+        } else {
+            parse_expiry(Some(&expires))?
+        };
         let generated = password.then(|| generate_password(larder_daemon::random::fill));
-        let password = if password_stdin { Some(server.new_password()?) } else { generated.clone() };
+        let password = if password_stdin {
+            Some(server.new_password()?)
+        } else {
+            generated.clone()
+        };
         let kind = match (upload, both) {
             (true, _) => ShareKind::Upload,
             (_, true) => ShareKind::Both,
@@ -152,7 +174,9 @@ fn list_all(context: &CliContext, server: &ApiServer) -> Result<()> {
     projects.retain(|project| matches!(project.role, Some(Role::Owner | Role::Editor)));
     let mut shares = Vec::new();
     for project in &projects {
-        shares.extend(server.list::<Value>(&format!("/api/projects/{}/shares", encoded(&project.id)))?);
+        shares.extend(
+            server.list::<Value>(&format!("/api/projects/{}/shares", encoded(&project.id)))?,
+        );
     }
     context.show(&Value::Array(shares), |objects: Vec<ApiObject<Share>>| {
         let shares: Vec<Share> = objects.into_iter().map(|object| object.entry).collect();
@@ -162,7 +186,11 @@ fn list_all(context: &CliContext, server: &ApiServer) -> Result<()> {
 
 fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) -> String {
     let link = share.link.as_deref().unwrap_or_default();
-    let server = if link.starts_with('/') { "https://HOST:PORT" } else { "" };
+    let server = if link.starts_with('/') {
+        "https://HOST:PORT"
+    } else {
+        ""
+    };
     let mut fields = Fields::default();
     fields.add("Link", format!("{server}{link}"));
     if let Some(password) = generated {
@@ -203,14 +231,25 @@ fn format_shares(shares: &[Share], projects: &[Project]) -> String {
 }
 
 fn path(share: &Share) -> String {
-    share.path.as_ref().map_or_else(|| "(deleted)".to_owned(), |path| format!("/{path}"))
+    share
+        .path
+        .as_ref()
+        .map_or_else(|| "(deleted)".to_owned(), |path| format!("/{path}"))
 }
 
 fn format_permissions(share: &Share) -> String {
-    let downloads =
-        share.downloads.map_or_else(|| "downloads".to_owned(), |remaining| count(remaining, "more download"));
-    let total = share.upload_bytes.map(|bytes| format!(" ({})", size(bytes))).unwrap_or_default();
-    match share.files.map(|files| format!("up to {}{total}", count(files, "upload"))) {
+    let downloads = share.downloads.map_or_else(
+        || "downloads".to_owned(),
+        |remaining| count(remaining, "more download"),
+    );
+    let total = share
+        .upload_bytes
+        .map(|bytes| format!(" ({})", size(bytes)))
+        .unwrap_or_default();
+    match share
+        .files
+        .map(|files| format!("up to {}{total}", count(files, "upload")))
+    {
         Some(uploads) if share.kind == ShareKind::Both => format!("{downloads}, {uploads}"),
         Some(uploads) => uploads,
         None => downloads,
@@ -239,7 +278,11 @@ mod tests {
              Opens     /a\\x1bb\nAllows    1,000 more downloads\nExpires   never\nID        0123\n\
              Note      a\n"
         );
-        let upload = Share { files: Some(2000), expires: Some("soon".into()), ..Share::default() };
+        let upload = Share {
+            files: Some(2000),
+            expires: Some("soon".into()),
+            ..Share::default()
+        };
         assert_eq!(
             format_shares(&[created, upload], &[]),
             "ID    Opens      Allows                Password  Expires  Created by\n\

@@ -9,7 +9,9 @@ use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_daemon::time::to_local;
 use larder_rest_proto::words::json_name;
-use larder_rest_proto::{CreatedAppPassword, NewAppPassword, Scopes, TokenChange, TokenEntry, TokenUse};
+use larder_rest_proto::{
+    CreatedAppPassword, NewAppPassword, Scopes, TokenChange, TokenEntry, TokenUse,
+};
 use larder_services::TokenKind;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -89,7 +91,13 @@ impl AccessArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
         match self.command {
-            AccessCommand::Create { name, user, scope, project, expires } => {
+            AccessCommand::Create {
+                name,
+                user,
+                scope,
+                project,
+                expires,
+            } => {
                 let scopes = match scope {
                     ScopeArg::Read => Scopes::Read,
                     ScopeArg::Write => Scopes::Write,
@@ -101,7 +109,10 @@ impl AccessArgs {
                     project,
                     expires: parse_expiry(expires.as_deref())?
                 });
-                let created = server.on_behalf_of(user)?.request("POST", "/api/tokens", Some(body))?;
+                let created =
+                    server
+                        .on_behalf_of(user)?
+                        .request("POST", "/api/tokens", Some(body))?;
                 context.show_entry(&created, |token| format_created(&token))?;
             }
             AccessCommand::List { user } => {
@@ -109,7 +120,8 @@ impl AccessArgs {
                 context.show_entries(&json!(tokens), format_tokens)?;
             }
             AccessCommand::Rename { id, name } => {
-                let renamed = server.request("PATCH", &token_path(&id), Some(json!(TokenChange { name })))?;
+                let renamed =
+                    server.request("PATCH", &token_path(&id), Some(json!(TokenChange { name })))?;
                 context.show(&renamed, |_: Value| format!("Renamed {id}\n"))?;
             }
             AccessCommand::Remove { id } => remove(context, &server, &id)?,
@@ -129,7 +141,9 @@ pub(super) fn all_tokens(
     user: Option<&str>,
     kind: Option<TokenKind>,
 ) -> Result<Vec<ApiObject<TokenEntry>>> {
-    let query = user.map(|user| format!("?user={}", encoded(user))).unwrap_or_default();
+    let query = user
+        .map(|user| format!("?user={}", encoded(user)))
+        .unwrap_or_default();
     let mut tokens: Vec<ApiObject<TokenEntry>> = server.list(&format!("/api/tokens{query}"))?;
     tokens.retain(|token| kind.is_none_or(|kind| kind == token.entry.kind));
     tokens.sort_by_cached_key(|token| token.entry.created_at.parse::<jiff::Timestamp>().ok());
@@ -157,9 +171,29 @@ fn format_tokens(tokens: &[TokenEntry]) -> String {
         return "No devices or app passwords. Create an app password with `larder access create`.\n"
             .to_owned();
     }
-    let mut table = Table::new(["ID", "Name", "User", "Kind", "Scope", "Expires", "Last used"]);
-    for TokenEntry { id, name, user, kind, scopes, expires, last_used, .. } in tokens {
-        let last_use = last_used.as_ref().map_or_else(|| "never".to_owned(), format_last_use);
+    let mut table = Table::new([
+        "ID",
+        "Name",
+        "User",
+        "Kind",
+        "Scope",
+        "Expires",
+        "Last used",
+    ]);
+    for TokenEntry {
+        id,
+        name,
+        user,
+        kind,
+        scopes,
+        expires,
+        last_used,
+        ..
+    } in tokens
+    {
+        let last_use = last_used
+            .as_ref()
+            .map_or_else(|| "never".to_owned(), format_last_use);
         table.add([
             id.clone(),
             name.clone(),
@@ -174,8 +208,15 @@ fn format_tokens(tokens: &[TokenEntry]) -> String {
 }
 
 fn format_last_use(last_use: &TokenUse) -> String {
-    let address = last_use.address.as_ref().map(|address| format!(" from {address}"));
-    format!("{}{}", to_local(&last_use.time), address.unwrap_or_default())
+    let address = last_use
+        .address
+        .as_ref()
+        .map(|address| format!(" from {address}"));
+    format!(
+        "{}{}",
+        to_local(&last_use.time),
+        address.unwrap_or_default()
+    )
 }
 
 #[cfg(test)]
@@ -200,9 +241,16 @@ mod tests {
              ID        0123\n"
         );
         // Times that are not valid RFC 3339 are shown unchanged.
-        let last_used =
-            Some(TokenUse { time: "now".into(), address: Some([10, 0, 0, 1].into()), client: String::new() });
-        let token = TokenEntry { expires: Some("soon".into()), last_used, ..created.entry };
+        let last_used = Some(TokenUse {
+            time: "now".into(),
+            address: Some([10, 0, 0, 1].into()),
+            client: String::new(),
+        });
+        let token = TokenEntry {
+            expires: Some("soon".into()),
+            last_used,
+            ..created.entry
+        };
         assert_eq!(
             format_tokens(&[token]),
             "ID    Name        User  Kind  Scope  Expires  Last used\n\

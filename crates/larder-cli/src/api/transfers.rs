@@ -66,9 +66,10 @@ impl TransfersArgs {
             })?;
             return Ok(ExitCode::SUCCESS);
         }
-        context.show(&self.list(&server)?, |transfers: Vec<ApiObject<TransferEntry>>| {
-            format_transfers(&transfers)
-        })?;
+        context.show(
+            &self.list(&server)?,
+            |transfers: Vec<ApiObject<TransferEntry>>| format_transfers(&transfers),
+        )?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -79,7 +80,9 @@ impl TransfersArgs {
         }
         let projects: Vec<Project> = server.list("/api/projects")?;
         // Admins can list all projects, but can only access the files of projects that they are a member of.
-        let member_of = projects.into_iter().filter(|project| project.role.is_some());
+        let member_of = projects
+            .into_iter()
+            .filter(|project| project.role.is_some());
         Ok(member_of.map(|project| project.name).collect())
     }
 
@@ -95,8 +98,9 @@ impl TransfersArgs {
         }
         // Compare only the first 19 characters, which end at the seconds, because such timestamps sort
         // correctly as text. Ties keep the server's order.
-        transfers
-            .sort_by_cached_key(|transfer| Reverse(transfer.entry.requested_at.get(..19).map(str::to_owned)));
+        transfers.sort_by_cached_key(|transfer| {
+            Reverse(transfer.entry.requested_at.get(..19).map(str::to_owned))
+        });
         Ok(json!(transfers))
     }
 
@@ -104,7 +108,11 @@ impl TransfersArgs {
     fn change(&self, server: &ApiServer, id: &str, action: TransferAction) -> Result<Value> {
         let change = json!(TransferChange::new(action));
         for project in self.projects(server)? {
-            let path = format!("/api/projects/{}/transfers/{}", encoded(&project), encoded(id));
+            let path = format!(
+                "/api/projects/{}/transfers/{}",
+                encoded(&project),
+                encoded(id)
+            );
             match server.request("PATCH", &path, Some(change.clone())) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 changed => return changed,
@@ -123,13 +131,22 @@ fn format_transfers(transfers: &[ApiObject<TransferEntry>]) -> String {
     for transfer in transfers {
         let project = transfer.added_field("project").unwrap_or_default();
         let TransferEntry {
-            id, path, status, percent_complete, total_bytes, error_message, progress, ..
+            id,
+            path,
+            status,
+            percent_complete,
+            total_bytes,
+            error_message,
+            progress,
+            ..
         } = &transfer.entry;
         let speed = match progress.speed_bytes_per_sec {
             0 => String::new(),
             speed => format!("{}/s", size(speed)),
         };
-        let reason = error_message.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+        let reason = error_message
+            .as_ref()
+            .map_or_else(String::new, |reason| format!(": {reason}"));
         table.add([
             id.clone(),
             json_name(status).replace('_', " "),

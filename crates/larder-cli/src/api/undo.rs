@@ -80,7 +80,11 @@ impl UndoArgs {
         };
         if !self.yes {
             let response = request(&server, &api_path, Some(&selection))?;
-            let limit = if context.options.verbose { usize::MAX } else { MAX_PREVIEWED };
+            let limit = if context.options.verbose {
+                usize::MAX
+            } else {
+                MAX_PREVIEWED
+            };
             let preview = format_preview(&decode(&response)?, limit);
             if self.dry_run {
                 context.print(preview.trim_end(), &response);
@@ -88,7 +92,9 @@ impl UndoArgs {
             }
             if !prompt::is_interactive() {
                 eprint!("{preview}");
-                return Err(Error::invalid("nothing was changed").with_hint("pass `--yes` to go ahead"));
+                return Err(
+                    Error::invalid("nothing was changed").with_hint("pass `--yes` to go ahead")
+                );
             }
             if !prompt::confirm(&format!("{preview}Go ahead? [y/N] "))? {
                 return Ok(ExitCode::FAILURE);
@@ -97,16 +103,32 @@ impl UndoArgs {
         selection.preview = false;
         let response = request(&server, &api_path, Some(&selection))?;
         decode(&response)?;
-        let project = if self.path == "home" { String::new() } else { format!(" {}", self.path) };
-        finish(context, &response, &format!("To take this back, run `larder undo{project} --back`\n"))
+        let project = if self.path == "home" {
+            String::new()
+        } else {
+            format!(" {}", self.path)
+        };
+        finish(
+            context,
+            &response,
+            &format!("To take this back, run `larder undo{project} --back`\n"),
+        )
     }
 }
 
 /// Undoes or previews `selection`, or takes back the last undo if there is none. Shows the progress meanwhile.
 fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) -> Result<Value> {
-    let method = if selection.is_some() { "POST" } else { "DELETE" };
+    let method = if selection.is_some() {
+        "POST"
+    } else {
+        "DELETE"
+    };
     let body = selection.map(|selection| json!(selection));
-    let call = RestCall { method: method.to_owned(), path: path.to_owned(), body };
+    let call = RestCall {
+        method: method.to_owned(),
+        path: path.to_owned(),
+        body,
+    };
     // A preview needs no cancellation, and Ctrl-C must still work at the prompt that follows it.
     let is_cancelable = selection.is_none_or(|selection| !selection.preview);
     progress::show_during(|report| {
@@ -116,7 +138,10 @@ fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) ->
                 "applying" => "Undoing",
                 _ => "Reading the history",
             };
-            report(&TaskProgress { step: step.to_owned(), ..progress });
+            report(&TaskProgress {
+                step: step.to_owned(),
+                ..progress
+            });
         };
         show(TaskProgress::default());
         server.request_with_progress(call, is_cancelable, &show)
@@ -127,8 +152,13 @@ fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) ->
 fn decode(response: &Value) -> Result<UndoResult> {
     let result: UndoResult = client::decode(response)?;
     if change_count(&result) == 0 && result.problem_count == 0 {
-        let message = format!("no matching changes since {}", time::to_local(&result.since));
-        return Err(Error::not_found(message).with_hint("`larder versions PATH` shows who changed a file"));
+        let message = format!(
+            "no matching changes since {}",
+            time::to_local(&result.since)
+        );
+        return Err(
+            Error::not_found(message).with_hint("`larder versions PATH` shows who changed a file")
+        );
     }
     Ok(result)
 }
@@ -136,13 +166,21 @@ fn decode(response: &Value) -> Result<UndoResult> {
 /// Prints the result, followed by `footer` if anything has changed.
 fn finish(context: &CliContext, response: &Value, footer: &str) -> Result<ExitCode> {
     let result: UndoResult = client::decode(response)?;
-    let mut text = format!("Undid {}{}\n", count(change_count(&result), "change"), format_counts(&result));
+    let mut text = format!(
+        "Undid {}{}\n",
+        count(change_count(&result), "change"),
+        format_counts(&result)
+    );
     text += &format_problems("Skipped", &result.problems, result.problem_count);
     if change_count(&result) > 0 {
         text += footer;
     }
     context.print(text.trim_end(), response);
-    Ok(if result.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if result.problem_count == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 fn change_count(result: &UndoResult) -> u64 {
@@ -151,23 +189,39 @@ fn change_count(result: &UndoResult) -> u64 {
 
 /// Returns the nonzero counts in parentheses, with a leading space.
 fn format_counts(result: &UndoResult) -> String {
-    let UndoResult { restored, reverted, moved, removed, .. } = *result;
+    let UndoResult {
+        restored,
+        reverted,
+        moved,
+        removed,
+        ..
+    } = *result;
     let mut parts = Vec::new();
-    for (amount, kind) in
-        [(reverted, "overwritten"), (restored, "deleted"), (moved, "moved"), (removed, "new")]
-    {
+    for (amount, kind) in [
+        (reverted, "overwritten"),
+        (restored, "deleted"),
+        (moved, "moved"),
+        (removed, "new"),
+    ] {
         if amount > 0 {
             parts.push(format!("{} {kind}", number(amount)));
         }
     }
-    if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+    if parts.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", parts.join(", "))
+    }
 }
 
 fn format_preview(preview: &UndoResult, limit: usize) -> String {
     let total = change_count(preview);
     let since = time::to_local(&preview.since);
-    let mut text =
-        format!("This undoes {} since {since}{}:\n", count(total, "change"), format_counts(preview));
+    let mut text = format!(
+        "This undoes {} since {since}{}:\n",
+        count(total, "change"),
+        format_counts(preview)
+    );
     for change in preview.changes.iter().take(limit) {
         let verb = match change.action {
             UndoAction::Restore => "restore",
@@ -175,9 +229,14 @@ fn format_preview(preview: &UndoResult, limit: usize) -> String {
             UndoAction::Move => "move",
             UndoAction::Remove => "delete",
         };
-        let from =
-            change.from.as_ref().map_or_else(String::new, |from| format!("{} -> ", output::path(from)));
-        text += &format!("  {verb:<8} {}\n", escape::line(&format!("{from}{}", output::path(&change.path))));
+        let from = change
+            .from
+            .as_ref()
+            .map_or_else(String::new, |from| format!("{} -> ", output::path(from)));
+        text += &format!(
+            "  {verb:<8} {}\n",
+            escape::line(&format!("{from}{}", output::path(&change.path)))
+        );
     }
     let unlisted = total - preview.changes.len().min(limit) as u64;
     if unlisted > 0 {
@@ -197,7 +256,11 @@ pub fn format_problems(verb: &str, problems: &[RestoreProblem], total: u64) -> S
     }
     let mut text = format!("{verb} {}:\n", count(total, "item"));
     for RestoreProblem { path, message, .. } in problems {
-        text += &format!("  {}: {}\n", escape::line(&output::path(path)), escape::line(message));
+        text += &format!(
+            "  {}: {}\n",
+            escape::line(&output::path(path)),
+            escape::line(message)
+        );
     }
     let unlisted = total.saturating_sub(problems.len() as u64);
     if unlisted > 0 {
@@ -231,6 +294,9 @@ mod tests {
             It skips 1 item:
               /b: it has been changed again since
         "#]]
-        .assert_eq(&format_preview(&decode(&preview).expect("the preview is valid"), 2));
+        .assert_eq(&format_preview(
+            &decode(&preview).expect("the preview is valid"),
+            2,
+        ));
     }
 }

@@ -45,10 +45,26 @@ fn format_uploads(uploads: &[OpenUpload]) -> String {
         return "No unfinished uploads\n".to_owned();
     }
     let mut table = Table::new(["ID", "Project", "Path", "Received", "Size", "Expires"]);
-    for OpenUpload { upload_id, project, path, total_size, received_size, expires_at, .. } in uploads {
+    for OpenUpload {
+        upload_id,
+        project,
+        path,
+        total_size,
+        received_size,
+        expires_at,
+        ..
+    } in uploads
+    {
         let project = project.clone().unwrap_or_else(|| "-".to_owned());
         let [received, total] = [*received_size, *total_size].map(size);
-        table.add([upload_id.clone(), project, path.clone(), received, total, to_local(expires_at)]);
+        table.add([
+            upload_id.clone(),
+            project,
+            path.clone(),
+            received,
+            total,
+            to_local(expires_at),
+        ]);
     }
     table.to_string()
 }

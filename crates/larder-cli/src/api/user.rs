@@ -119,7 +119,16 @@ impl UserArgs {
             UserCommand::List => {
                 context.show_entries(&Value::Array(server.list("/api/users")?), format_users)?;
             }
-            UserCommand::Add { name, display_name, role, no_home, admin, quota, email, password_stdin } => {
+            UserCommand::Add {
+                name,
+                display_name,
+                role,
+                no_home,
+                admin,
+                quota,
+                email,
+                password_stdin,
+            } => {
                 // Owners of the home project have always been server admins too.
                 let is_admin = admin || (role == RoleArg::Owner && !no_home);
                 let new_user = NewUser {
@@ -133,8 +142,9 @@ impl UserArgs {
                 };
                 let added = server.request("POST", "/api/users", Some(json!(new_user)))?;
                 let confirmation = format_added(&name, (!no_home).then_some(role), is_admin);
-                context
-                    .show_entry(&added, |added: AddedUser| append_password(confirmation, added.password))?;
+                context.show_entry(&added, |added: AddedUser| {
+                    append_password(confirmation, added.password)
+                })?;
             }
             UserCommand::Change {
                 name,
@@ -159,10 +169,16 @@ impl UserArgs {
                 let changed = server.request("PATCH", &user_path(&name), Some(json!(change)))?;
                 context.show_entry(&changed, |user| format_users(&[user]))?;
             }
-            UserCommand::Password { name, password_stdin, revoke_devices } => {
+            UserCommand::Password {
+                name,
+                password_stdin,
+                revoke_devices,
+            } => {
                 let is_quiet = context.options.json;
-                let revoke_devices = revoke_devices || (!is_quiet && confirm_revoke_tokens(&server, &name)?);
-                let generated = (!password_stdin).then(|| generate_password(larder_daemon::random::fill));
+                let revoke_devices =
+                    revoke_devices || (!is_quiet && confirm_revoke_tokens(&server, &name)?);
+                let generated =
+                    (!password_stdin).then(|| generate_password(larder_daemon::random::fill));
                 let password = match &generated {
                     Some(password) => password.clone(),
                     None => server.new_password()?,
@@ -173,8 +189,12 @@ impl UserArgs {
                     ..UserChange::default()
                 });
                 let changed = server.request("PATCH", &user_path(&name), Some(change))?;
-                let User { tokens: token_count, passkeys, identities, .. } =
-                    decode::<ApiObject<User>>(&changed)?.entry;
+                let User {
+                    tokens: token_count,
+                    passkeys,
+                    identities,
+                    ..
+                } = decode::<ApiObject<User>>(&changed)?.entry;
                 let mut response = json!({
                     "name": name,
                     "devices": token_count,
@@ -185,7 +205,9 @@ impl UserArgs {
                     response["password"] = json!(password);
                 }
                 let confirmation = format!("Changed the password for {name}");
-                context.show(&response, |_: Value| append_password(confirmation, generated))?;
+                context.show(&response, |_: Value| {
+                    append_password(confirmation, generated)
+                })?;
                 if !is_quiet && token_count > 0 {
                     output::print(&remaining_tokens_note(&name, token_count));
                 }
@@ -213,7 +235,11 @@ impl UserArgs {
 }
 
 fn server_role(is_admin: bool) -> ServerRole {
-    if is_admin { ServerRole::Admin } else { ServerRole::User }
+    if is_admin {
+        ServerRole::Admin
+    } else {
+        ServerRole::User
+    }
 }
 
 /// Returns the API path of a user.
@@ -246,12 +272,35 @@ fn append_password(confirmation: String, generated: Option<String>) -> String {
 
 fn format_users(users: &[User]) -> String {
     let mut table = Table::new(["Name", "Role", "Server", "Used", "Quota"]);
-    for User { name, role, server_role, state, used, quota: quota_bytes, .. } in users {
-        let server = if *state == AccountState::Disabled { json_name(state) } else { json_name(server_role) };
+    for User {
+        name,
+        role,
+        server_role,
+        state,
+        used,
+        quota: quota_bytes,
+        ..
+    } in users
+    {
+        let server = if *state == AccountState::Disabled {
+            json_name(state)
+        } else {
+            json_name(server_role)
+        };
         // Files in `home` do not count against any user's quota, so "0 B" would wrongly suggest that the user
         // has no files.
-        let used = if *used == 0 { "-".to_owned() } else { output::size(*used) };
-        table.add([name.clone(), super::role(*role), server, used, format_quota(*quota_bytes)]);
+        let used = if *used == 0 {
+            "-".to_owned()
+        } else {
+            output::size(*used)
+        };
+        table.add([
+            name.clone(),
+            super::role(*role),
+            server,
+            used,
+            format_quota(*quota_bytes),
+        ]);
     }
     table.to_string()
 }
@@ -301,7 +350,8 @@ mod tests {
             "used": 5,
             "quota": 1 << 30,
         });
-        let ben = json!({ "name": "ben", "role": null, "server_role": "admin", "state": "disabled" });
+        let ben =
+            json!({ "name": "ben", "role": null, "server_role": "admin", "state": "disabled" });
         let users: [User; 2] = [anna, ben].map(entry);
         assert_eq!(
             format_users(&users),
@@ -327,7 +377,10 @@ mod tests {
     #[test]
     fn generated_password_is_shown_once() {
         let shown = |password| append_password("Added anna".to_owned(), password);
-        assert_eq!(shown(Some("x".to_owned())), "Added anna\nPassword x (shown only once)\n");
+        assert_eq!(
+            shown(Some("x".to_owned())),
+            "Added anna\nPassword x (shown only once)\n"
+        );
         assert_eq!(shown(None), "Added anna\n");
     }
 }

@@ -40,7 +40,8 @@ impl ManArgs {
     pub fn run(self, cli: Command) -> Result<ExitCode> {
         // Unlike other files that Larder creates, man pages must be world-readable.
         umask(Mode::WGRP | Mode::WOTH);
-        std::fs::create_dir_all(&self.dir).map_err(|e| Error::io(self.dir.display().to_string(), e))?;
+        std::fs::create_dir_all(&self.dir)
+            .map_err(|e| Error::io(self.dir.display().to_string(), e))?;
         let mut cli = cli.disable_help_subcommand(true);
         cli.build();
         write_pages(&cli, &self.dir)?;
@@ -50,7 +51,10 @@ impl ManArgs {
 
 /// Writes the man pages for `command` and its subcommands.
 fn write_pages(command: &Command, dir: &Path) -> Result<()> {
-    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+    for subcommand in command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set())
+    {
         write_pages(subcommand, dir)?;
     }
     let man = Man::new(command.clone()).source(concat!("larder ", env!("CARGO_PKG_VERSION")));
@@ -67,9 +71,12 @@ fn common_sections() -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["EXIT STATUS"]);
     for (code, meaning) in failure::EXIT_CODES {
-        roff.control("TP", []).text([bold(code.to_string())]).text([roman(meaning)]);
+        roff.control("TP", [])
+            .text([bold(code.to_string())])
+            .text([roman(meaning)]);
     }
     let see_also = roman("(1) describes the options that every command accepts.");
-    roff.control("SH", ["SEE ALSO"]).text([bold("larder"), see_also]);
+    roff.control("SH", ["SEE ALSO"])
+        .text([bold("larder"), see_also]);
     roff
 }

@@ -62,7 +62,10 @@ impl ConflictsArgs {
     /// Lists the conflicts, or resolves one.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let pairs = SyncPair::all(context);
-        let synced = self.path.as_ref().and_then(|path| std::fs::canonicalize(path).ok());
+        let synced = self
+            .path
+            .as_ref()
+            .and_then(|path| std::fs::canonicalize(path).ok());
         let synced = synced.and_then(|path| {
             let pair = pairs.iter().find(|pair| path.starts_with(&pair.local))?;
             Some((pair, path))
@@ -72,19 +75,28 @@ impl ConflictsArgs {
                 Some((pair, path)) => json!(pair.conflicts(&path)),
                 None => self.list(context, &pairs)?,
             };
-            context.show(&conflicts, |conflicts: Vec<ConflictResponse>| format_conflicts(&conflicts))?;
+            context.show(&conflicts, |conflicts: Vec<ConflictResponse>| {
+                format_conflicts(&conflicts)
+            })?;
             return Ok(ExitCode::SUCCESS);
         };
         let response = if let Some((pair, path)) = synced {
             json!(pair.resolve_conflict(&path, keep)?)
         } else {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
-            let response =
-                progress::send_request(&store, ControlRequest::Conflicts { path, keep: Some(keep) })?;
+            let response = progress::send_request(
+                &store,
+                ControlRequest::Conflicts {
+                    path,
+                    keep: Some(keep),
+                },
+            )?;
             let mounts = target::mounted().unwrap_or_default();
             with_mount(response, mount_point(&store, &mounts))
         };
-        context.show(&response, |response: ConflictResponse| format_resolved(keep, &response))?;
+        context.show(&response, |response: ConflictResponse| {
+            format_resolved(keep, &response)
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -130,15 +142,28 @@ fn conflicts_in_mounts(
         let mount = mount_point(&store, mounts);
         let location = mount.unwrap_or(&store.data).display();
         let response = send(&store, ControlRequest::Conflicts { path, keep: None });
-        let response = response.map_err(|error| if has_several { error.context(location) } else { error })?;
+        let response = response.map_err(|error| {
+            if has_several {
+                error.context(location)
+            } else {
+                error
+            }
+        })?;
         let found: Vec<Value> = decode(&response)?;
-        conflicts.extend(found.into_iter().map(|conflict| with_mount(conflict, mount)));
+        conflicts.extend(
+            found
+                .into_iter()
+                .map(|conflict| with_mount(conflict, mount)),
+        );
     }
     Ok(conflicts)
 }
 
 fn mount_point<'a>(store: &StoreSettings, mounts: &'a [(PathBuf, PathBuf)]) -> Option<&'a Path> {
-    mounts.iter().find(|(data, _)| *data == store.data).map(|(_, dir)| dir.as_path())
+    mounts
+        .iter()
+        .find(|(data, _)| *data == store.data)
+        .map(|(_, dir)| dir.as_path())
 }
 
 fn with_mount(mut conflict: Value, mount: Option<&Path>) -> Value {
@@ -183,31 +208,48 @@ mod tests {
     #[test]
     fn empty_list_says_no_conflicts() {
         assert_eq!(format_conflicts(&[]), "No conflicts\n");
-        let one = ConflictResponse { path: "/a".into(), copy: "/b".into(), ..ConflictResponse::default() };
+        let one = ConflictResponse {
+            path: "/a".into(),
+            copy: "/b".into(),
+            ..ConflictResponse::default()
+        };
         assert!(format_conflicts(&[one]).ends_with("/a    /b\n"));
     }
 
     #[test]
     fn conflicts_in_several_mounts_show_full_paths() {
         let context = CliContext::default();
-        let store = |data: &str| context.store_in(Some(data.into())).expect("the settings are valid");
+        let store = |data: &str| {
+            context
+                .store_in(Some(data.into()))
+                .expect("the settings are valid")
+        };
         let folders = || Vec::from(["/data/a", "/data/b"].map(|data| (store(data), Vec::new())));
         let mounts = [("/data/b", "/home/anna/B"), ("/data/a", "/home/anna/A")];
         let mounts = mounts.map(|(data, dir)| (PathBuf::from(data), PathBuf::from(dir)));
         let send = |_: &StoreSettings, _| Ok(json!([{ "path": "/letter", "copy": "/letter (2)" }]));
         let found = conflicts_in_mounts(folders(), &mounts, send).expect("both mounts respond");
-        let conflict = |mount: &str| json!({ "mount": mount, "path": "/letter", "copy": "/letter (2)" });
+        let conflict =
+            |mount: &str| json!({ "mount": mount, "path": "/letter", "copy": "/letter (2)" });
         assert_eq!(found, [conflict("/home/anna/A"), conflict("/home/anna/B")]);
         let shown = format_conflicts(
             &decode::<Vec<ConflictResponse>>(&Value::Array(found)).expect("the list is valid"),
         );
-        assert!(shown.ends_with("  /home/anna/B/letter  /home/anna/B/letter (2)\n"), "{shown}");
+        assert!(
+            shown.ends_with("  /home/anna/B/letter  /home/anna/B/letter (2)\n"),
+            "{shown}"
+        );
 
         let send = |store: &StoreSettings, _| {
             let is_stopped = store.data.ends_with("b");
-            if is_stopped { Err(Error::unavailable("the process was stopped")) } else { Ok(json!([])) }
+            if is_stopped {
+                Err(Error::unavailable("the process was stopped"))
+            } else {
+                Ok(json!([]))
+            }
         };
-        let error = conflicts_in_mounts(folders(), &mounts, send).expect_err("one mount does not respond");
+        let error =
+            conflicts_in_mounts(folders(), &mounts, send).expect_err("one mount does not respond");
         assert_eq!(error.to_string(), "/home/anna/B: the process was stopped");
     }
 
@@ -218,9 +260,18 @@ mod tests {
         context.options.data = Some(data.path().to_owned());
         let pair = SyncPair::new(&context, "https://host", "home/notes", Path::new("/notes"));
         let pairs = [pair.expect("the data directory is known")];
-        let list = || ConflictsArgs { path: None, keep: None }.list(&context, &pairs);
+        let list = || {
+            ConflictsArgs {
+                path: None,
+                keep: None,
+            }
+            .list(&context, &pairs)
+        };
         assert_eq!(list().expect("there is no mount"), json!([]));
         std::fs::write(data.path().join("origin.json"), "{").expect("the file is written");
-        assert_eq!(list().expect_err("the mount cannot be read").kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            list().expect_err("the mount cannot be read").kind(),
+            ErrorKind::Corrupt
+        );
     }
 }

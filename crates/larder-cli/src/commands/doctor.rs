@@ -55,8 +55,15 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     let settings = &context.store()?;
     let data = &settings.data;
     let is_single_drive = context.options.data.is_some();
-    let servers = if is_single_drive { Vec::new() } else { servers::all(context) };
-    let mut findings = vec![check_data_directory(data, !servers.is_empty()), check_free_space(data)];
+    let servers = if is_single_drive {
+        Vec::new()
+    } else {
+        servers::all(context)
+    };
+    let mut findings = vec![
+        check_data_directory(data, !servers.is_empty()),
+        check_free_space(data),
+    ];
     findings.extend([server(data), check_fuse(), check_open_file_limit()]);
     findings.extend(servers.iter().flat_map(check_server));
     findings.extend(check_drive(settings));
@@ -69,7 +76,10 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
         message,
     }));
     let status = client::status(settings).ok().flatten();
-    findings.extend(check_thumbnails(settings, status.as_ref().is_some_and(|status| status.url.is_some())));
+    findings.extend(check_thumbnails(
+        settings,
+        status.as_ref().is_some_and(|status| status.url.is_some()),
+    ));
     if let Some(status) = status {
         findings.extend(check_unstored_files(status.not_stored));
         findings.extend(check_missing_segments(status.missing_segments));
@@ -82,7 +92,11 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     let is_root = rustix::process::geteuid().is_root();
     mounts.retain(|mount| should_check(mount, is_root));
     findings.extend(mounts.iter().map(|mount| check_mount(settings, mount)));
-    findings.extend(mounts.iter().filter_map(|mount| check_connection(settings, mount)));
+    findings.extend(
+        mounts
+            .iter()
+            .filter_map(|mount| check_connection(settings, mount)),
+    );
     Ok(findings)
 }
 
@@ -98,33 +112,66 @@ fn print_findings(context: &CliContext, findings: &[Finding]) -> ExitCode {
         for Finding { check, ok, message } in findings {
             // Any local user can choose a mount point, so its name is untrusted.
             let message = escape::line(message);
-            output::print(&format!("{} {check:10}  {message}\n", if *ok { "ok   " } else { "FAIL " }));
+            output::print(&format!(
+                "{} {check:10}  {message}\n",
+                if *ok { "ok   " } else { "FAIL " }
+            ));
         }
     }
     let ok = findings.iter().all(|finding| finding.ok);
-    if ok { ExitCode::SUCCESS } else { ExitCode::from(1) }
+    if ok {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(1)
+    }
 }
 
 /// Checks a server that this machine is logged in to, including its autostart mounts.
 fn check_server(server: &ServerState) -> Vec<Finding> {
     let check = "login";
-    let error = server.error.as_ref().map(|message| Finding { check, ok: false, message: message.clone() });
-    let reachable = || Finding { check, ok: true, message: format!("{} is reachable", server.url) };
-    let failed =
-        server.failed.iter().map(|message| Finding { check: "mount", ok: false, message: message.clone() });
+    let error = server.error.as_ref().map(|message| Finding {
+        check,
+        ok: false,
+        message: message.clone(),
+    });
+    let reachable = || Finding {
+        check,
+        ok: true,
+        message: format!("{} is reachable", server.url),
+    };
+    let failed = server.failed.iter().map(|message| Finding {
+        check: "mount",
+        ok: false,
+        message: message.clone(),
+    });
     let unsent = server.unsent.iter().map(|(name, changes)| {
         let changes = count(*changes, "change");
-        let message = format!("{changes} in {name} not sent: run `larder mount {}`", server.url);
-        Finding { check: "not sent", ok: false, message }
+        let message = format!(
+            "{changes} in {name} not sent: run `larder mount {}`",
+            server.url
+        );
+        Finding {
+            check: "not sent",
+            ok: false,
+            message,
+        }
     });
-    [error.unwrap_or_else(reachable)].into_iter().chain(failed).chain(unsent).collect()
+    [error.unwrap_or_else(reachable)]
+        .into_iter()
+        .chain(failed)
+        .chain(unsent)
+        .collect()
 }
 
 fn check_data_directory(data: &Path, has_server: bool) -> Finding {
     let check = "data";
     let shown = data.display();
-    let nearest = data.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"));
-    let writable = nearest.is_dir() && rustix::fs::access(nearest, rustix::fs::Access::WRITE_OK).is_ok();
+    let nearest = data
+        .ancestors()
+        .find(|ancestor| ancestor.exists())
+        .unwrap_or(Path::new("/"));
+    let writable =
+        nearest.is_dir() && rustix::fs::access(nearest, rustix::fs::Access::WRITE_OK).is_ok();
     let message = match (writable, contains_drive(data)) {
         (true, true) => format!("{shown} contains a drive"),
         (true, false) if has_server => "no local drive; this machine uses a server".to_owned(),
@@ -136,20 +183,36 @@ fn check_data_directory(data: &Path, has_server: bool) -> Finding {
             )
         }
     };
-    Finding { check, ok: writable, message }
+    Finding {
+        check,
+        ok: writable,
+        message,
+    }
 }
 
 fn check_free_space(data: &Path) -> Finding {
     let check = "space";
-    let nearest = data.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"));
+    let nearest = data
+        .ancestors()
+        .find(|ancestor| ancestor.exists())
+        .unwrap_or(Path::new("/"));
     match rustix::fs::statvfs(nearest) {
         Ok(disk) => {
             let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-            let offloads = BackupRecord::read(data).ok().flatten().is_some_and(|record| record.offloads());
+            let offloads = BackupRecord::read(data)
+                .ok()
+                .flatten()
+                .is_some_and(|record| record.offloads());
             if offloads && !is_disk_full(data) {
-                let message =
-                    format!("{} free; data is offloaded to the backup when space runs low", size(free_bytes));
-                return Finding { check, ok: true, message };
+                let message = format!(
+                    "{} free; data is offloaded to the backup when space runs low",
+                    size(free_bytes)
+                );
+                return Finding {
+                    check,
+                    ok: true,
+                    message,
+                };
             }
             let ok = free_bytes >= MIN_FREE_BYTES;
             let hint = if ok {
@@ -158,29 +221,59 @@ fn check_free_space(data: &Path) -> Finding {
                 ": free up some space, for example with `larder deleted --purge`, which permanently \
                  removes deleted files"
             };
-            Finding { check, ok, message: format!("{} free{hint}", size(free_bytes)) }
+            Finding {
+                check,
+                ok,
+                message: format!("{} free{hint}", size(free_bytes)),
+            }
         }
-        Err(e) => Finding { check, ok: false, message: format!("{}: {e}", nearest.display()) },
+        Err(e) => Finding {
+            check,
+            ok: false,
+            message: format!("{}: {e}", nearest.display()),
+        },
     }
 }
 
 fn server(data: &Path) -> Finding {
     let check = "server";
     if let Err(error) = check_service_disk(data) {
-        return Finding { check, ok: false, message: error.to_string() };
+        return Finding {
+            check,
+            ok: false,
+            message: error.to_string(),
+        };
     }
     match connect(data) {
-        Ok(_) => Finding { check, ok: true, message: "running".into() },
+        Ok(_) => Finding {
+            check,
+            ok: true,
+            message: "running".into(),
+        },
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             let is_service = data == Path::new(SERVICE_DATA);
-            let failure = if is_service { Unit::System(SERVICE).failure() } else { None };
+            let failure = if is_service {
+                Unit::System(SERVICE).failure()
+            } else {
+                None
+            };
             let ok = failure.is_none();
-            Finding { check, ok, message: failure.unwrap_or_else(|| "not running".into()) }
+            Finding {
+                check,
+                ok,
+                message: failure.unwrap_or_else(|| "not running".into()),
+            }
         }
-        Err(e) if e.kind() == std::io::ErrorKind::ConnectionRefused => {
-            Finding { check, ok: true, message: "not running; it crashed or was killed".into() }
-        }
-        Err(e) => Finding { check, ok: false, message: format!("{}: {e}", socket_path(data).display()) },
+        Err(e) if e.kind() == std::io::ErrorKind::ConnectionRefused => Finding {
+            check,
+            ok: true,
+            message: "not running; it crashed or was killed".into(),
+        },
+        Err(e) => Finding {
+            check,
+            ok: false,
+            message: format!("{}: {e}", socket_path(data).display()),
+        },
     }
 }
 
@@ -200,7 +293,10 @@ fn check_drive(settings: &StoreSettings) -> Option<Finding> {
         }
         Err(error) => error,
     };
-    let advice = error.hint().map(|hint| format!(": {hint}")).unwrap_or_default();
+    let advice = error
+        .hint()
+        .map(|hint| format!(": {hint}"))
+        .unwrap_or_default();
     matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported).then(|| Finding {
         check: "drive",
         ok: false,
@@ -218,17 +314,25 @@ fn backup(backup: &BackupResponse) -> Finding {
 
 fn check_notifications(status: NotifyStatus) -> Finding {
     let message = match &status.error {
-        Some(error) => format!("{error}: fix this, then run `larder admin notify` to send a test message"),
+        Some(error) => {
+            format!("{error}: fix this, then run `larder admin notify` to send a test message")
+        }
         None => format!("messages go to {}", status.target),
     };
-    Finding { check: "notify", ok: status.error.is_none(), message }
+    Finding {
+        check: "notify",
+        ok: status.error.is_none(),
+        message,
+    }
 }
 
 /// Generates a thumbnail, unless this machine has no drive of its own. A running server does this itself,
 /// because systemd or a container may restrict it more than this command.
 fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding> {
     let result = if is_served {
-        client::send_to_running(settings, &ControlRequest::TestThumbnails).transpose()?.map(drop)
+        client::send_to_running(settings, &ControlRequest::TestThumbnails)
+            .transpose()?
+            .map(drop)
     } else if contains_drive(&settings.data) && !settings.data.join(ORIGIN_FILE).exists() {
         larder_thumbnails::self_test()
     } else {
@@ -237,18 +341,29 @@ fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding
     let message = match &result {
         Ok(()) => describe_decoders(&larder_thumbnails::missing_decoders()),
         Err(error) if error.code() == ErrorCode::UnknownCommand => return None,
-        Err(error) => format!("{error}: allow the server to use seccomp, as the packaged systemd unit does"),
+        Err(error) => {
+            format!("{error}: allow the server to use seccomp, as the packaged systemd unit does")
+        }
     };
-    Some(Finding { check: "thumbnails", ok: result.is_ok(), message })
+    Some(Finding {
+        check: "thumbnails",
+        ok: result.is_ok(),
+        message,
+    })
 }
 
 /// Names the missing decoders. They are optional, so the check does not fail without them.
 fn describe_decoders(missing: &[&str]) -> String {
     match missing {
         [] => "the sandboxed decoder works".to_owned(),
-        ["landlock"] => "none for videos, HEIC photos and PDFs: enable Landlock in the kernel".to_owned(),
+        ["landlock"] => {
+            "none for videos, HEIC photos and PDFs: enable Landlock in the kernel".to_owned()
+        }
         _ => {
-            format!("decoders are missing, so some files have none: run `apt install {}`", missing.join(" "))
+            format!(
+                "decoders are missing, so some files have none: run `apt install {}`",
+                missing.join(" ")
+            )
         }
     }
 }
@@ -256,27 +371,54 @@ fn describe_decoders(missing: &[&str]) -> String {
 /// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure, because the
 /// operator may protect the drive in another way, such as snapshots.
 fn suggest_backup(data: &Path) -> Option<Finding> {
-    let is_unprotected = contains_drive(data) && !has_backup(data) && !data.join(ORIGIN_FILE).exists();
+    let is_unprotected =
+        contains_drive(data) && !has_backup(data) && !data.join(ORIGIN_FILE).exists();
     let message = "none; to survive a disk failure, start one with `larder up --backup DIRECTORY`";
-    is_unprotected.then(|| Finding { check: "backup", ok: true, message: message.into() })
+    is_unprotected.then(|| Finding {
+        check: "backup",
+        ok: true,
+        message: message.into(),
+    })
 }
 
 /// Reports that a drive is running with missing segments, which `missing` describes.
 fn check_missing_segments(missing: Option<String>) -> Option<Finding> {
-    let message = format!("{}: run `larder admin scrub` to list the damaged files", missing?);
-    Some(Finding { check: "log", ok: false, message })
+    let message = format!(
+        "{}: run `larder admin scrub` to list the damaged files",
+        missing?
+    );
+    Some(Finding {
+        check: "log",
+        ok: false,
+        message,
+    })
 }
 
 /// Reports files that were written in a mount but that the running process could not store.
 fn check_unstored_files(files: Option<Vec<String>>) -> Option<Finding> {
-    let message = format!("{}: free up some space, and they will be stored automatically", files?.join("; "));
-    Some(Finding { check: "not stored", ok: false, message })
+    let message = format!(
+        "{}: free up some space, and they will be stored automatically",
+        files?.join("; ")
+    );
+    Some(Finding {
+        check: "not stored",
+        ok: false,
+        message,
+    })
 }
 
 fn check_fuse() -> Finding {
     match larder_fuse::is_available() {
-        Ok(()) => Finding { check: "mount", ok: true, message: "FUSE is available".into() },
-        Err(error) => Finding { check: "mount", ok: false, message: error.to_string() },
+        Ok(()) => Finding {
+            check: "mount",
+            ok: true,
+            message: "FUSE is available".into(),
+        },
+        Err(error) => Finding {
+            check: "mount",
+            ok: false,
+            message: error.to_string(),
+        },
     }
 }
 
@@ -285,13 +427,27 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
     let check = "mounted";
     let dir = mount.dir.display();
     if larder_fuse::is_abandoned(&mount.dir).unwrap_or(false) {
-        return Finding { check, ok: false, message: mount.dead_message() };
+        return Finding {
+            check,
+            ok: false,
+            message: mount.dead_message(),
+        };
     }
     if let Some(message) = mount.write_permission_hint() {
-        return Finding { check, ok: false, message };
+        return Finding {
+            check,
+            ok: false,
+            message,
+        };
     }
-    match larder_fuse::count_hidden_entries(&mount.dir).or_else(|| reported_hidden_entries(settings, mount)) {
-        Some(0) => Finding { check, ok: true, message: format!("{dir}; it hides no files") },
+    match larder_fuse::count_hidden_entries(&mount.dir)
+        .or_else(|| reported_hidden_entries(settings, mount))
+    {
+        Some(0) => Finding {
+            check,
+            ok: true,
+            message: format!("{dir}; it hides no files"),
+        },
         Some(hidden) => {
             let entries = match hidden {
                 1 => "1 entry".to_owned(),
@@ -301,21 +457,40 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
             let message = format!(
                 "{dir} hides {entries} in the underlying folder: run `larder umount {dir}`, then move them"
             );
-            Finding { check, ok: false, message }
+            Finding {
+                check,
+                ok: false,
+                message,
+            }
         }
         None => {
-            let message = format!("{dir}; run `sudo larder doctor` to check whether it hides files");
-            Finding { check, ok: true, message }
+            let message =
+                format!("{dir}; run `sudo larder doctor` to check whether it hides files");
+            Finding {
+                check,
+                ok: true,
+                message,
+            }
         }
     }
 }
 
 /// Asks a mount's process how many entries the mount hides. Returns `None` if the mount is untrusted or the
 /// process does not list it.
-fn reported_hidden_entries(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Option<usize> {
+fn reported_hidden_entries(
+    settings: &StoreSettings,
+    mount: &mount_table::MountEntry,
+) -> Option<usize> {
     let status = mount_status(settings, mount)?;
     status.mounts.contains(&mount.dir).then_some(())?;
-    Some(status.hidden.unwrap_or_default().get(mount.dir.to_str()?).copied().unwrap_or(0))
+    Some(
+        status
+            .hidden
+            .unwrap_or_default()
+            .get(mount.dir.to_str()?)
+            .copied()
+            .unwrap_or(0),
+    )
 }
 
 /// Reports a remote mount that cannot reach its server.
@@ -323,21 +498,41 @@ fn check_connection(settings: &StoreSettings, mount: &mount_table::MountEntry) -
     let status = mount_status(settings, mount)?;
     let dir = mount.dir.display();
     let error = status.limits.server_error?;
-    let message = format!("{dir}: {error}: check that the server is running and that this machine is online");
-    Some(Finding { check: "connection", ok: false, message })
+    let message =
+        format!("{dir}: {error}: check that the server is running and that this machine is online");
+    Some(Finding {
+        check: "connection",
+        ok: false,
+        message,
+    })
 }
 
 /// Returns the status of a mount's drive, if the mount is trusted and its process responds.
-fn mount_status(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Option<StatusResponse> {
+fn mount_status(
+    settings: &StoreSettings,
+    mount: &mount_table::MountEntry,
+) -> Option<StatusResponse> {
     mount.is_trusted().then_some(())?;
-    client::status(&StoreSettings { data: mount.source.clone(), ..settings.clone() }).ok()?
+    client::status(&StoreSettings {
+        data: mount.source.clone(),
+        ..settings.clone()
+    })
+    .ok()?
 }
 
 fn check_open_file_limit() -> Finding {
     let limit = open_file_limit();
     let ok = limit >= MIN_OPEN_FILES;
-    let hint = if ok { "" } else { ": raise it with `ulimit -n 65536` or LimitNOFILE=" };
-    Finding { check: "open files", ok, message: format!("at most {limit}{hint}") }
+    let hint = if ok {
+        ""
+    } else {
+        ": raise it with `ulimit -n 65536` or LimitNOFILE="
+    };
+    Finding {
+        check: "open files",
+        ok,
+        message: format!("at most {limit}{hint}"),
+    }
 }
 
 #[cfg(test)]

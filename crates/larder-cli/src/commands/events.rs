@@ -35,7 +35,9 @@ impl EventsArgs {
         let mut outcome = Ok(());
         let mut print = |event: &Value| {
             let text = match client::decode(event) {
-                Ok(event) if !context.options.json => escape::line(&format_event(&event)).into_owned(),
+                Ok(event) if !context.options.json => {
+                    escape::line(&format_event(&event)).into_owned()
+                }
                 _ => event.to_string(),
             };
             let written = output::write(&mut out, &format!("{text}\n"));
@@ -59,13 +61,23 @@ fn format_event(event: &DriveEvent) -> String {
         DriveEvent::Content(node) => ("changed", node.path.clone()),
         DriveEvent::Attributes(node) => ("attributes", node.path.clone()),
         DriveEvent::Fetch(fetch) => {
-            let TransferResponse { path, state, percent, .. } = &**fetch;
+            let TransferResponse {
+                path,
+                state,
+                percent,
+                ..
+            } = &**fetch;
             ("fetch", format!("{path}: {}, {percent} %", state.as_str()))
         }
         DriveEvent::Push(PushEvent { changes: 0, .. }) => ("push", "all changes sent".to_owned()),
         DriveEvent::Push(PushEvent { changes, error, .. }) => {
-            let reason = error.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
-            ("push", format!("{} not sent{reason}", count(*changes, "change")))
+            let reason = error
+                .as_ref()
+                .map_or_else(String::new, |reason| format!(": {reason}"));
+            (
+                "push",
+                format!("{} not sent{reason}", count(*changes, "change")),
+            )
         }
         DriveEvent::Link { link } => ("network", link.as_str().to_owned()),
     };

@@ -28,7 +28,9 @@ impl ExportArgs {
         let store = context.store_in(Some(self.data_dir))?;
         let exported = progress::show_during(|progress| export(&store, &self.target, progress));
         let report = exported.map_err(|error| match error.kind() {
-            ErrorKind::Conflict => error.with_hint("stop the server, or use `larder copy` while it runs"),
+            ErrorKind::Conflict => {
+                error.with_hint("stop the server, or use `larder copy` while it runs")
+            }
             _ => error,
         })?;
         context.print(format_report(&report).trim_end(), &json!(report));
@@ -36,22 +38,44 @@ impl ExportArgs {
             && report.rescued == 0
             && !report.is_log_incomplete
             && !report.is_device;
-        Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if is_complete {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
     }
 }
 
 fn format_report(report: &ExportReport) -> String {
     let mut fields = Fields::default();
-    fields.add("Exported", format!("{}, {}", count(report.files, "file"), size(report.bytes)));
-    fields.add_each("Skipped", report.skipped.iter().map(|file| format!("{}: {}", file.path, file.reason)));
+    fields.add(
+        "Exported",
+        format!("{}, {}", count(report.files, "file"), size(report.bytes)),
+    );
+    fields.add_each(
+        "Skipped",
+        report
+            .skipped
+            .iter()
+            .map(|file| format!("{}: {}", file.path, file.reason)),
+    );
     if report.rescued > 0 {
-        fields.add("Rescued", format!("{} into lost+found", count(report.rescued, "file")));
+        fields.add(
+            "Rescued",
+            format!("{} into lost+found", count(report.rescued, "file")),
+        );
     }
     if report.is_device {
-        fields.add("Problem", "this is the cache of a device, so folders may be incomplete");
+        fields.add(
+            "Problem",
+            "this is the cache of a device, so folders may be incomplete",
+        );
     }
     if report.is_log_incomplete {
-        fields.add("Problem", "a part of the log is lost or offloaded, so files may be outdated or missing");
+        fields.add(
+            "Problem",
+            "a part of the log is lost or offloaded, so files may be outdated or missing",
+        );
     }
     fields.to_string()
 }

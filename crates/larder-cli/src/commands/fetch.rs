@@ -56,26 +56,42 @@ impl FetchArgs {
 ///
 /// # Errors
 /// `Unavailable` if no such process is running; errors from the request.
-pub fn send_to_mount(context: &CliContext, data: PathBuf, request: &ControlRequest) -> Result<Value> {
+pub fn send_to_mount(
+    context: &CliContext,
+    data: PathBuf,
+    request: &ControlRequest,
+) -> Result<Value> {
     let not_mounted = || {
         Error::unavailable(format!("{} is not mounted", data.display()))
             .with_hint("mount it with `larder mount`")
     };
-    client::send_to_running(&context.store_in(Some(data.clone()))?, request)?.ok_or_else(not_mounted)
+    client::send_to_running(&context.store_in(Some(data.clone()))?, request)?
+        .ok_or_else(not_mounted)
 }
 
 fn parse_ttl(text: &str) -> Result<Duration> {
-    if text == "0" { Ok(Duration::ZERO) } else { larder_policy::parse_duration(text) }
+    if text == "0" {
+        Ok(Duration::ZERO)
+    } else {
+        larder_policy::parse_duration(text)
+    }
 }
 
 fn summary(response: &FetchSummary) -> String {
-    let local = format!("{}, {}", count(response.local_files, "file"), size(response.local_bytes));
+    let local = format!(
+        "{}, {}",
+        count(response.local_files, "file"),
+        size(response.local_bytes)
+    );
     let missing = size(response.missing_bytes);
     match (response.files, response.local_bytes) {
         (0, _) => format!("Nothing to fetch ({local} already on this device)"),
         (files, 0) => format!("Fetching {}, {missing}", count(files, "file")),
         (files, _) => {
-            format!("Fetching {}, {missing} ({local} already on this device)", count(files, "file"))
+            format!(
+                "Fetching {}, {missing} ({local} already on this device)",
+                count(files, "file")
+            )
         }
     }
 }

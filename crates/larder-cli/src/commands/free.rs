@@ -21,9 +21,11 @@ impl FreeArgs {
     /// Removes the local copy and prints how much space was freed.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
-        context.request_and_show(&store, ControlRequest::Free { path }, |response: FreeResponse| {
-            freed(&response.freed)
-        })
+        context.request_and_show(
+            &store,
+            ControlRequest::Free { path },
+            |response: FreeResponse| freed(&response.freed),
+        )
     }
 }
 
@@ -33,12 +35,19 @@ fn freed(response: &FreeReport) -> String {
         (response.pinned_files, "pinned (see `larder rules`)"),
         (response.unsent_files, "not sent to the server yet"),
         (response.open_files, "open for writing"),
-        (response.fetching_files, "being fetched (cancel with `larder admin cancel`)"),
+        (
+            response.fetching_files,
+            "being fetched (cancel with `larder admin cancel`)",
+        ),
     ];
     let kept = files.into_iter().filter(|(files, _)| *files > 0);
     let kept = kept.map(|(files, reason)| format!("Kept {}: {reason}\n", count(files, "file")));
-    let shared = (response.kept_bytes > 0)
-        .then(|| format!("Kept {} in use by other files or applications\n", size(response.kept_bytes)));
+    let shared = (response.kept_bytes > 0).then(|| {
+        format!(
+            "Kept {} in use by other files or applications\n",
+            size(response.kept_bytes)
+        )
+    });
     let freed = format!("Freed {}\n", size(response.freed_bytes));
     [freed].into_iter().chain(kept).chain(shared).collect()
 }

@@ -20,7 +20,9 @@ use larder_daemon::control::store::GcResponse;
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::{self, to_local};
 use larder_drive::Clock;
-use larder_rest_proto::{DeletedFile, FileType, FileVersion, PurgedVersions, RestoredFile, VersionToRestore};
+use larder_rest_proto::{
+    DeletedFile, FileType, FileVersion, PurgedVersions, RestoredFile, VersionToRestore,
+};
 use larder_services::HOME;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -31,7 +33,8 @@ use std::process::ExitCode;
 const MAX_VERSIONS: usize = 2000;
 /// How long a device waits for its changes to be uploaded before it asks for the server's history.
 const UPLOAD_WAIT_MS: u64 = 3000;
-const LOCAL_HINT: &str = "to use this device's own history, add --local to both the listing and this command";
+const LOCAL_HINT: &str =
+    "to use this device's own history, add --local to both the listing and this command";
 
 /// Selects the history to use on a device.
 #[derive(Args, Clone, Copy, Debug)]
@@ -147,12 +150,15 @@ impl VersionsArgs {
         }
         let versions: Vec<Value> =
             history.request(context, self.local.or(Source::Any), |server, api_path| {
-                server
-                    .list_up_to(&format!("{api_path}/versions?path={}", encoded(&history.path)), MAX_VERSIONS)
+                server.list_up_to(
+                    &format!("{api_path}/versions?path={}", encoded(&history.path)),
+                    MAX_VERSIONS,
+                )
             })?;
-        context.show(&versions.into_iter().rev().collect(), |versions: Vec<FileVersion>| {
-            format_versions(&versions)
-        })?;
+        context.show(
+            &versions.into_iter().rev().collect(),
+            |versions: Vec<FileVersion>| format_versions(&versions),
+        )?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -167,17 +173,23 @@ impl DeletedArgs {
             return Err(Error::invalid("--limit: expected 1 or more"));
         }
         let path = self.path.as_deref();
-        if let Some(history) = path.map_or(Ok(None), |path| PathHistory::in_project(context, path))? {
+        if let Some(history) =
+            path.map_or(Ok(None), |path| PathHistory::in_project(context, path))?
+        {
             return self.list(context, &history, "").map(|()| ExitCode::SUCCESS);
         }
         let folders = context.resolve_folders(path)?;
         let has_several = folders.len() > 1;
         if has_several && self.after.is_some() {
-            return Err(Error::invalid("--after requires the folder from the previous listing"));
+            return Err(Error::invalid(
+                "--after requires the folder from the previous listing",
+            ));
         }
         let mounts = target::mounted().unwrap_or_default();
         target::for_each_drive(folders, |(store, path)| {
-            let mount = mounts.iter().find(|(data, _)| has_several && *data == store.data);
+            let mount = mounts
+                .iter()
+                .find(|(data, _)| has_several && *data == store.data);
             let title = mount.map_or_else(String::new, |(_, dir)| format!("{}:\n", dir.display()));
             self.list(context, &PathHistory::in_drive(store, path)?, &title)
         })?;
@@ -185,13 +197,16 @@ impl DeletedArgs {
     }
 
     fn list(&self, context: &CliContext, folder: &PathHistory, title: &str) -> Result<()> {
-        let source = self.local.or(if self.after.is_some() { Source::Server } else { Source::Any });
+        let source = self.local.or(if self.after.is_some() {
+            Source::Server
+        } else {
+            Source::Any
+        });
         let page = folder.request(context, source, |server, api_path| {
             let list_path = format!("{api_path}/trash?path={}", encoded(&folder.path));
             server.page::<Value>(&list_path, self.after.clone(), self.limit)
         })?;
-        let response =
-            json!({ "path": output::path(&folder.path), "deleted": page.items, "next": page.next_cursor });
+        let response = json!({ "path": output::path(&folder.path), "deleted": page.items, "next": page.next_cursor });
         context.show(&response, |page| format!("{title}{}", deleted(&page)))
     }
 }
@@ -199,22 +214,41 @@ impl DeletedArgs {
 impl RestoreArgs {
     /// Restores the file or folder, and prints what has changed. Fails if any path could not be restored.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let at =
-            self.at.map(|at| time::parse(&at, Clock::system().now())).transpose()?.map(time::rfc3339_nanos);
+        let at = self
+            .at
+            .map(|at| time::parse(&at, Clock::system().now()))
+            .transpose()?
+            .map(time::rfc3339_nanos);
         let history = PathHistory::find(context, &self.path)?;
-        let to = self.to.map(|to| history.resolve_in_same_project(&self.path, &to)).transpose()?;
-        let version = VersionToRestore { path: history.path.clone(), number: self.version, at, to };
+        let to = self
+            .to
+            .map(|to| history.resolve_in_same_project(&self.path, &to))
+            .transpose()?;
+        let version = VersionToRestore {
+            path: history.path.clone(),
+            number: self.version,
+            at,
+            to,
+        };
         let source = match (version.number, &version.at) {
             (Some(_), _) => Source::Server,
             (None, Some(_)) => Source::Any,
             (None, None) => Source::InSync,
         };
         let response = history.request(context, self.local.or(source), |server, api_path| {
-            server.request("POST", &format!("{api_path}/versions/restore"), Some(json!(version)))
+            server.request(
+                "POST",
+                &format!("{api_path}/versions/restore"),
+                Some(json!(version)),
+            )
         })?;
         let restored: RestoredFile = client::decode(&response)?;
         context.print(format_restored(&restored).trim_end(), &response);
-        Ok(if restored.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if restored.problem_count == 0 {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
     }
 }
 
@@ -228,9 +262,15 @@ impl PathHistory {
     }
 
     fn in_drive(store: StoreSettings, path: Vec<u8>) -> Result<Self> {
-        if ProjectUrl::read(&store.data).ok().flatten().is_some_and(|url| url.is_past()) {
+        if ProjectUrl::read(&store.data)
+            .ok()
+            .flatten()
+            .is_some_and(|url| url.is_past())
+        {
             let error = Error::invalid("a mount of the past has no history of its own");
-            return Err(error.with_hint("copy the files out of it, or give a path in the project itself"));
+            return Err(
+                error.with_hint("copy the files out of it, or give a path in the project itself")
+            );
         }
         let text = DrivePath::parse(&path)?.to_text();
         let server = ApiServer::for_history(store.clone(), path);
@@ -249,19 +289,27 @@ impl PathHistory {
     /// not a project and there is a local drive, because earlier releases looked up such paths in `home`, and
     /// that should keep working.
     fn in_project(context: &CliContext, argument: &Path) -> Result<Option<Self>> {
-        let Some(text) = argument.to_str().filter(|text| !is_local_path(text)) else { return Ok(None) };
+        let Some(text) = argument.to_str().filter(|text| !is_local_path(text)) else {
+            return Ok(None);
+        };
         if context.target(argument)?.source.is_some() {
             return Ok(None);
         }
         let ProjectPath { project, path, .. } = ProjectPath::parse(text)?;
         let server = ServerOption::default().find(context)?;
         match server.project_api_path(&project) {
-            Err(error) if error.kind() == ErrorKind::NotFound && is_set_up(&context.store()?.data) => {
+            Err(error)
+                if error.kind() == ErrorKind::NotFound && is_set_up(&context.store()?.data) =>
+            {
                 Ok(None)
             }
-            api_path => {
-                Ok(Some(Self { api_path: api_path?, server, project: Some(project), path, store: None }))
-            }
+            api_path => Ok(Some(Self {
+                api_path: api_path?,
+                server,
+                project: Some(project),
+                path,
+                store: None,
+            })),
         }
     }
 
@@ -277,7 +325,9 @@ impl PathHistory {
             return own_history();
         };
         // Other users of this machine cannot read the data directory, and go through the mount.
-        let Ok(Some(url)) = ProjectUrl::read(&store.data) else { return own_history() };
+        let Ok(Some(url)) = ProjectUrl::read(&store.data) else {
+            return own_history();
+        };
         // Read first, so that a restore never runs in both places because its response was lost.
         let connected = ServerOption::default()
             .or(Some(&url.server))
@@ -289,27 +339,41 @@ impl PathHistory {
             Err(error) if source == Source::Server => return Err(error.with_hint(LOCAL_HINT)),
             Err(error) => {
                 let reason = escape::line(error.message());
-                eprintln!("larder: using this device's own history, which may be incomplete: {reason}");
+                eprintln!(
+                    "larder: using this device's own history, which may be incomplete: {reason}"
+                );
                 return own_history();
             }
         };
-        if let Err(error) = client::send_to_running(store, &ControlRequest::Push { wait_ms: UPLOAD_WAIT_MS })
-        {
+        if let Err(error) = client::send_to_running(
+            store,
+            &ControlRequest::Push {
+                wait_ms: UPLOAD_WAIT_MS,
+            },
+        ) {
             // Until the changes are uploaded, the path may name a different file on the server.
             if source == Source::ServerOnly {
                 return Err(error.with_hint("wait for the upload, and try again"));
             }
             if source == Source::InSync {
-                return Err(error.with_hint("wait for the upload, choose a time with --at, or add --local"));
+                return Err(
+                    error.with_hint("wait for the upload, choose a time with --at, or add --local")
+                );
             }
-            eprintln!("larder: the server's history may be incomplete: {}", escape::line(error.message()));
+            eprintln!(
+                "larder: the server's history may be incomplete: {}",
+                escape::line(error.message())
+            );
         }
         match send(&server, &api_path) {
             Err(error)
-                if error.kind() == ErrorKind::NotFound && matches!(source, Source::Any | Source::InSync) =>
+                if error.kind() == ErrorKind::NotFound
+                    && matches!(source, Source::Any | Source::InSync) =>
             {
                 let found = own_history().map_err(|_| error)?;
-                eprintln!("larder: used this device's own history, because the server's does not have this");
+                eprintln!(
+                    "larder: used this device's own history, because the server's does not have this"
+                );
                 Ok(found)
             }
             result => result,
@@ -325,9 +389,8 @@ impl PathHistory {
         let destination = ProjectPath::parse(&destination_path.to_string_lossy())?;
         if destination.project != *project {
             let message = format!("{} is not in project {project}", destination_path.display());
-            return Err(
-                Error::invalid(message).with_hint(format!("use a path such as {project}/{}", self.path))
-            );
+            return Err(Error::invalid(message)
+                .with_hint(format!("use a path such as {project}/{}", self.path)));
         }
         Ok(destination.path)
     }
@@ -337,27 +400,42 @@ impl PathHistory {
 /// affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     let (store, path) = match path {
-        Some(path) => context.resolve(&path).map(|(store, path)| (store, Some(path)))?,
+        Some(path) => context
+            .resolve(&path)
+            .map(|(store, path)| (store, Some(path)))?,
         None => (context.store()?, None),
     };
-    let question = "Permanently remove all deleted files from all projects? This cannot be undone. [y/N] ";
+    let question =
+        "Permanently remove all deleted files from all projects? This cannot be undone. [y/N] ";
     if path.is_none() && prompt::is_interactive() && !prompt::confirm(question)? {
         return Ok(ExitCode::FAILURE);
     }
-    let purged: u64 = client::decode(&progress::send_request(&store, StoreRequest::Purge { path }.into())?)?;
+    let purged: u64 = client::decode(&progress::send_request(
+        &store,
+        StoreRequest::Purge { path }.into(),
+    )?)?;
     let freed_bytes = collect_garbage(&store)?;
     let line = format_purged(&count(purged, "item"), freed_bytes);
-    context.print(&line, &json!({ "purged": purged, "freed_bytes": freed_bytes }));
+    context.print(
+        &line,
+        &json!({ "purged": purged, "freed_bytes": freed_bytes }),
+    );
     Ok(ExitCode::SUCCESS)
 }
 
 /// Permanently removes the earlier versions of a file. On the server, also frees their space. Fails if the path
 /// still lists versions, which belong to other files.
 fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode> {
-    let history = PathHistory { server: history.server.with_accounts(), ..history };
+    let history = PathHistory {
+        server: history.server.with_accounts(),
+        ..history
+    };
     let (response, store) = history.request(context, Source::ServerOnly, |server, api_path| {
         let path = format!("{api_path}/versions/all?path={}", encoded(&history.path));
-        Ok((server.request("DELETE", &path, None)?, server.store().cloned()))
+        Ok((
+            server.request("DELETE", &path, None)?,
+            server.store().cloned(),
+        ))
     })?;
     let PurgedVersions { purged, kept } = client::decode(&response)?;
     let freed_bytes = match store {
@@ -372,34 +450,60 @@ fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode
             count(kept, "version")
         );
     }
-    context.print(&text, &json!({ "purged": purged, "kept": kept, "freed_bytes": freed_bytes }));
-    Ok(if kept == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    context.print(
+        &text,
+        &json!({ "purged": purged, "kept": kept, "freed_bytes": freed_bytes }),
+    );
+    Ok(if kept == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// Runs a garbage collection, and returns how many bytes it freed.
 fn collect_garbage(store: &StoreSettings) -> Result<u64> {
-    let collected = progress::send_request(store, StoreRequest::Gc { accept_clock: false }.into())?;
+    let collected = progress::send_request(
+        store,
+        StoreRequest::Gc {
+            accept_clock: false,
+        }
+        .into(),
+    )?;
     Ok(client::decode::<GcResponse>(&collected)?.freed_bytes)
 }
 
 fn format_purged(what: &str, freed_bytes: u64) -> String {
     // Nothing may have been freed yet, because space at the end of the log is only reclaimed once the disk is
     // nearly full.
-    let freed = if freed_bytes == 0 { String::new() } else { format!(" and freed {}", size(freed_bytes)) };
+    let freed = if freed_bytes == 0 {
+        String::new()
+    } else {
+        format!(" and freed {}", size(freed_bytes))
+    };
     format!("Permanently removed {what}{freed}")
 }
 
 fn format_versions(versions: &[FileVersion]) -> String {
-    let mut table = Table::new(["Version", "Modified", "Size", "Kind", "Until", "By", "Now at"]);
+    let mut table = Table::new([
+        "Version", "Modified", "Size", "Kind", "Until", "By", "Now at",
+    ]);
     for version in versions {
         table.add([
             version.number.to_string(),
             to_local(&version.modified_at),
             size(version.size),
             version.kind.as_str().to_owned(),
-            version.until.as_deref().map_or_else(|| "current".to_owned(), to_local),
+            version
+                .until
+                .as_deref()
+                .map_or_else(|| "current".to_owned(), to_local),
             version.by.to_string(),
-            version.now_at.as_deref().map(output::path).unwrap_or_default(),
+            version
+                .now_at
+                .as_deref()
+                .map(output::path)
+                .unwrap_or_default(),
         ]);
     }
     table.to_string()
@@ -414,21 +518,36 @@ fn deleted(page: &DeletedPage) -> String {
         table.add([
             to_local(&entry.deleted_at),
             // A folder has no size here, because its contents are listed separately.
-            if entry.kind == FileType::Folder { String::new() } else { size(entry.size) },
+            if entry.kind == FileType::Folder {
+                String::new()
+            } else {
+                size(entry.size)
+            },
             entry.kind.as_str().to_owned(),
             entry.by.to_string(),
             output::path(&entry.name).trim_start_matches('/').to_owned(),
         ]);
     }
-    let more = page.next.as_ref().map(|next| format!("\nFor more entries, use --after {next}\n"));
+    let more = page
+        .next
+        .as_ref()
+        .map(|next| format!("\nFor more entries, use --after {next}\n"));
     format!("{table}{}", more.unwrap_or_default())
 }
 
 fn format_restored(response: &RestoredFile) -> String {
     let path = escape::line(&output::path(&response.file.path)).into_owned();
-    let RestoredFile { restored, reverted, skipped, problem_count, .. } = *response;
+    let RestoredFile {
+        restored,
+        reverted,
+        skipped,
+        problem_count,
+        ..
+    } = *response;
     let mut text = match (response.file.kind, restored + reverted) {
-        (_, 0) if problem_count == 0 => format!("Nothing to restore: {path} has not changed since then\n"),
+        (_, 0) if problem_count == 0 => {
+            format!("Nothing to restore: {path} has not changed since then\n")
+        }
         (FileType::Folder, _) => {
             format!(
                 "Restored {path}: {} brought back, {} reverted\n",
@@ -440,7 +559,9 @@ fn format_restored(response: &RestoredFile) -> String {
     };
     if skipped > 0 {
         let items = count(skipped, "item");
-        text += &format!("Left out {items} deleted at other times: list them with `larder deleted {path}`\n");
+        text += &format!(
+            "Left out {items} deleted at other times: list them with `larder deleted {path}`\n"
+        );
     }
     text + &format_problems("Could not restore", &response.problems, problem_count)
 }

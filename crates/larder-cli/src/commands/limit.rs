@@ -66,8 +66,15 @@ impl LimitArgs {
             (self.metered, NetworkMode::Metered),
             (self.online, NetworkMode::Online),
         ];
-        let network_mode = modes.into_iter().find_map(|(is_given, mode)| is_given.then_some(mode));
-        let projects = self.mount.as_deref().map(target::remotes_in).transpose()?.unwrap_or_default();
+        let network_mode = modes
+            .into_iter()
+            .find_map(|(is_given, mode)| is_given.then_some(mode));
+        let projects = self
+            .mount
+            .as_deref()
+            .map(target::remotes_in)
+            .transpose()?
+            .unwrap_or_default();
         let covers_all_projects =
             !projects.is_empty() || (self.mount.is_none() && context.options.data.is_none());
         let mut sources = match &self.mount {
@@ -76,7 +83,10 @@ impl LimitArgs {
             None => context.sources(network_mode.is_some())?,
         };
         let is_plain = self.has_no_arguments();
-        let account = self.user.map(LimitTarget::User).or(self.device.map(LimitTarget::Device));
+        let account = self
+            .user
+            .map(LimitTarget::User)
+            .or(self.device.map(LimitTarget::Device));
         let limits = LimitTexts {
             down: self.down,
             up: self.up,
@@ -86,16 +96,25 @@ impl LimitArgs {
         };
         let is_change = network_mode.is_some() || limits != LimitTexts::default();
         let shared = if covers_all_projects && is_change && account.is_none() {
-            SharedChange::save(&sources, |settings| settings.set_limits(&limits, network_mode))?
+            SharedChange::save(&sources, |settings| {
+                settings.set_limits(&limits, network_mode)
+            })?
         } else {
             SharedChange::default()
         };
-        let request = ControlRequest::Limit { who: account, limits, link: network_mode };
+        let request = ControlRequest::Limit {
+            who: account,
+            limits,
+            link: network_mode,
+        };
         let mounts = existing(target::remotes())?.unwrap_or_default();
         // Without arguments, also show the limits of all mounted projects. Skip this with `--json`, because
         // scripts expect the limits of a single drive.
         if is_plain && context.options.data.is_none() && !context.options.json {
-            let others = mounts.iter().map(|(data, _)| data).filter(|data| !sources.contains(data));
+            let others = mounts
+                .iter()
+                .map(|(data, _)| data)
+                .filter(|data| !sources.contains(data));
             let others: Vec<PathBuf> = others.cloned().collect();
             sources.extend(others);
         }
@@ -103,12 +122,20 @@ impl LimitArgs {
         let mut separator = "";
         // Continue after a failure, so that one broken mount does not leave the others online.
         target::for_each_drive(sources, |source| {
-            let mount = mounts.iter().find(|(data, _)| *data == source).map(|(_, dir)| dir);
+            let mount = mounts
+                .iter()
+                .find(|(data, _)| *data == source)
+                .map(|(_, dir)| dir);
             let location = mount.unwrap_or(&source).display().to_string();
             let store = context.store_in(Some(source.clone()))?;
             let response = progress::send_request(&store, request.clone());
-            let mut response =
-                response.map_err(|error| if has_several { error.context(&location) } else { error })?;
+            let mut response = response.map_err(|error| {
+                if has_several {
+                    error.context(&location)
+                } else {
+                    error
+                }
+            })?;
             shared.record_delivery(&source)?;
             if has_several && !context.options.json {
                 output::print(&format!("{separator}{}\n", escape::line(&location)));
@@ -124,7 +151,14 @@ impl LimitArgs {
 
     /// Returns true if the command has no arguments, and so shows all limits.
     fn has_no_arguments(&self) -> bool {
-        let texts = [&self.down, &self.up, &self.total, &self.window, &self.user, &self.device];
+        let texts = [
+            &self.down,
+            &self.up,
+            &self.total,
+            &self.window,
+            &self.user,
+            &self.device,
+        ];
         let has_mode = self.offline || self.metered || self.online;
         self.mount.is_none() && !has_mode && texts.into_iter().all(Option::is_none)
     }
@@ -135,8 +169,14 @@ fn format_limits(limits: &LimitsResponse) -> String {
     for (label, limit, now) in directions(limits) {
         fields.add(label, with_rate(limit, now));
     }
-    let users = limits.users.iter().map(|(name, limits)| (format!("User {name}"), limits));
-    let devices = limits.devices.iter().map(|(id, limits)| (format!("Device {id}"), limits));
+    let users = limits
+        .users
+        .iter()
+        .map(|(name, limits)| (format!("User {name}"), limits));
+    let devices = limits
+        .devices
+        .iter()
+        .map(|(id, limits)| (format!("Device {id}"), limits));
     for (label, limits) in users.chain(devices) {
         fields.add(&label, summary(limits).unwrap_or_else(|| "off".to_owned()));
     }
@@ -168,9 +208,11 @@ fn with_rate(limit: &str, current: &str) -> String {
 
 /// Summarizes the configured limits in one line, or returns `None` if there are none.
 pub fn summary(limits: &LimitsResponse) -> Option<String> {
-    let configured = directions(limits).into_iter().filter(|(_, limit, _)| !matches!(*limit, "" | "off"));
-    let configured =
-        configured.map(|(label, limit, now)| format!("{} {}", label.to_lowercase(), with_rate(limit, now)));
+    let configured = directions(limits)
+        .into_iter()
+        .filter(|(_, limit, _)| !matches!(*limit, "" | "off"));
+    let configured = configured
+        .map(|(label, limit, now)| format!("{} {}", label.to_lowercase(), with_rate(limit, now)));
     let configured: Vec<String> = configured.collect();
     (!configured.is_empty()).then(|| configured.join(", "))
 }
@@ -182,7 +224,9 @@ pub fn mode(link: NetworkMode) -> &'static str {
         NetworkMode::Metered => {
             "metered, downloading only what applications read; undo with `larder limit --online`"
         }
-        NetworkMode::Offline => "offline, nothing is transferred; undo with `larder limit --online`",
+        NetworkMode::Offline => {
+            "offline, nothing is transferred; undo with `larder limit --online`"
+        }
     }
 }
 
@@ -213,6 +257,9 @@ mod tests {
         );
         assert_eq!(summary(&typed("off", "off")), None);
         let paused = "down 0 mon-fri 08:00-18:00 (currently paused)";
-        assert_eq!(summary(&typed("0 mon-fri 08:00-18:00", "0")).as_deref(), Some(paused));
+        assert_eq!(
+            summary(&typed("0 mon-fri 08:00-18:00", "0")).as_deref(),
+            Some(paused)
+        );
     }
 }

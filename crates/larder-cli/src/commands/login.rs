@@ -13,7 +13,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Hint shown when no password was supplied and there is no terminal to prompt on.
-const NO_TERMINAL_HINT: &str = "there is no terminal to prompt on: pipe the password to --password-stdin";
+const NO_TERMINAL_HINT: &str =
+    "there is no terminal to prompt on: pipe the password to --password-stdin";
 
 /// Log in to a server and register this machine as a device
 #[derive(Args, Debug)]
@@ -54,14 +55,39 @@ impl LoginArgs {
     /// # Errors
     /// Errors from [`Login::run`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Self { url, user, password_stdin, browser, code, device, ca, fingerprint, insecure_http } = self;
-        let login =
-            Login { address: url, user, device, ca, fingerprint, insecure_http, code, in_browser: browser };
-        let RegisteredServer { url, user, device, .. } = login.run(&TerminalPrompts { password_stdin })?;
+        let Self {
+            url,
+            user,
+            password_stdin,
+            browser,
+            code,
+            device,
+            ca,
+            fingerprint,
+            insecure_http,
+        } = self;
+        let login = Login {
+            address: url,
+            user,
+            device,
+            ca,
+            fingerprint,
+            insecure_http,
+            code,
+            in_browser: browser,
+        };
+        let RegisteredServer {
+            url, user, device, ..
+        } = login.run(&TerminalPrompts { password_stdin })?;
         let line = format!("Logged in to {url} as {user} (device {device})");
-        context.print(&line, &json!({ "server": url, "user": user, "device": device }));
+        context.print(
+            &line,
+            &json!({ "server": url, "user": user, "device": device }),
+        );
         if !context.options.json {
-            output::print(&format!("Next: run `larder mount {url}` to see your files in ~/Shared\n"));
+            output::print(&format!(
+                "Next: run `larder mount {url}` to see your files in ~/Shared\n"
+            ));
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -95,7 +121,13 @@ impl LoginPrompts for TerminalPrompts {
     fn password(&self, user: &str) -> Result<String> {
         let has_password_source = self.password_stdin || std::io::stdin().is_terminal();
         let password = prompt::password(user, self.password_stdin);
-        password.map_err(|error| if has_password_source { error } else { error.with_hint(NO_TERMINAL_HINT) })
+        password.map_err(|error| {
+            if has_password_source {
+                error
+            } else {
+                error.with_hint(NO_TERMINAL_HINT)
+            }
+        })
     }
 
     fn show_page(&self, url: &str) {

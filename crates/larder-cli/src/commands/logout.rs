@@ -51,7 +51,8 @@ impl LogoutArgs {
                  If {url} still lists the device {device}, remove it there with `larder access remove`"
             ),
         };
-        let response = json!({ "server": url, "user": user, "device": device, "error": revoke_error });
+        let response =
+            json!({ "server": url, "user": user, "device": device, "error": revoke_error });
         context.print(&line, &response);
         Ok(ExitCode::SUCCESS)
     }
@@ -63,12 +64,20 @@ fn folders_in_use(context: &CliContext, url: &str) -> Result<Vec<PathBuf>> {
     if let Some(data) = &context.options.data {
         remotes.extend(publication::published_folder(data).map(|dir| (data.clone(), dir)));
     }
-    let remotes = remotes.into_iter().filter(|(data, _)| target::mirrors(data, url)).map(|(_, dir)| dir);
-    let pairs = SyncPair::all(context).into_iter().filter(|pair| pair.is_running_with(url));
+    let remotes = remotes
+        .into_iter()
+        .filter(|(data, _)| target::mirrors(data, url))
+        .map(|(_, dir)| dir);
+    let pairs = SyncPair::all(context)
+        .into_iter()
+        .filter(|pair| pair.is_running_with(url));
     Ok(remotes.chain(pairs.map(|pair| pair.local)).collect())
 }
 
 /// Revokes this device on the server.
 fn remove_device(server: &RegisteredServer) -> Result<()> {
-    server.connection()?.json::<Value>(Method::DELETE, "/api/devices/current", Vec::new()).map(drop)
+    server
+        .connection()?
+        .json::<Value>(Method::DELETE, "/api/devices/current", Vec::new())
+        .map(drop)
 }

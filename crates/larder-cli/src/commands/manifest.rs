@@ -33,8 +33,13 @@ impl ManifestArgs {
         let mut is_first = true;
         let mut after = None;
         loop {
-            let request = ControlRequest::Manifest { path: path.clone(), after, reads: self.hash };
-            let ManifestResponse { files, next } = decode(&progress::send_request(&store, request)?)?;
+            let request = ControlRequest::Manifest {
+                path: path.clone(),
+                after,
+                reads: self.hash,
+            };
+            let ManifestResponse { files, next } =
+                decode(&progress::send_request(&store, request)?)?;
             let text = if context.options.json {
                 json_array_fragment(&files, is_first, next.is_none())
             } else {
@@ -51,7 +56,11 @@ impl ManifestArgs {
 
 fn format_file(file: &LocalFile) -> String {
     let hash = file.hash.as_deref().unwrap_or("-");
-    format!("{hash:64}  {:>9}  {}\n", size(file.size), escape::line(&file.path))
+    format!(
+        "{hash:64}  {:>9}  {}\n",
+        size(file.size),
+        escape::line(&file.path)
+    )
 }
 
 /// Formats the next part of a streamed JSON array, with one element per line.
@@ -62,7 +71,11 @@ fn json_array_fragment(files: &[LocalFile], is_first: bool, is_last: bool) -> St
         text.push_str(&json!(file).to_string());
     }
     if is_last {
-        text.push_str(if is_first && files.is_empty() { "[]\n" } else { "]\n" });
+        text.push_str(if is_first && files.is_empty() {
+            "[]\n"
+        } else {
+            "]\n"
+        });
     }
     text
 }
@@ -73,14 +86,23 @@ mod tests {
 
     #[test]
     fn fragments_form_one_json_array() {
-        let file = |path: &str| LocalFile { path: path.to_owned(), ..LocalFile::default() };
+        let file = |path: &str| LocalFile {
+            path: path.to_owned(),
+            ..LocalFile::default()
+        };
         let parts = [
             json_array_fragment(&[file("/a"), file("/b")], true, false),
             json_array_fragment(&[file("/c")], false, false),
             json_array_fragment(&[], false, true),
         ];
-        let all: Vec<LocalFile> = serde_json::from_str(&parts.concat()).expect("the text is valid JSON");
-        assert_eq!(all.iter().map(|file| file.path.as_str()).collect::<Vec<_>>(), ["/a", "/b", "/c"]);
+        let all: Vec<LocalFile> =
+            serde_json::from_str(&parts.concat()).expect("the text is valid JSON");
+        assert_eq!(
+            all.iter()
+                .map(|file| file.path.as_str())
+                .collect::<Vec<_>>(),
+            ["/a", "/b", "/c"]
+        );
         assert_eq!(json_array_fragment(&[], true, true), "[]\n");
     }
 }

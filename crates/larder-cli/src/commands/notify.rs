@@ -20,8 +20,9 @@ impl NotifyArgs {
     /// message was not delivered.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let response = send_to_server(&context.store()?, &ControlRequest::TestNotification)?;
-        context
-            .show(&response, |status: NotifyStatus| format!("Sent a test message to {}\n", status.target))?;
+        context.show(&response, |status: NotifyStatus| {
+            format!("Sent a test message to {}\n", status.target)
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 }

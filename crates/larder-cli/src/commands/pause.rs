@@ -41,13 +41,24 @@ impl TransferSelection {
     /// `Invalid` if the path is not in a remote mount, or when trying to cancel pushes; errors from
     /// [`send_to_mount`].
     pub fn run(self, context: &CliContext, command: FetchCommand) -> Result<ExitCode> {
-        let projects = self.path.as_deref().map(remotes_in).transpose()?.unwrap_or_default();
+        let projects = self
+            .path
+            .as_deref()
+            .map(remotes_in)
+            .transpose()?
+            .unwrap_or_default();
         if let Some(path) = self.path.as_ref().filter(|_| projects.is_empty()) {
             let (data, target) = remote(path)?;
-            let request = ControlRequest::Transfer { command, scope: TransferScope::Only(target.bytes()) };
+            let request = ControlRequest::Transfer {
+                command,
+                scope: TransferScope::Only(target.bytes()),
+            };
             let response = send_to_mount(context, data, &request)?;
             let TransferCommandResponse { files, .. } = decode(&response)?;
-            context.print(&format!("{} {}", past_tense(command), count(files, "file")), &response);
+            context.print(
+                &format!("{} {}", past_tense(command), count(files, "file")),
+                &response,
+            );
             return Ok(ExitCode::SUCCESS);
         }
         if self.up && command == FetchCommand::Cancel {
@@ -58,9 +69,8 @@ impl TransferSelection {
             (true, _) => TransferScope::Down,
             (_, true) => TransferScope::Up,
             _ if command == FetchCommand::Cancel && !self.all && self.path.is_none() => {
-                return Err(
-                    Error::invalid("nothing selected to cancel").with_hint("give a path, or pass --all")
-                );
+                return Err(Error::invalid("nothing selected to cancel")
+                    .with_hint("give a path, or pass --all"));
             }
             _ => TransferScope::All,
         };
@@ -79,14 +89,20 @@ impl TransferSelection {
             SharedChange::default()
         };
         for_each_drive(mounts, |(data, location)| {
-            let request = ControlRequest::Transfer { command, scope: scope.clone() };
-            let response: TransferCommandResponse = decode(&send_to_mount(context, data.clone(), &request)?)?;
+            let request = ControlRequest::Transfer {
+                command,
+                scope: scope.clone(),
+            };
+            let response: TransferCommandResponse =
+                decode(&send_to_mount(context, data.clone(), &request)?)?;
             shared.record_delivery(&data)?;
             let verb = past_tense(command);
             let location = location.display();
             let files = count(response.files, "file");
-            let response =
-                json!(TransferCommandResponse { data: Some(data.display().to_string()), ..response });
+            let response = json!(TransferCommandResponse {
+                data: Some(data.display().to_string()),
+                ..response
+            });
             let line = match &scope {
                 TransferScope::Up => format!("{verb} all pushes in {location}"),
                 TransferScope::All if command != FetchCommand::Cancel => {

@@ -74,14 +74,21 @@ impl PublishArgs {
     /// errors from opening the drive and from the server.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let dir = local_folder(&self.dir)?;
-        let RegisteredServer { url: server, token, .. } = target::server(self.server.as_deref())?;
+        let RegisteredServer {
+            url: server, token, ..
+        } = target::server(self.server.as_deref())?;
         let (project, folder) = self.to.split_once('/').unwrap_or((&self.to, ""));
         let folder = DrivePath::parse(folder)?;
         let project_url = ProjectUrl::parse(Path::new(&format!("{server}/{}", encoded(project))))?;
         let project_url =
             project_url.ok_or_else(|| Error::invalid(format!("invalid project {project:?}")))?;
         let default_data = || publication::data_directory(&server, &self.to, &dir);
-        let data = context.options.data.clone().or_else(default_data).ok_or_else(paths::no_home_error)?;
+        let data = context
+            .options
+            .data
+            .clone()
+            .or_else(default_data)
+            .ok_or_else(paths::no_home_error)?;
         let data = project_url.prepare(Some(data))?;
         if publication::published_folder(&data).as_ref() == Some(&dir) {
             let message = format!("{} is already published", dir.display());
@@ -90,29 +97,54 @@ impl PublishArgs {
         }
         publication::record_folder(&data, &dir)?;
         let login_hash = ChunkId::from_body(token.as_bytes());
-        let max_delete = MaxDelete { percent: self.max_delete };
+        let max_delete = MaxDelete {
+            percent: self.max_delete,
+        };
         let keep = self.keep_at_server.into();
         // Exclude private folders, including our own data directory. Publishing a change writes to that
         // directory, which would in turn count as another change.
         let excluded = paths::private_folders(&dir, data.canonicalize().ok());
-        let settings = PublishSettings { dir, excluded, folder, keep, login_hash, max_delete };
+        let settings = PublishSettings {
+            dir,
+            excluded,
+            folder,
+            keep,
+            login_hash,
+            max_delete,
+        };
         // Do not fetch pinned files, or a pin rule would make this device fetch its own files through the
         // server.
-        let store = StoreSettings { fetch_pinned: false, ..context.store_in(Some(data))? };
-        let plan = DaemonPlan { publish: Some(settings), ..plan(context, store, None, None) };
+        let store = StoreSettings {
+            fetch_pinned: false,
+            ..context.store_in(Some(data))?
+        };
+        let plan = DaemonPlan {
+            publish: Some(settings),
+            ..plan(context, store, None, None)
+        };
         larder_daemon::start(plan, self.daemon)
     }
 }
 
 /// Canonicalizes `dir`, and checks that it is a folder outside any Larder mount.
 fn local_folder(dir: &Path) -> Result<PathBuf> {
-    let dir = dir.canonicalize().map_err(|e| Error::io(dir.display().to_string(), e))?;
+    let dir = dir
+        .canonicalize()
+        .map_err(|e| Error::io(dir.display().to_string(), e))?;
     if !dir.is_dir() {
-        return Err(Error::new(ErrorKind::NotADirectory, format!("{} is not a folder", dir.display())));
+        return Err(Error::new(
+            ErrorKind::NotADirectory,
+            format!("{} is not a folder", dir.display()),
+        ));
     }
-    if mount_table::all()?.iter().any(|mount| dir.starts_with(&mount.dir)) {
-        let message =
-            format!("{} is inside a Larder mount, so its files are already on a server", dir.display());
+    if mount_table::all()?
+        .iter()
+        .any(|mount| dir.starts_with(&mount.dir))
+    {
+        let message = format!(
+            "{} is inside a Larder mount, so its files are already on a server",
+            dir.display()
+        );
         return Err(Error::invalid(message));
     }
     Ok(dir)

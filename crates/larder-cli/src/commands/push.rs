@@ -26,7 +26,12 @@ pub struct PushArgs {
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 3600, requires = "wait")]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 3600,
+        requires = "wait"
+    )]
     timeout: u64,
 }
 
@@ -34,7 +39,11 @@ impl PushArgs {
     /// Uploads pending changes, and prints what remains across all selected projects.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let drives = context.resolve_all_on_device(self.path.as_deref())?;
-        let timeout = if self.wait { Duration::from_secs(self.timeout) } else { Duration::ZERO };
+        let timeout = if self.wait {
+            Duration::from_secs(self.timeout)
+        } else {
+            Duration::ZERO
+        };
         let started = tick();
         let mut combined = PushResponse::default();
         let mounts = target::mounted().unwrap_or_default();
@@ -44,9 +53,18 @@ impl PushArgs {
                 announce_wait(&store)?;
             }
             // Use at least 1 ms even after the timeout, because zero means not to wait at all.
-            let remaining_ms = timeout.saturating_sub(tick().since(started)).as_millis().max(1);
-            let wait_ms = if self.wait { u64::try_from(remaining_ms).unwrap_or(u64::MAX) } else { 0 };
-            let mount = mounts.iter().find(|(data, _)| has_several && *data == store.data);
+            let remaining_ms = timeout
+                .saturating_sub(tick().since(started))
+                .as_millis()
+                .max(1);
+            let wait_ms = if self.wait {
+                u64::try_from(remaining_ms).unwrap_or(u64::MAX)
+            } else {
+                0
+            };
+            let mount = mounts
+                .iter()
+                .find(|(data, _)| has_several && *data == store.data);
             let response = progress::send_request(&store, ControlRequest::Push { wait_ms });
             let response = response.map_err(|error| match mount {
                 Some((_, dir)) => error.context(dir.display()),
@@ -66,7 +84,12 @@ impl PushArgs {
 fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
     let a = first.unsent;
     let b = second.unsent;
-    let not_stored: Vec<String> = first.not_stored.into_iter().chain(second.not_stored).flatten().collect();
+    let not_stored: Vec<String> = first
+        .not_stored
+        .into_iter()
+        .chain(second.not_stored)
+        .flatten()
+        .collect();
     PushResponse {
         unsent: UnsentChanges {
             changes: a.changes + b.changes,
@@ -82,13 +105,18 @@ fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
 
 /// Prints what the command is about to wait for.
 fn announce_wait(store: &StoreSettings) -> Result<()> {
-    let Some(response) = client::send_to_running(store, &ControlRequest::Push { wait_ms: 0 })? else {
+    let Some(response) = client::send_to_running(store, &ControlRequest::Push { wait_ms: 0 })?
+    else {
         return Ok(());
     };
     let UnsentChanges { changes, error, .. } = client::decode::<PushResponse>(&response)?.unsent;
     if changes > 0 {
         let reason = error.map_or_else(String::new, |reason| format!(": {reason}"));
-        eprintln!("larder: waiting for {}{}", count(changes, "change"), escape::line(&reason));
+        eprintln!(
+            "larder: waiting for {}{}",
+            count(changes, "change"),
+            escape::line(&reason)
+        );
     }
     Ok(())
 }
@@ -98,30 +126,47 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
     add_changes(&mut fields, &response.unsent, verbose);
     fields.add_each("Not stored", response.not_stored.iter().flatten());
     let is_sent = response.unsent.changes == 0 && response.not_stored.is_none();
-    format!("{}{fields}", if is_sent { "All changes sent\n" } else { "" })
+    format!(
+        "{}{fields}",
+        if is_sent { "All changes sent\n" } else { "" }
+    )
 }
 
 /// Adds fields for unsent changes, and for the outcome of changes that the server rejected.
 pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
-    let UnsentChanges { changes, error, sent_bytes, rejected, conflicts, recovered } = unsent;
-    let reason = error.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+    let UnsentChanges {
+        changes,
+        error,
+        sent_bytes,
+        rejected,
+        conflicts,
+        recovered,
+    } = unsent;
+    let reason = error
+        .as_ref()
+        .map_or_else(String::new, |reason| format!(": {reason}"));
     if *changes > 0 {
         fields.add("Not sent", format!("{}{reason}", count(*changes, "change")));
     }
     if *conflicts > 0 {
         let conflicts = count(*conflicts, "conflict");
-        let description = format!("{conflicts} since startup: list unresolved ones with `larder conflicts`");
+        let description =
+            format!("{conflicts} since startup: list unresolved ones with `larder conflicts`");
         fields.add("Conflicts", description);
     }
     if *recovered > 0 {
         let items = count(*recovered, "item");
-        let description = format!("{items} since startup: list unresolved ones with `larder conflicts`");
+        let description =
+            format!("{items} since startup: list unresolved ones with `larder conflicts`");
         fields.add("Recovered", description);
     }
     if verbose {
         fields.add("Sent", format!("{} since startup", size(*sent_bytes)));
     }
     if verbose && *rejected > 0 {
-        fields.add("Rejected", format!("{} since startup, all resolved", count(*rejected, "change")));
+        fields.add(
+            "Rejected",
+            format!("{} since startup, all resolved", count(*rejected, "change")),
+        );
     }
 }

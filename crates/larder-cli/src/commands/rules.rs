@@ -83,13 +83,24 @@ impl RulesArgs {
     /// `Invalid` if the path is not in a remote mount or a rule is malformed; errors from applying the
     /// change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let change = self.command.map(RulesCommand::change).transpose()?.flatten();
+        let change = self
+            .command
+            .map(RulesCommand::change)
+            .transpose()?
+            .flatten();
         let data = match (&self.place, &context.options.data) {
             (Some(path), _) => Some(remote(path)?.0),
             (None, Some(data)) => Some(data.clone()),
             (None, None) => default_mount_data()?,
         };
-        response(context, data, ControlRequest::Rules { device: self.device, change })
+        response(
+            context,
+            data,
+            ControlRequest::Rules {
+                device: self.device,
+                change,
+            },
+        )
     }
 }
 
@@ -100,7 +111,13 @@ impl PinArgs {
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (data, target) = remote(&self.path)?;
-        response(context, Some(data), ControlRequest::Pin { path: target.bytes() })
+        response(
+            context,
+            Some(data),
+            ControlRequest::Pin {
+                path: target.bytes(),
+            },
+        )
     }
 }
 
@@ -111,7 +128,13 @@ impl UnpinArgs {
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (data, target) = remote(&self.path)?;
-        response(context, Some(data), ControlRequest::Unpin { path: target.bytes() })
+        response(
+            context,
+            Some(data),
+            ControlRequest::Unpin {
+                path: target.bytes(),
+            },
+        )
     }
 }
 
@@ -120,19 +143,25 @@ impl RulesCommand {
     fn change(self) -> Result<Option<RulesChange>> {
         Ok(match self {
             RulesCommand::List => None,
-            RulesCommand::Add { rule, no_subfolders } => {
-                Some(RulesChange::Add(join_rule(&rule, no_subfolders)))
-            }
-            RulesCommand::Remove { rule, no_subfolders } => {
-                Some(RulesChange::Remove(join_rule(&rule, no_subfolders)))
-            }
+            RulesCommand::Add {
+                rule,
+                no_subfolders,
+            } => Some(RulesChange::Add(join_rule(&rule, no_subfolders))),
+            RulesCommand::Remove {
+                rule,
+                no_subfolders,
+            } => Some(RulesChange::Remove(join_rule(&rule, no_subfolders))),
             RulesCommand::Set { file } => Some(RulesChange::Set(read_rules_file(&file)?)),
         })
     }
 }
 
 /// Sends `request` to the drive in `data`, or to the default one, and prints the rules.
-fn response(context: &CliContext, data: Option<PathBuf>, request: ControlRequest) -> Result<ExitCode> {
+fn response(
+    context: &CliContext,
+    data: Option<PathBuf>,
+    request: ControlRequest,
+) -> Result<ExitCode> {
     let response = client::execute(&context.store_in(data)?, request, &|_| {})?;
     context.print(&format_rules(&client::decode(&response)?), &response);
     Ok(ExitCode::SUCCESS)
@@ -146,7 +175,9 @@ fn default_mount_data() -> Result<Option<PathBuf>> {
     }
     match only_remote() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) if error.kind() == ErrorKind::Invalid => Err(error.with_hint("choose one with --in PATH")),
+        Err(error) if error.kind() == ErrorKind::Invalid => {
+            Err(error.with_hint("choose one with --in PATH"))
+        }
         found => found.map(Some),
     }
 }
@@ -162,33 +193,60 @@ fn join_rule(words: &[String], no_subfolders: bool) -> String {
         }
     };
     let flag = no_subfolders.then(|| "--no-subfolders".to_owned());
-    words.iter().map(quoted).chain(flag).collect::<Vec<_>>().join(" ")
+    words
+        .iter()
+        .map(quoted)
+        .chain(flag)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn read_rules_file(file: &Path) -> Result<String> {
     let mut text = Vec::new();
     let read = if file == Path::new("-") {
-        std::io::stdin().take(MAX_RULES_BYTES + 1).read_to_end(&mut text)
+        std::io::stdin()
+            .take(MAX_RULES_BYTES + 1)
+            .read_to_end(&mut text)
     } else {
-        std::fs::File::open(file).and_then(|file| file.take(MAX_RULES_BYTES + 1).read_to_end(&mut text))
+        std::fs::File::open(file)
+            .and_then(|file| file.take(MAX_RULES_BYTES + 1).read_to_end(&mut text))
     };
     read.map_err(|e| Error::io(file.display().to_string(), e))?;
     if text.len() as u64 > MAX_RULES_BYTES {
-        return Err(Error::invalid(format!("{} is larger than {MAX_RULES_BYTES} bytes", file.display())));
+        return Err(Error::invalid(format!(
+            "{} is larger than {MAX_RULES_BYTES} bytes",
+            file.display()
+        )));
     }
-    String::from_utf8(text).map_err(|_| Error::invalid(format!("{} is not valid UTF-8", file.display())))
+    String::from_utf8(text)
+        .map_err(|_| Error::invalid(format!("{} is not valid UTF-8", file.display())))
 }
 
 fn format_rules(response: &RulesResponse) -> String {
-    let RulesResponse { rules, by, on, changed, .. } = response;
-    let mut lines: Vec<String> =
-        (1..).zip(rules).map(|(number, rule)| format!("{number:>3}  {rule}")).collect();
+    let RulesResponse {
+        rules,
+        by,
+        on,
+        changed,
+        ..
+    } = response;
+    let mut lines: Vec<String> = (1..)
+        .zip(rules)
+        .map(|(number, rule)| format!("{number:>3}  {rule}"))
+        .collect();
     if lines.is_empty() {
         lines.push("No rules: all files are shown, and fetched on demand".into());
     }
     if !by.is_empty() {
-        let on = if on.is_empty() { String::new() } else { format!(" on {on}") };
-        lines.push(format!("Set by {by}{on}, {}", changed.as_deref().map(to_local).unwrap_or_default()));
+        let on = if on.is_empty() {
+            String::new()
+        } else {
+            format!(" on {on}")
+        };
+        lines.push(format!(
+            "Set by {by}{on}, {}",
+            changed.as_deref().map(to_local).unwrap_or_default()
+        ));
     }
     match response.missing_bytes {
         None => {}
@@ -205,9 +263,18 @@ mod tests {
     #[test]
     fn shell_arguments_are_joined_into_one_rule() {
         let line = |words: &[&str], flag| {
-            join_rule(&words.iter().map(|word| String::from(*word)).collect::<Vec<_>>(), flag)
+            join_rule(
+                &words
+                    .iter()
+                    .map(|word| String::from(*word))
+                    .collect::<Vec<_>>(),
+                flag,
+            )
         };
         assert_eq!(line(&["exclude Videos"], false), "exclude Videos");
-        assert_eq!(line(&["pin", "My Photos"], true), "pin \"My Photos\" --no-subfolders");
+        assert_eq!(
+            line(&["pin", "My Photos"], true),
+            "pin \"My Photos\" --no-subfolders"
+        );
     }
 }

@@ -24,7 +24,11 @@ use std::process::ExitCode;
 /// # Errors
 /// `Invalid` if the data directory mirrors a remote project; errors from opening the drive, its backup and
 /// the listening socket.
-pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountPlan>) -> Result<ExitCode> {
+pub fn serve(
+    context: &CliContext,
+    options: &ServerOptions,
+    mount: Option<MountPlan>,
+) -> Result<ExitCode> {
     let http = context.config.server(options)?;
     let mut backup = context.config.backup(&options.backup)?;
     backup.mount_point = mount.as_ref().map(|mount| mount.dir.clone());
@@ -40,10 +44,15 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
         return Err(already_running_error(&running, &command_prefix(&store)));
     }
     if let Some(database) = context.config.database(options, &backup)? {
-        if mount.is_some_and(|mount| Some(mount.dir) != paths::home().map(|home| home.join("Larder"))) {
+        if mount
+            .is_some_and(|mount| Some(mount.dir) != paths::home().map(|home| home.join("Larder")))
+        {
             return Err(instance_lock::mounts_unsupported_error());
         }
-        let plan = DaemonPlan { admin_password: admin_password(), ..plan(context, store, Some(http), None) };
+        let plan = DaemonPlan {
+            admin_password: admin_password(),
+            ..plan(context, store, Some(http), None)
+        };
         return larder_daemon::cluster::run(plan, backup, database).map(|()| ExitCode::SUCCESS);
     }
     instance_lock::check_standalone(&store.data)?;
@@ -71,8 +80,14 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
         return Err(Error::invalid("--at requires --restore-from"));
     }
     larder_daemon::start_with(options.daemon, || {
-        let store = StoreSettings { backup: start::prepare(&store, &backup)?, ..store };
-        run(DaemonPlan { admin_password: admin_password(), ..plan(context, store, Some(http), mount) })
+        let store = StoreSettings {
+            backup: start::prepare(&store, &backup)?,
+            ..store
+        };
+        run(DaemonPlan {
+            admin_password: admin_password(),
+            ..plan(context, store, Some(http), mount)
+        })
     })
 }
 
@@ -81,7 +96,10 @@ fn already_running_error(status: &StatusResponse, command: &str) -> Error {
     let mounts = status.mounts.iter().map(|dir| dir.display().to_string());
     let locations: Vec<String> = mounts.chain(status.url.clone()).collect();
     let pid = status.pid.unwrap_or_default();
-    let message = format!("Larder is already running (process {pid}): {}", locations.join(", "));
+    let message = format!(
+        "Larder is already running (process {pid}): {}",
+        locations.join(", ")
+    );
     Error::conflict(message).with_hint(format!("stop it with `{command} stop`"))
 }
 
@@ -108,8 +126,8 @@ pub fn plan(
 fn command_prefix(store: &StoreSettings) -> String {
     // Compare with the drive that a plain `larder` command would use, because the user may run a suggested
     // command without the current options and environment variables.
-    let default_store =
-        Config::load(&GlobalOptions::default()).and_then(|config| config.store(&GlobalOptions::default()));
+    let default_store = Config::load(&GlobalOptions::default())
+        .and_then(|config| config.store(&GlobalOptions::default()));
     let is_default = default_store.is_ok_and(|default_store| default_store.data == store.data);
     match store.data.display() {
         // The system service is managed as root.
@@ -119,7 +137,12 @@ fn command_prefix(store: &StoreSettings) -> String {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 fn admin_password() -> Option<String> {
-    std::env::var("LARDER_ADMIN_PASSWORD").ok().filter(|password| !password.is_empty())
+    std::env::var("LARDER_ADMIN_PASSWORD")
+        .ok()
+        .filter(|password| !password.is_empty())
 }

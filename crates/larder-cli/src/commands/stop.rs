@@ -19,7 +19,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 /// How long to wait for a server to exit. It first unmounts the drive and uploads pending changes.
-const EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 120, tv_nsec: 0 };
+const EXIT_TIMEOUT: Timespec = Timespec {
+    tv_sec: 120,
+    tv_nsec: 0,
+};
 
 /// Stop the server that runs on this machine
 ///
@@ -41,15 +44,23 @@ impl StopArgs {
             service.control(&["stop"])?;
         } else {
             // This waits for a server that is still starting.
-            let Some(response) =
-                client::request_with_retry(&store, &ControlRequest::Status { path: None, space: false })?
+            let Some(response) = client::request_with_retry(
+                &store,
+                &ControlRequest::Status {
+                    path: None,
+                    space: false,
+                },
+            )?
             else {
                 return Err(not_running_error(context, &store.data));
             };
             terminate(&store, client::decode::<StatusResponse>(&response)?.pid)?;
         }
         let data = store.data.display().to_string();
-        context.print(&format!("Stopped the server for {data}"), &json!({ "stopped": true, "data": data }));
+        context.print(
+            &format!("Stopped the server for {data}"),
+            &json!({ "stopped": true, "data": data }),
+        );
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -57,13 +68,16 @@ impl StopArgs {
 /// Returns the error for a data directory with no server listening on its control socket.
 fn not_running_error(context: &CliContext, data: &Path) -> Error {
     if let Some(state) = instance_lock::state(data) {
-        return Error::unsupported(format!("this cluster member does not accept commands: {state}"))
-            .with_hint("stop it with the service manager that started it");
+        return Error::unsupported(format!(
+            "this cluster member does not accept commands: {state}"
+        ))
+        .with_hint("stop it with the service manager that started it");
     }
     let error = Error::not_found(format!("no server is running for {}", data.display()));
     if context.options.data.is_none() && Unit::System(SERVICE).is_active() {
-        return error
-            .with_hint(format!("to stop the system service, run `sudo larder stop --data {SERVICE_DATA}`"));
+        return error.with_hint(format!(
+            "to stop the system service, run `sudo larder stop --data {SERVICE_DATA}`"
+        ));
     }
     error
 }
@@ -79,16 +93,22 @@ pub(super) fn terminate(store: &StoreSettings, server_pid: Option<u32>) -> Resul
         let owner = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.uid()).ok();
         let process_owner = owner(Path::new(&format!("/proc/{raw_pid}")));
         if process_owner.is_none() || process_owner != owner(&store.data) {
-            let message =
-                format!("the server process reported by {} belongs to another user", store.data.display());
+            let message = format!(
+                "the server process reported by {} belongs to another user",
+                store.data.display()
+            );
             return Err(Error::denied(message));
         }
         let pidfd = pidfd_open(pid, PidfdFlags::empty());
         kill_process(pid, Signal::TERM).map_err(|e| Error::io("stop the server", e.into()))?;
         // Kernels before 5.3 have no pidfd. On those, only wait for the data directory's lock.
         if let Ok(pidfd) = pidfd {
-            let exited =
-                retry_on_intr(|| poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&EXIT_TIMEOUT)));
+            let exited = retry_on_intr(|| {
+                poll(
+                    &mut [PollFd::new(&pidfd, PollFlags::IN)],
+                    Some(&EXIT_TIMEOUT),
+                )
+            });
             if exited.map_err(|e| Error::io("wait for the server", e.into()))? == 0 {
                 return Err(Error::unavailable(format!(
                     "the server (process {raw_pid}) is still shutting down"

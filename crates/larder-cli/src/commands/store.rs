@@ -52,10 +52,14 @@ pub struct StatsArgs {
 impl GcArgs {
     /// Collects garbage, and explains any history that could not be expired.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let request = StoreRequest::Gc { accept_clock: self.accept_clock };
+        let request = StoreRequest::Gc {
+            accept_clock: self.accept_clock,
+        };
         let response = progress::send_request(&context.store()?, request.into())?;
         let verbose = context.options.verbose;
-        context.show(&response, |response: GcResponse| format_gc(&response, verbose))?;
+        context.show(&response, |response: GcResponse| {
+            format_gc(&response, verbose)
+        })?;
         if !context.options.json {
             warn_about_clock(&decode(&response)?);
         }
@@ -66,21 +70,30 @@ impl GcArgs {
 impl ScrubArgs {
     /// Verifies the store.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let response =
-            progress::send_request(&context.store()?, StoreRequest::Scrub { rate: self.rate }.into())?;
-        context
-            .show(&response, |response: ScrubResponse| format_scrub(&response, context.options.verbose))?;
-        decode::<ScrubResponse>(&response)?.problem().map_or(Ok(ExitCode::SUCCESS), Err)
+        let response = progress::send_request(
+            &context.store()?,
+            StoreRequest::Scrub { rate: self.rate }.into(),
+        )?;
+        context.show(&response, |response: ScrubResponse| {
+            format_scrub(&response, context.options.verbose)
+        })?;
+        decode::<ScrubResponse>(&response)?
+            .problem()
+            .map_or(Ok(ExitCode::SUCCESS), Err)
     }
 }
 
 impl RebuildArgs {
     /// Rebuilds the index.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let request = StoreRequest::Rebuild { accept_loss: self.accept_loss };
-        context.request_and_show(&context.store()?, request.into(), |response: RebuildResponse| {
-            format_rebuild(&response)
-        })
+        let request = StoreRequest::Rebuild {
+            accept_loss: self.accept_loss,
+        };
+        context.request_and_show(
+            &context.store()?,
+            request.into(),
+            |response: RebuildResponse| format_rebuild(&response),
+        )
     }
 }
 
@@ -96,9 +109,11 @@ impl StatsArgs {
         };
         if !self.metrics {
             let verbose = context.options.verbose;
-            return context.request_and_show(&store, StoreRequest::Stats.into(), |stats: StatsResponse| {
-                format_stats(&stats, verbose)
-            });
+            return context.request_and_show(
+                &store,
+                StoreRequest::Stats.into(),
+                |stats: StatsResponse| format_stats(&stats, verbose),
+            );
         }
         let response = send_to_server(&store, &ControlRequest::Metrics)?;
         match response.as_str() {
@@ -112,20 +127,36 @@ impl StatsArgs {
 fn format_gc(response: &GcResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
     fields.add("Freed", size(response.freed_bytes));
-    fields.add("History", format!("{} removed", count(response.purged_versions as u64, "old version")));
+    fields.add(
+        "History",
+        format!(
+            "{} removed",
+            count(response.purged_versions as u64, "old version")
+        ),
+    );
     if response.unread_pages > 0 {
-        let problem =
-            "no data was deleted, because some manifests could not be read: run `larder admin scrub`";
+        let problem = "no data was deleted, because some manifests could not be read: run `larder admin scrub`";
         fields.add("Problem", problem);
     } else if response.shortfall_bytes > 0 {
         let needed = size(response.shortfall_bytes);
-        let problem = format!("the disk is too full to reclaim more space: free up {needed} and try again");
+        let problem =
+            format!("the disk is too full to reclaim more space: free up {needed} and try again");
         fields.add("Problem", problem);
     }
     if verbose {
-        fields.add("Chunks", format!("{} deleted, {}", number(response.chunks), size(response.chunk_bytes)));
+        fields.add(
+            "Chunks",
+            format!(
+                "{} deleted, {}",
+                number(response.chunks),
+                size(response.chunk_bytes)
+            ),
+        );
         let moved = size(response.moved_bytes);
-        fields.add("Segments", format!("{} compacted, {moved} moved", number(response.segments)));
+        fields.add(
+            "Segments",
+            format!("{} compacted, {moved} moved", number(response.segments)),
+        );
     }
     fields.to_string()
 }
@@ -135,11 +166,20 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
     let result = if !response.damaged.is_empty() {
         format!("{} damaged", count(response.damaged.len() as u64, "file"))
     } else if response.lost > 0 {
-        format!("damaged metadata could not be repaired: {} lost", number(response.lost))
+        format!(
+            "damaged metadata could not be repaired: {} lost",
+            number(response.lost)
+        )
     } else if response.unreadable_chunks > 0 {
-        format!("no damage found, but {} could not be read", count(response.unreadable_chunks, "chunk"))
+        format!(
+            "no damage found, but {} could not be read",
+            count(response.unreadable_chunks, "chunk")
+        )
     } else if response.damaged_chunks > 0 {
-        format!("all files are intact: the {} damaged chunks are not in use", response.damaged_chunks)
+        format!(
+            "all files are intact: the {} damaged chunks are not in use",
+            response.damaged_chunks
+        )
     } else if response.offloaded_bytes > 0 {
         "all data on this disk is intact".to_owned()
     } else {
@@ -149,7 +189,10 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
     fields.add("Checked", size(response.checked_bytes));
     if response.offloaded_bytes > 0 {
         let offloaded = size(response.offloaded_bytes);
-        fields.add("Skipped", format!("{offloaded} of offloaded data, which `larder backup verify` checks"));
+        fields.add(
+            "Skipped",
+            format!("{offloaded} of offloaded data, which `larder backup verify` checks"),
+        );
     }
     if response.healed_chunks > 0 {
         let healed = count(response.healed_chunks as u64, "damaged chunk");
@@ -158,9 +201,19 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
     fields.add_each("Damaged", &response.damaged);
     add_usage_correction(&mut fields, response.recounted.as_ref());
     if verbose {
-        let ScrubResponse { chunks, damaged_chunks, damaged_records, rewritten_entries, .. } = response;
-        fields.add("Chunks", format!("{} intact, {damaged_chunks} damaged", number(*chunks)));
-        let repaired = format!("{damaged_records} damaged, {rewritten_entries} index entries rewritten");
+        let ScrubResponse {
+            chunks,
+            damaged_chunks,
+            damaged_records,
+            rewritten_entries,
+            ..
+        } = response;
+        fields.add(
+            "Chunks",
+            format!("{} intact, {damaged_chunks} damaged", number(*chunks)),
+        );
+        let repaired =
+            format!("{damaged_records} damaged, {rewritten_entries} index entries rewritten");
         fields.add("Records", repaired);
     }
     fields.to_string()
@@ -168,35 +221,67 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
 
 fn format_rebuild(response: &RebuildResponse) -> String {
     let mut fields = Fields::default();
-    fields.add("Index", format!("{}, in {} ms", count(response.chunks, "chunk"), number(response.took_ms)));
+    fields.add(
+        "Index",
+        format!(
+            "{}, in {} ms",
+            count(response.chunks, "chunk"),
+            number(response.took_ms)
+        ),
+    );
     add_usage_correction(&mut fields, response.recounted.as_ref());
     fields.to_string()
 }
 
 fn add_usage_correction(fields: &mut Fields, recounted: Option<&UsageCorrection>) {
-    if let Some(UsageCorrection { used_bytes_before, used_bytes }) = recounted {
+    if let Some(UsageCorrection {
+        used_bytes_before,
+        used_bytes,
+    }) = recounted
+    {
         let before = size(*used_bytes_before);
         let after = size(*used_bytes);
-        fields.add("Corrected", format!("total size of all files, from {before} to {after}"));
+        fields.add(
+            "Corrected",
+            format!("total size of all files, from {before} to {after}"),
+        );
     }
 }
 
 fn format_stats(stats: &StatsResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
     fields.add("Files", files(stats.nodes));
-    fields.add("Size", format!("{}, including deleted files", size(stats.used_bytes)));
+    fields.add(
+        "Size",
+        format!("{}, including deleted files", size(stats.used_bytes)),
+    );
     fields.add("Stored", size(stats.stored_bytes));
     fields.add("Free", size(stats.available_bytes));
     if stats.quarantined > 0 {
         let damaged = count(stats.quarantined, "chunk");
-        fields.add("Damaged", format!("{damaged}: run `larder admin scrub` to list the affected files"));
+        fields.add(
+            "Damaged",
+            format!("{damaged}: run `larder admin scrub` to list the affected files"),
+        );
     }
     if verbose {
-        fields.add("Chunks", format!("{}, {}", number(stats.chunks), size(stats.plain_bytes)));
-        fields
-            .add("Log", format!("{} in {}", size(stats.log_bytes), count(stats.segments as u64, "segment")));
+        fields.add(
+            "Chunks",
+            format!("{}, {}", number(stats.chunks), size(stats.plain_bytes)),
+        );
+        fields.add(
+            "Log",
+            format!(
+                "{} in {}",
+                size(stats.log_bytes),
+                count(stats.segments as u64, "segment")
+            ),
+        );
         let checkpoints = count(stats.checkpoints, "checkpoint");
-        fields.add("Index", format!("{} in memory, {checkpoints}", size(stats.memtable_bytes)));
+        fields.add(
+            "Index",
+            format!("{} in memory, {checkpoints}", size(stats.memtable_bytes)),
+        );
     }
     fields.to_string()
 }
@@ -228,16 +313,32 @@ mod tests {
 
     #[test]
     fn scrub_output_starts_with_the_result() {
-        let intact = ScrubResponse { checked_bytes: 1 << 20, ..ScrubResponse::default() };
-        assert_eq!(format_scrub(&intact, false), "Result   all files are intact\nChecked  1.0 MiB\n");
-        let damaged = ScrubResponse { damaged: vec!["/a".into()], ..ScrubResponse::default() };
+        let intact = ScrubResponse {
+            checked_bytes: 1 << 20,
+            ..ScrubResponse::default()
+        };
+        assert_eq!(
+            format_scrub(&intact, false),
+            "Result   all files are intact\nChecked  1.0 MiB\n"
+        );
+        let damaged = ScrubResponse {
+            damaged: vec!["/a".into()],
+            ..ScrubResponse::default()
+        };
         assert!(format_scrub(&damaged, false).starts_with("Result   1 file damaged\n"));
     }
 
     #[test]
     fn gc_reports_how_much_space_it_needs() {
-        let stuck = GcResponse { shortfall_bytes: 100 << 20, ..GcResponse::default() };
-        assert!(format_gc(&stuck, false).contains("free up 100.0 MiB and"), "{}", format_gc(&stuck, false));
+        let stuck = GcResponse {
+            shortfall_bytes: 100 << 20,
+            ..GcResponse::default()
+        };
+        assert!(
+            format_gc(&stuck, false).contains("free up 100.0 MiB and"),
+            "{}",
+            format_gc(&stuck, false)
+        );
         assert!(!format_gc(&GcResponse::default(), false).contains("Problem"));
     }
 
@@ -252,6 +353,9 @@ mod tests {
             ]
         };
         assert_eq!(shown(false), [[false; 4]; 2]);
-        assert_eq!(shown(true), [[true, false, true, true], [true, true, false, false]]);
+        assert_eq!(
+            shown(true),
+            [[true, false, true, true], [true, true, false, false]]
+        );
     }
 }

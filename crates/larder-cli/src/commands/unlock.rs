@@ -30,10 +30,19 @@ impl UnlockArgs {
             let message = "locks are managed by the server: run `larder admin unlock` there";
             return Err(Error::invalid(message));
         }
-        let path = format!("/api/projects/{HOME}/locks?path={}", encoded(&DrivePath::parse(path)?.to_text()));
-        let call = RestCall { method: "DELETE".to_owned(), path, body: None };
+        let path = format!(
+            "/api/projects/{HOME}/locks?path={}",
+            encoded(&DrivePath::parse(path)?.to_text())
+        );
+        let call = RestCall {
+            method: "DELETE".to_owned(),
+            path,
+            body: None,
+        };
         let response = progress::send_request(&store, ControlRequest::RestOnDrive { call })?;
-        context.show(&response["locks"], |locks: Vec<ReleasedLock>| format_released(&locks))?;
+        context.show(&response["locks"], |locks: Vec<ReleasedLock>| {
+            format_released(&locks)
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -43,7 +52,12 @@ fn format_released(locks: &[ReleasedLock]) -> String {
         return "No locks\n".to_owned();
     }
     let mut table = Table::new(["Held by", "Until", "Path"]);
-    for ReleasedLock { user, expires, path } in locks {
+    for ReleasedLock {
+        user,
+        expires,
+        path,
+    } in locks
+    {
         table.add([user.clone(), to_local(expires), output::path(path)]);
     }
     table.to_string()

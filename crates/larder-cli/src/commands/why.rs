@@ -21,28 +21,55 @@ impl WhyArgs {
     /// Prints the rule and the sizes.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
-        context.request_and_show(&store, ControlRequest::Why { path }, |response: WhyResponse| {
-            format_why(&response)
-        })
+        context.request_and_show(
+            &store,
+            ControlRequest::Why { path },
+            |response: WhyResponse| format_why(&response),
+        )
     }
 }
 
 fn format_why(response: &WhyResponse) -> String {
-    let WhyResponse { path, placement, rule, rule_number, by, on, files, total_bytes, local_bytes, .. } =
-        response;
+    let WhyResponse {
+        path,
+        placement,
+        rule,
+        rule_number,
+        by,
+        on,
+        files,
+        total_bytes,
+        local_bytes,
+        ..
+    } = response;
     let mut fields = Fields::default();
     fields.add("Path", path);
     fields.add("State", placement);
     match (rule, rule_number) {
         (Some(rule), Some(number)) => {
-            let on = if on.is_empty() { String::new() } else { format!(" on {on}") };
+            let on = if on.is_empty() {
+                String::new()
+            } else {
+                format!(" on {on}")
+            };
             fields.add("Rule", format!("{number}: {rule}, set by {by}{on}"));
         }
         _ => fields.add("Rule", "none applies"),
     }
-    let stored = format!("{} of {} in {}", size(*local_bytes), size(*total_bytes), count(*files, "file"));
+    let stored = format!(
+        "{} of {} in {}",
+        size(*local_bytes),
+        size(*total_bytes),
+        count(*files, "file")
+    );
     fields.add("Stored here", stored);
-    fields.add("larder pin", format!("would fetch {}", size(response.pin_would_fetch_bytes)));
-    fields.add("larder free", format!("would free {}", size(response.freeable_bytes)));
+    fields.add(
+        "larder pin",
+        format!("would fetch {}", size(response.pin_would_fetch_bytes)),
+    );
+    fields.add(
+        "larder free",
+        format!("would free {}", size(response.freeable_bytes)),
+    );
     fields.to_string()
 }

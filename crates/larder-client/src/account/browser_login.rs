@@ -54,7 +54,11 @@ pub fn register_in_browser(
     show_url: impl FnOnce(&str),
 ) -> Result<NewCredentials> {
     let headers = [(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
-    let form = format!("device={}&replaces={}", encoded(device), encoded(current_token.unwrap_or_default()));
+    let form = format!(
+        "device={}&replaces={}",
+        encoded(device),
+        encoded(current_token.unwrap_or_default())
+    );
     let flow: LoginFlow = connection.post(BEGIN_PATH, &headers, form.into_bytes())?;
     show_url(&flow.login);
     let deadline = Instant::now() + LOGIN_TIMEOUT;
@@ -72,5 +76,8 @@ pub fn register_in_browser(
             result => return result,
         }
     }
-    Err(Error::unavailable("timed out waiting for the browser login").with_hint("run the command again"))
+    Err(
+        Error::unavailable("timed out waiting for the browser login")
+            .with_hint("run the command again"),
+    )
 }

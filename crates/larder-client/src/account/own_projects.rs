@@ -56,15 +56,17 @@ impl KnownProjects {
 /// the rest. IDs and names must be valid file names, because they are used as folder names.
 fn rank_own_projects(projects: Vec<Project>) -> impl Iterator<Item = (usize, OwnProject)> {
     let is_name = |text: &str| Name::new(text).is_ok();
-    projects.into_iter().filter_map(move |Project { id, name, role, .. }| {
-        let rank = match role? {
-            _ if id == HOME_PROJECT => 0,
-            Role::Owner => 1,
-            Role::Editor => 2,
-            Role::Viewer => 3,
-        };
-        (is_name(&id) && is_name(&name)).then_some((rank, OwnProject { id, name }))
-    })
+    projects
+        .into_iter()
+        .filter_map(move |Project { id, name, role, .. }| {
+            let rank = match role? {
+                _ if id == HOME_PROJECT => 0,
+                Role::Owner => 1,
+                Role::Editor => 2,
+                Role::Viewer => 3,
+            };
+            (is_name(&id) && is_name(&name)).then_some((rank, OwnProject { id, name }))
+        })
 }
 
 /// Polls a server for the user's projects.
@@ -86,7 +88,11 @@ struct FollowerState {
 impl ProjectFollower {
     /// Creates a follower that polls over `connection`.
     pub fn new(connection: ApiClient) -> Arc<Self> {
-        Arc::new(Self { connection, state: Mutex::default(), changed: Condvar::new() })
+        Arc::new(Self {
+            connection,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        })
     }
 
     /// Starts polling every minute, beginning one minute from now.
@@ -98,7 +104,8 @@ impl ProjectFollower {
         loop {
             let mut state = self.state.lock();
             let is_idle = |state: &mut FollowerState| !state.poll_requested && !state.stopped;
-            self.changed.wait_while_for(&mut state, is_idle, POLL_INTERVAL);
+            self.changed
+                .wait_while_for(&mut state, is_idle, POLL_INTERVAL);
             if state.stopped {
                 return;
             }
@@ -163,19 +170,31 @@ mod tests {
             {"id": "p3", "name": "../../etc", "role": "owner", "used": 0, "members": 1},
             {"id": "..", "name": "up", "role": "owner", "used": 0, "members": 1}
         ], "next_cursor": null}"#;
-        let page: ListPage<Project> = serde_json::from_str(response).expect("the text is valid JSON");
+        let page: ListPage<Project> =
+            serde_json::from_str(response).expect("the text is valid JSON");
         let projects: Vec<(usize, OwnProject)> = rank_own_projects(page.items).collect();
-        let names: Vec<(usize, &str)> =
-            projects.iter().map(|(rank, project)| (*rank, project.name.as_str())).collect();
-        assert_eq!((names, page.next_cursor), (vec![(0, "home"), (3, "Our photos")], None));
+        let names: Vec<(usize, &str)> = projects
+            .iter()
+            .map(|(rank, project)| (*rank, project.name.as_str()))
+            .collect();
+        assert_eq!(
+            (names, page.next_cursor),
+            (vec![(0, "home"), (3, "Our photos")], None)
+        );
     }
 
     #[test]
     fn last_list_is_saved_for_offline_use() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         assert_eq!(KnownProjects::load(folder.path()), None);
-        let project = OwnProject { id: "p1".into(), name: "photos".into() };
-        let known = KnownProjects { server: "https://host".into(), projects: vec![project] };
+        let project = OwnProject {
+            id: "p1".into(),
+            name: "photos".into(),
+        };
+        let known = KnownProjects {
+            server: "https://host".into(),
+            projects: vec![project],
+        };
         known.save(folder.path()).expect("the list is saved");
         assert_eq!(KnownProjects::load(folder.path()), Some(known));
     }

@@ -58,23 +58,50 @@ impl PeerFetch<'_> {
             return self.fetch_from_server(&self.wanted, on_chunk);
         }
         let mut chunks = WantedChunks::new(self.wanted.ids.len());
-        offers.iter().for_each(|(peer, offer)| chunks.offer(peer.id, &|at| offer[at]));
-        let mut call = CallProgress { chunks, absent: Vec::new(), server_error: None, on_chunk };
+        offers
+            .iter()
+            .for_each(|(peer, offer)| chunks.offer(peer.id, &|at| offer[at]));
+        let mut call = CallProgress {
+            chunks,
+            absent: Vec::new(),
+            server_error: None,
+            on_chunk,
+        };
         loop {
-            let part = self.peers.sources.lock().next_part(self.peers.now(), &mut call.chunks);
+            let part = self
+                .peers
+                .sources
+                .lock()
+                .next_part(self.peers.now(), &mut call.chunks);
             let Some(part) = part else { break };
             let ids: Vec<ChunkId> = part.chunks.iter().map(|at| self.wanted.ids[*at]).collect();
-            let wanted = ChunkFetch { ids: &ids, ..self.wanted };
+            let wanted = ChunkFetch {
+                ids: &ids,
+                ..self.wanted
+            };
             let result = match offers.get(part.offer_index) {
                 Some((peer, _)) => self.fetch_part_from_peer(&mut call, peer, &part, &wanted),
                 None => self.fetch_part_from_server(&mut call, &part, &wanted),
             };
             let outcome = *result.as_ref().unwrap_or(&PartOutcome::Abandoned);
-            self.peers.sources.lock().record_outcome(self.peers.now(), &mut call.chunks, &part, outcome);
+            self.peers.sources.lock().record_outcome(
+                self.peers.now(),
+                &mut call.chunks,
+                &part,
+                outcome,
+            );
             result?;
         }
-        let CallProgress { chunks, absent, server_error, on_chunk } = call;
-        absent.into_iter().filter(|at| chunks.is_missing(*at)).try_for_each(|at| on_chunk(at, None))?;
+        let CallProgress {
+            chunks,
+            absent,
+            server_error,
+            on_chunk,
+        } = call;
+        absent
+            .into_iter()
+            .filter(|at| chunks.is_missing(*at))
+            .try_for_each(|at| on_chunk(at, None))?;
         match server_error.filter(|_| (0..self.wanted.ids.len()).any(|at| chunks.is_missing(at))) {
             // Report the error as affecting only this content. Otherwise all requests would back off because
             // of the server, including those for chunks that peers have.
@@ -88,7 +115,11 @@ impl PeerFetch<'_> {
 
     /// Fetches chunks of several files, as [`Origin::file_chunks`](larder_device_proto::Origin::file_chunks)
     /// does. Peers serve one file per request, so the chunks that they may have are left to the caller.
-    pub(crate) fn run_for_files(&self, chunks: &[FileChunk], on_chunk: ChunkCallback<'_>) -> Result<()> {
+    pub(crate) fn run_for_files(
+        &self,
+        chunks: &[FileChunk],
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
         let offers = self.offers()?;
         let has_only_peers = !offers.is_empty() && !self.peers.is_connected();
         let mut positions = Vec::new();
@@ -103,7 +134,10 @@ impl PeerFetch<'_> {
             return Ok(());
         }
         let from_server: Vec<FileChunk> = positions.iter().map(|at| chunks[*at]).collect();
-        let wanted = ChunkFetch { file_chunks: Some(&from_server), ..self.wanted };
+        let wanted = ChunkFetch {
+            file_chunks: Some(&from_server),
+            ..self.wanted
+        };
         self.fetch_from_server(&wanted, &mut |at, body| on_chunk(positions[at], body))
     }
 
@@ -115,16 +149,28 @@ impl PeerFetch<'_> {
         let mut notifications = self.peers.updates.subscribe();
         loop {
             let mut peers = self.peers.current();
-            peers.iter().for_each(|peer| peer.refresh(&self.peers.updates));
-            peers.retain(|peer| !self.peers.sources.lock().is_backing_off(self.peers.now(), peer.id));
+            peers
+                .iter()
+                .for_each(|peer| peer.refresh(&self.peers.updates));
+            peers.retain(|peer| {
+                !self
+                    .peers
+                    .sources
+                    .lock()
+                    .is_backing_off(self.peers.now(), peer.id)
+            });
             // Compute the deadline before reading the offers, so that a Bloom filter that arrives in between
             // is not missed.
-            let deadline = self.wait_deadline(&peers).filter(|deadline| *deadline > Instant::now());
-            let offers =
-                peers.into_iter().filter_map(|peer| peer.offer(file, ids).map(|offer| (peer, offer)));
+            let deadline = self
+                .wait_deadline(&peers)
+                .filter(|deadline| *deadline > Instant::now());
+            let offers = peers
+                .into_iter()
+                .filter_map(|peer| peer.offer(file, ids).map(|offer| (peer, offer)));
             let offers: Vec<(Arc<Peer>, Vec<bool>)> = offers.collect();
             let covers_all = (0..ids.len()).all(|at| offers.iter().any(|(_, offer)| offer[at]));
-            let Some(deadline) = deadline.filter(|_| !covers_all && !self.wanted.cancel.is_cancelled())
+            let Some(deadline) =
+                deadline.filter(|_| !covers_all && !self.wanted.cancel.is_cancelled())
             else {
                 return Ok(offers);
             };
@@ -137,22 +183,40 @@ impl PeerFetch<'_> {
 
     /// Returns the deadline for waiting for a pending peer list or Bloom filter.
     fn wait_deadline(&self, peers: &[Arc<Peer>]) -> Option<Instant> {
-        let wait = if self.peers.is_connected() { FILTER_WAIT } else { FILTER_WAIT_OFFLINE };
+        let wait = if self.peers.is_connected() {
+            FILTER_WAIT
+        } else {
+            FILTER_WAIT_OFFLINE
+        };
         let refreshes = peers.iter().filter_map(|peer| peer.refresh_started_at());
-        let filter_deadlines = refreshes.filter(|(_, has_failed)| !has_failed).map(|(at, _)| at + wait);
-        filter_deadlines.chain(self.peers.first_list_deadline()).max()
+        let filter_deadlines = refreshes
+            .filter(|(_, has_failed)| !has_failed)
+            .map(|(at, _)| at + wait);
+        filter_deadlines
+            .chain(self.peers.first_list_deadline())
+            .max()
     }
 
-    fn fetch_from_server(&self, wanted: &ChunkFetch<'_>, on_chunk: ChunkCallback<'_>) -> Result<()> {
-        self.connections.fetch(self.server, self.path, wanted, &mut |at, body| {
-            let bytes = body.as_ref().map_or(0, |body| body.len() as u64);
-            self.peers.server_bytes.fetch_add(bytes, Ordering::Relaxed);
-            on_chunk(at, body)
-        })
+    fn fetch_from_server(
+        &self,
+        wanted: &ChunkFetch<'_>,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
+        self.connections
+            .fetch(self.server, self.path, wanted, &mut |at, body| {
+                let bytes = body.as_ref().map_or(0, |body| body.len() as u64);
+                self.peers.server_bytes.fetch_add(bytes, Ordering::Relaxed);
+                on_chunk(at, body)
+            })
     }
 
     fn record_arrival(&self, call: &mut CallProgress<'_>, part: &SourcePart, at: usize) {
-        self.peers.sources.lock().record_arrival(self.peers.now(), &mut call.chunks, part, part.chunks[at]);
+        self.peers.sources.lock().record_arrival(
+            self.peers.now(),
+            &mut call.chunks,
+            part,
+            part.chunks[at],
+        );
     }
 
     /// Returns true if the call was canceled or the network may no longer be used.
@@ -179,12 +243,19 @@ impl PeerFetch<'_> {
         });
         match response {
             Ok(()) => Ok(PartOutcome::Complete),
-            Err(error) if callback_failed || self.is_aborted() || error.kind() != ErrorKind::Unavailable => {
+            Err(error)
+                if callback_failed
+                    || self.is_aborted()
+                    || error.kind() != ErrorKind::Unavailable =>
+            {
                 Err(error)
             }
             Err(error) => {
-                let outcome =
-                    if error.is_hosted_elsewhere() { PartOutcome::Complete } else { PartOutcome::Failed };
+                let outcome = if error.is_hosted_elsewhere() {
+                    PartOutcome::Complete
+                } else {
+                    PartOutcome::Failed
+                };
                 call.server_error = Some(error);
                 Ok(outcome)
             }
@@ -205,24 +276,45 @@ impl PeerFetch<'_> {
         let response = peer.fetch(wanted, timeout, &mut |at, body| {
             let Some(body) = body else { return Ok(()) };
             is_corrupt = ChunkId::from_body(&body) != wanted.ids[at];
-            peer.stats.sent_corrupt_data.store(is_corrupt, Ordering::Relaxed);
+            peer.stats
+                .sent_corrupt_data
+                .store(is_corrupt, Ordering::Relaxed);
             if is_corrupt {
                 return Err(Error::corrupt("the device sent the wrong chunk"));
             }
-            peer.stats.received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
+            peer.stats
+                .received_bytes
+                .fetch_add(body.len() as u64, Ordering::Relaxed);
             self.record_arrival(call, part, at);
             (call.on_chunk)(part.chunks[at], Some(body)).inspect_err(|_| callback_failed = true)
         });
         match response {
             Ok(()) => Ok(PartOutcome::Complete),
             Err(error) if callback_failed => Err(error),
-            Err(error) => self.classify_failure(peer, FailedPart { part, started_at, is_corrupt, error }),
+            Err(error) => self.classify_failure(
+                peer,
+                FailedPart {
+                    part,
+                    started_at,
+                    is_corrupt,
+                    error,
+                },
+            ),
         }
     }
 
     /// Classifies a failed request to a peer, or returns its error if the whole call has been aborted.
-    pub(super) fn classify_failure(&self, peer: &Peer, failed: FailedPart<'_>) -> Result<PartOutcome> {
-        let FailedPart { part, started_at, is_corrupt, error } = failed;
+    pub(super) fn classify_failure(
+        &self,
+        peer: &Peer,
+        failed: FailedPart<'_>,
+    ) -> Result<PartOutcome> {
+        let FailedPart {
+            part,
+            started_at,
+            is_corrupt,
+            error,
+        } = failed;
         if is_corrupt {
             peer.stats.sent_corrupt_data.store(true, Ordering::Relaxed);
             tracing::warn!(device = peer.info.device, "a peer sent corrupt content");

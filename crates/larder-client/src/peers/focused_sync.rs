@@ -24,7 +24,12 @@ impl<'a> FocusedSync<'a> {
     /// `wanted`.
     pub(crate) fn new(call: PeerFetch<'a>, wanted: &'a WantedSlices<'a>) -> Self {
         let chunks = WantedChunks::focused(wanted.missing.len());
-        Self { call, wanted, cipher: SliceCipher::new(wanted.manifest_root), chunks }
+        Self {
+            call,
+            wanted,
+            cipher: SliceCipher::new(wanted.manifest_root),
+            chunks,
+        }
     }
 
     /// Fetches the slices, as [`Origin::slices`](larder_device_proto::Origin::slices) does.
@@ -34,14 +39,24 @@ impl<'a> FocusedSync<'a> {
     pub(crate) fn run(mut self, on_chunk: ChunkCallback<'_>) -> Result<()> {
         let peers = self.call.peers;
         let offers = self.call.offers()?;
-        offers.iter().for_each(|(peer, offer)| self.chunks.offer(peer.id, &|at| offer[at]));
+        offers
+            .iter()
+            .for_each(|(peer, offer)| self.chunks.offer(peer.id, &|at| offer[at]));
         for _ in 0..FocusRound::MAX_ROUNDS {
-            let part = peers.sources.lock().next_part(peers.now(), &mut self.chunks);
+            let part = peers
+                .sources
+                .lock()
+                .next_part(peers.now(), &mut self.chunks);
             let Some(part) = part else { break };
-            let (peer, _) = offers.get(part.offer_index).expect("only peers get parts of a focused sync");
+            let (peer, _) = offers
+                .get(part.offer_index)
+                .expect("only peers get parts of a focused sync");
             let result = self.focus_round(peer, &part, on_chunk);
             let outcome = *result.as_ref().unwrap_or(&PartOutcome::Abandoned);
-            peers.sources.lock().record_outcome(peers.now(), &mut self.chunks, &part, outcome);
+            peers
+                .sources
+                .lock()
+                .record_outcome(peers.now(), &mut self.chunks, &part, outcome);
             result?;
         }
         Ok(())
@@ -54,8 +69,18 @@ impl<'a> FocusedSync<'a> {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<PartOutcome> {
         let started_at = Instant::now();
-        let Self { call, wanted, cipher, chunks } = self;
-        let missing = wanted.missing.iter().copied().zip(0..).filter(|(_, at)| chunks.is_missing(*at));
+        let Self {
+            call,
+            wanted,
+            cipher,
+            chunks,
+        } = self;
+        let missing = wanted
+            .missing
+            .iter()
+            .copied()
+            .zip(0..)
+            .filter(|(_, at)| chunks.is_missing(*at));
         let ids: Vec<ChunkId> = missing.clone().map(|(id, _)| id).collect();
         let mut response = SliceResponse::new(cipher, wanted.all_slices, missing.collect());
         let focus_round = FocusRound::new(wanted.all_slices, &ids, &mut || {
@@ -65,32 +90,62 @@ impl<'a> FocusedSync<'a> {
         });
         let count = focus_round.visible_missing;
         let filter = &focus_round.filter.to_bytes();
-        let body = SliceRequest { node: wanted.node, file_id: cipher.id(), count, filters: filter }.encode();
+        let body = SliceRequest {
+            node: wanted.node,
+            file_id: cipher.id(),
+            count,
+            filters: filter,
+        }
+        .encode();
         peer.stats.rounds.fetch_add(1, Ordering::Relaxed);
         peer.record_sent(body.len());
-        let request = ChunkFetch { slices: Some((&body, count + 1)), ..call.wanted };
+        let request = ChunkFetch {
+            slices: Some((&body, count + 1)),
+            ..call.wanted
+        };
         let [mut callback_failed, mut is_corrupt, mut knows_file] = [false; 3];
-        let result = peer.fetch(&request, part.timeout.unwrap_or_default(), &mut |frame, encrypted| {
-            let Some(encrypted) = encrypted else { return Ok(()) };
-            knows_file = true;
-            let decrypted = if frame == count {
-                response.finish(&encrypted)
-            } else {
-                response.accept_slice(encrypted.into())
-            };
-            is_corrupt = decrypted.is_err();
-            let Some((at, slice)) = decrypted? else { return Ok(()) };
-            peer.stats.received_bytes.fetch_add(slice.len() as u64, Ordering::Relaxed);
-            call.peers.sources.lock().record_arrival(call.peers.now(), chunks, part, at);
-            on_chunk(at, Some(slice)).inspect_err(|_| callback_failed = true)
-        });
+        let result = peer.fetch(
+            &request,
+            part.timeout.unwrap_or_default(),
+            &mut |frame, encrypted| {
+                let Some(encrypted) = encrypted else {
+                    return Ok(());
+                };
+                knows_file = true;
+                let decrypted = if frame == count {
+                    response.finish(&encrypted)
+                } else {
+                    response.accept_slice(encrypted.into())
+                };
+                is_corrupt = decrypted.is_err();
+                let Some((at, slice)) = decrypted? else {
+                    return Ok(());
+                };
+                peer.stats
+                    .received_bytes
+                    .fetch_add(slice.len() as u64, Ordering::Relaxed);
+                call.peers
+                    .sources
+                    .lock()
+                    .record_arrival(call.peers.now(), chunks, part, at);
+                on_chunk(at, Some(slice)).inspect_err(|_| callback_failed = true)
+            },
+        );
         match result {
             Ok(()) if knows_file => Ok(focus_round.outcome(part, wanted.missing)),
             // The peer does not know this file. It has these chunks from another file, so they have to be
             // requested by ID instead.
             Ok(()) => Ok(PartOutcome::Complete),
             Err(error) if callback_failed => Err(error),
-            Err(error) => call.classify_failure(peer, FailedPart { part, started_at, is_corrupt, error }),
+            Err(error) => call.classify_failure(
+                peer,
+                FailedPart {
+                    part,
+                    started_at,
+                    is_corrupt,
+                    error,
+                },
+            ),
         }
     }
 }

@@ -5,7 +5,9 @@ use super::peer::Peer;
 use crate::connection::ApiClient;
 use crate::state_file::save_json;
 use larder_core::Timestamp;
-use larder_device_proto::{MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement, WirePeers};
+use larder_device_proto::{
+    MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement, WirePeers,
+};
 use larder_drive::Clock;
 use larder_policy::Tick;
 use larder_policy::peers::Sources;
@@ -124,14 +126,23 @@ impl Peers {
     pub(crate) fn persist_in(&self, server: &ApiClient, data_dir: &Path, clock: Clock) {
         let saved = std::fs::read(data_dir.join(PEERS_FILE)).ok();
         // A missing or unreadable list is harmless, because the server sends the list again.
-        if let Some(saved) = saved.and_then(|bytes| serde_json::from_slice::<SavedPeers>(&bytes).ok()) {
-            self.replace(server, WirePeers { peers: saved.peers, limits: saved.limits });
+        if let Some(saved) =
+            saved.and_then(|bytes| serde_json::from_slice::<SavedPeers>(&bytes).ok())
+        {
+            self.replace(
+                server,
+                WirePeers {
+                    peers: saved.peers,
+                    limits: saved.limits,
+                },
+            );
             let mut list = self.list.lock();
             list.confirmed_at = Timestamp::new(saved.vouched_at, 0);
             list.saved_at = list.confirmed_at;
             list.port = saved.port;
         }
-        self.storage.get_or_init(|| (Mutex::new(Disk::new(data_dir.to_owned(), None)), clock));
+        self.storage
+            .get_or_init(|| (Mutex::new(Disk::new(data_dir.to_owned(), None)), clock));
     }
 
     /// Returns the port on which peers expect this device to listen, or 0 if it has never listened.
@@ -145,7 +156,10 @@ impl Peers {
         if list.listener.as_ref() == Some(&listener) {
             return;
         }
-        let port = listener.addresses.first().map_or(list.port, SocketAddr::port);
+        let port = listener
+            .addresses
+            .first()
+            .map_or(list.port, SocketAddr::port);
         let port_changed = std::mem::replace(&mut list.port, port) != port;
         list.listener = Some(listener);
         list.is_unreported = true;
@@ -159,21 +173,29 @@ impl Peers {
     /// Authenticates a peer token. Returns the peer if it may still read the project.
     pub fn authenticate(&self, token: &str) -> Option<Arc<Peer>> {
         let token = blake3::Hash::from_hex(token).ok()?;
-        self.current().into_iter().find(|entry| entry.has_token(&token))
+        self.current()
+            .into_iter()
+            .find(|entry| entry.has_token(&token))
     }
 
     /// Like `authenticate`, but waits up to a second for a list that includes the peer.
     pub async fn authenticate_or_wait(&self, token: &str) -> Option<Arc<Peer>> {
         let mut updates = self.updates.subscribe();
         drop(
-            tokio::time::timeout(LIST_WAIT, updates.wait_for(|()| self.authenticate(token).is_some())).await,
+            tokio::time::timeout(
+                LIST_WAIT,
+                updates.wait_for(|()| self.authenticate(token).is_some()),
+            )
+            .await,
         );
         self.authenticate(token)
     }
 
     /// Returns true if any peer serves chunks.
     pub(crate) fn any_serves_chunks(&self) -> bool {
-        self.current().iter().any(|entry| entry.info.listener.is_some())
+        self.current()
+            .iter()
+            .any(|entry| entry.info.listener.is_some())
     }
 
     /// Returns the traffic statistics since startup.
@@ -197,12 +219,18 @@ impl Peers {
     /// Returns the peers, or an empty list if the list has expired.
     pub(super) fn current(&self) -> Vec<Arc<Peer>> {
         let list = self.list.lock();
-        if self.age_s(&list) < LIST_TTL_S { list.entries.clone() } else { Vec::new() }
+        if self.age_s(&list) < LIST_TTL_S {
+            list.entries.clone()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns the age of the list. Uses the absolute difference, in case the clock was set back.
     fn age_s(&self, list: &PeerList) -> i64 {
-        self.storage.get().map_or(0, |(_, clock)| (clock.now().secs() - list.confirmed_at.secs()).abs())
+        self.storage.get().map_or(0, |(_, clock)| {
+            (clock.now().secs() - list.confirmed_at.secs()).abs()
+        })
     }
 
     pub(super) fn now(&self) -> Tick {
@@ -228,7 +256,10 @@ impl Peers {
     pub(crate) fn take_unreported(&self) -> Option<WirePeerAnnouncement> {
         let mut list = self.list.lock();
         let is_unreported = std::mem::take(&mut list.is_unreported);
-        is_unreported.then(|| WirePeerAnnouncement { listener: list.listener.clone(), known: list.to_wire() })
+        is_unreported.then(|| WirePeerAnnouncement {
+            listener: list.listener.clone(),
+            known: list.to_wire(),
+        })
     }
 
     /// Applies a list received from the server.
@@ -245,7 +276,11 @@ impl Peers {
     /// periodically otherwise.
     pub(crate) fn confirm(&self, has_changed: bool) {
         let mut list = self.list.lock();
-        if let Some((_, clock)) = self.storage.get().filter(|_| has_changed || list.is_connected) {
+        if let Some((_, clock)) = self
+            .storage
+            .get()
+            .filter(|_| has_changed || list.is_connected)
+        {
             list.confirmed_at = clock.now();
         }
         // An empty list grants nothing, so its age does not matter.
@@ -281,20 +316,26 @@ impl Peers {
         let old = std::mem::take(&mut list.entries);
         for peer in peers {
             let kept = old.iter().find(|existing| existing.info == peer).cloned();
-            let earlier =
-                old.iter().chain(&list.entries).find(|existing| existing.info.device == peer.device);
+            let earlier = old
+                .iter()
+                .chain(&list.entries)
+                .find(|existing| existing.info.device == peer.device);
             let entry = kept.unwrap_or_else(|| Arc::new(Peer::new(server, peer, earlier)));
             // The peer may be reachable again.
             entry.invalidate_filter();
             list.entries.push(entry);
         }
-        let removed = old.iter().filter(|old| !list.entries.iter().any(|new| Arc::ptr_eq(new, old)));
+        let removed = old
+            .iter()
+            .filter(|old| !list.entries.iter().any(|new| Arc::ptr_eq(new, old)));
         removed.for_each(|removed| removed.abort_requests());
         is_same
     }
 
     fn save(&self) {
-        let Some((folder, _)) = self.storage.get() else { return };
+        let Some((folder, _)) = self.storage.get() else {
+            return;
+        };
         let folder = folder.lock();
         let mut list = self.list.lock();
         list.saved_at = list.confirmed_at;
@@ -316,7 +357,10 @@ impl Peers {
 
 impl PeerList {
     fn to_wire(&self) -> Vec<WirePeer> {
-        self.entries.iter().map(|entry| entry.info.clone()).collect()
+        self.entries
+            .iter()
+            .map(|entry| entry.info.clone())
+            .collect()
     }
 }
 
@@ -348,7 +392,13 @@ mod tests {
             let peers = Peers::new();
             peers.persist_in(&server, data.path(), clock.clone());
             let list = serde_json::from_str(list).expect("the list is valid");
-            peers.update(&server, WirePeers { peers: list, ..WirePeers::default() });
+            peers.update(
+                &server,
+                WirePeers {
+                    peers: list,
+                    ..WirePeers::default()
+                },
+            );
             let mut saved_hours = Vec::new();
             for hour in 0..50 {
                 peers.confirm(false);

@@ -67,11 +67,23 @@ struct PeerState {
 impl Peer {
     /// Creates a peer. `earlier` is another entry for the same device, whose counters are reused.
     pub(super) fn new(server: &ApiClient, info: WirePeer, earlier: Option<&Arc<Self>>) -> Self {
-        let fingerprint = info.listener.as_ref().map_or("", |listener| &listener.fingerprint);
-        let hash: Option<[u8; 32]> = hex::decode(fingerprint).and_then(|bytes| bytes.try_into().ok());
-        let addresses = info.listener.iter().flat_map(|listener| &listener.addresses);
+        let fingerprint = info
+            .listener
+            .as_ref()
+            .map_or("", |listener| &listener.fingerprint);
+        let hash: Option<[u8; 32]> =
+            hex::decode(fingerprint).and_then(|bytes| bytes.try_into().ok());
+        let addresses = info
+            .listener
+            .iter()
+            .flat_map(|listener| &listener.addresses);
         let clients = addresses.filter_map(|address| {
-            Some((*address, server.for_peer(&format!("https://{address}"), hash?, &info.pass).ok()?))
+            Some((
+                *address,
+                server
+                    .for_peer(&format!("https://{address}"), hash?, &info.pass)
+                    .ok()?,
+            ))
         });
         let now = Instant::now();
         let retry = Retry::new(MAX_RETRY_DELAY);
@@ -89,14 +101,18 @@ impl Peer {
             connections: ChunkConnections::default(),
             state: Mutex::new(state),
             removed: Cancel::new(),
-            stats: earlier.map(|earlier| earlier.stats.clone()).unwrap_or_default(),
+            stats: earlier
+                .map(|earlier| earlier.stats.clone())
+                .unwrap_or_default(),
             info,
         }
     }
 
     /// Counts bytes that this device has sent to the peer.
     pub fn record_sent(&self, bytes: usize) {
-        self.stats.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.stats
+            .sent_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns true if `token` is this peer's token. The comparison takes constant time.
@@ -105,7 +121,9 @@ impl Peer {
     }
 
     pub(super) fn address(&self) -> Option<SocketAddr> {
-        self.clients.get(self.state.lock().client_index).map(|(address, _)| *address)
+        self.clients
+            .get(self.state.lock().client_index)
+            .map(|(address, _)| *address)
     }
 
     /// Returns why the peer is not being used for chunks.
@@ -119,8 +137,13 @@ impl Peer {
     /// Returns which of the chunks `ids` of `file` the peer may have, or `None` if the peer is unreachable.
     pub(super) fn offer(&self, file: NodeId, ids: &[ChunkId]) -> Option<Vec<bool>> {
         let (filter, _) = self.state.lock().filter.clone()?;
-        let has_file = self.info.listener.as_ref()?.publishes && filter.may_contain(&file_marker(file));
-        Some(ids.iter().map(|id| has_file || filter.may_contain(id)).collect())
+        let has_file =
+            self.info.listener.as_ref()?.publishes && filter.may_contain(&file_marker(file));
+        Some(
+            ids.iter()
+                .map(|id| has_file || filter.may_contain(id))
+                .collect(),
+        )
     }
 
     /// Returns when the pending Bloom filter request started, and whether the previous request failed.
@@ -136,7 +159,9 @@ impl Peer {
 
     /// Starts refreshing the Bloom filter if that is due. Notifies `notifications` when done.
     pub(super) fn refresh(self: &Arc<Self>, notifications: &watch::Sender<()>) {
-        let Some((_, client)) = self.clients.first() else { return };
+        let Some((_, client)) = self.clients.first() else {
+            return;
+        };
         let now = Instant::now();
         let mut state = self.state.lock();
         if state.refresh_started_at.is_some() || now < state.next_refresh_at {
@@ -197,9 +222,15 @@ impl Peer {
         state.last_used_at = Instant::now();
         let (_, client) = &self.clients[state.client_index];
         drop(state);
-        let wanted = ChunkFetch { peer_timeout: Some((timeout, &self.removed)), ..*wanted };
+        let wanted = ChunkFetch {
+            peer_timeout: Some((timeout, &self.removed)),
+            ..*wanted
+        };
         self.stats.requests.fetch_add(1, Ordering::Relaxed);
-        let path = wanted.slices.map_or_else(|| format!("/chunks/{}", wanted.file), |_| "/slices".to_owned());
+        let path = wanted.slices.map_or_else(
+            || format!("/chunks/{}", wanted.file),
+            |_| "/slices".to_owned(),
+        );
         self.connections.fetch(client, &path, &wanted, on_chunk)
     }
 
@@ -215,12 +246,26 @@ async fn fetch_filter(
     cached: Option<&(Arc<BloomFilter>, String)>,
 ) -> Option<(Arc<BloomFilter>, String)> {
     let path = format!("/summary/{}", cached.map_or("", |(_, salt)| salt));
-    let response = client.send_raw(ApiRequest { path: &path, ..ApiRequest::default() }).await.ok()?.response;
+    let response = client
+        .send_raw(ApiRequest {
+            path: &path,
+            ..ApiRequest::default()
+        })
+        .await
+        .ok()?
+        .response;
     match response.status() {
         StatusCode::NO_CONTENT => cached.cloned(),
         StatusCode::OK => {
-            let bytes = response.into_body().read_to_end(BloomFilter::MAX_BYTES as u64).await.ok()?;
-            Some((Arc::new(BloomFilter::from_bytes(&bytes)?), hex::encode(bytes.get(..SALT_BYTES)?)))
+            let bytes = response
+                .into_body()
+                .read_to_end(BloomFilter::MAX_BYTES as u64)
+                .await
+                .ok()?;
+            Some((
+                Arc::new(BloomFilter::from_bytes(&bytes)?),
+                hex::encode(bytes.get(..SALT_BYTES)?),
+            ))
         }
         _ => None,
     }

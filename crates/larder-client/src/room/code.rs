@@ -34,13 +34,22 @@ pub struct RoomCode {
 impl RoomCode {
     /// Returns a new code.
     pub(super) fn random(random: fn(&mut [u8]), is_long: bool) -> Self {
-        let count = if is_long { LONG_CODE_WORDS } else { SHORT_CODE_WORDS };
+        let count = if is_long {
+            LONG_CODE_WORDS
+        } else {
+            SHORT_CODE_WORDS
+        };
         let mut bytes = vec![0; 2 * (1 + count)];
         random(&mut bytes);
-        let number = |at: usize| usize::from(u16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]]));
-        let words: Vec<&str> =
-            (1..=count).filter_map(|at| WORDS.lines().nth(number(at) % WORD_COUNT)).collect();
-        Self { room_id: (1000 + number(0) % 9000).to_string(), words: words.join("-") }
+        let number =
+            |at: usize| usize::from(u16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]]));
+        let words: Vec<&str> = (1..=count)
+            .filter_map(|at| WORDS.lines().nth(number(at) % WORD_COUNT))
+            .collect();
+        Self {
+            room_id: (1000 + number(0) % 9000).to_string(),
+            words: words.join("-"),
+        }
     }
 
     /// Returns the link to the room on `server`. `query` must be empty, or begin with `?`.
@@ -58,8 +67,9 @@ impl FromStr for RoomCode {
         let text = text.to_ascii_lowercase();
         let text = text.trim_start_matches(|character: char| !character.is_alphanumeric());
         let (room_id, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-        let typed =
-            rest.split(|character: char| !character.is_alphanumeric()).filter(|word| !word.is_empty());
+        let typed = rest
+            .split(|character: char| !character.is_alphanumeric())
+            .filter(|word| !word.is_empty());
         let typed: Vec<&str> = typed.collect();
         if !(1..=MAX_DIGITS).contains(&room_id.len())
             || ![SHORT_CODE_WORDS, LONG_CODE_WORDS].contains(&typed.len())
@@ -69,12 +79,18 @@ impl FromStr for RoomCode {
         let mut words = Vec::new();
         for typed in typed {
             let is_long = typed.len() >= DISTINCT_CHARS;
-            let word = WORDS.lines().find(|word| *word == typed || (is_long && word.starts_with(typed)));
+            let word = WORDS
+                .lines()
+                .find(|word| *word == typed || (is_long && word.starts_with(typed)));
             words.push(word.ok_or_else(|| {
-                Error::invalid(format!("{typed:?} is not a valid code word")).with_hint("check its spelling")
+                Error::invalid(format!("{typed:?} is not a valid code word"))
+                    .with_hint("check its spelling")
             })?);
         }
-        Ok(Self { room_id: room_id.to_owned(), words: words.join("-") })
+        Ok(Self {
+            room_id: room_id.to_owned(),
+            words: words.join("-"),
+        })
     }
 }
 
@@ -88,9 +104,18 @@ impl fmt::Display for RoomCode {
 #[derive(Clone, Copy)]
 pub(super) enum Statement<'a> {
     /// The offer has this metadata.
-    Offer { name: &'a str, size_bytes: u64, chunk_bytes: u32, is_encrypted: bool, files: &'a [RoomFile] },
+    Offer {
+        name: &'a str,
+        size_bytes: u64,
+        chunk_bytes: u32,
+        is_encrypted: bool,
+        files: &'a [RoomFile],
+    },
     /// The single file of the offer has these attributes.
-    Attributes { modified_ms: i64, is_executable: bool },
+    Attributes {
+        modified_ms: i64,
+        is_executable: bool,
+    },
     /// The content has this hash.
     Hash(&'a str),
     /// The offer is accepted, with or without encryption.
@@ -132,9 +157,15 @@ impl RoomKeys {
     }
 
     /// Returns true if `signature` is valid for the statement. The comparison takes constant time.
-    pub(super) fn verify(&self, offer_id: &str, statement: Statement<'_>, signature: Option<&str>) -> bool {
+    pub(super) fn verify(
+        &self,
+        offer_id: &str,
+        statement: Statement<'_>,
+        signature: Option<&str>,
+    ) -> bool {
         let signature = signature.and_then(|signature| blake3::Hash::from_hex(signature).ok());
-        signature.is_some_and(|signature| signature == digest(&self.signing_key, offer_id, statement))
+        signature
+            .is_some_and(|signature| signature == digest(&self.signing_key, offer_id, statement))
     }
 }
 
@@ -148,16 +179,42 @@ pub(super) fn digest(key: &[u8; 32], offer_id: &str, statement: Statement<'_>) -
     };
     let flag = |is_set| if is_set { "1" } else { "0" };
     match statement {
-        Statement::Offer { name, size_bytes, chunk_bytes, is_encrypted, files } => {
-            add(&["offer", offer_id, name, &size_bytes.to_string(), &chunk_bytes.to_string()]);
+        Statement::Offer {
+            name,
+            size_bytes,
+            chunk_bytes,
+            is_encrypted,
+            files,
+        } => {
+            add(&[
+                "offer",
+                offer_id,
+                name,
+                &size_bytes.to_string(),
+                &chunk_bytes.to_string(),
+            ]);
             add(&[flag(is_encrypted)]);
-            for RoomFile { path, size, modified_ms, executable } in files {
+            for RoomFile {
+                path,
+                size,
+                modified_ms,
+                executable,
+            } in files
+            {
                 let modified = modified_ms.map(|ms| ms.to_string()).unwrap_or_default();
                 add(&[path, &size.to_string(), &modified, flag(*executable)]);
             }
         }
-        Statement::Attributes { modified_ms, is_executable } => {
-            add(&["attributes", offer_id, &modified_ms.to_string(), flag(is_executable)]);
+        Statement::Attributes {
+            modified_ms,
+            is_executable,
+        } => {
+            add(&[
+                "attributes",
+                offer_id,
+                &modified_ms.to_string(),
+                flag(is_executable),
+            ]);
         }
         Statement::Hash(hash) => add(&["hash", offer_id, hash]),
         Statement::Accept { is_encrypted } => add(&["accept", offer_id, flag(is_encrypted)]),
@@ -181,34 +238,59 @@ mod tests {
 
     #[test]
     fn parses_codes_as_people_type_them() {
-        for typed in
-            [CODE, " 4827 Apple FOX river  stone\n", "4827appl.fox,rive_ston", "'4827–apple fox river stone'"]
-        {
+        for typed in [
+            CODE,
+            " 4827 Apple FOX river  stone\n",
+            "4827appl.fox,rive_ston",
+            "'4827–apple fox river stone'",
+        ] {
             assert_eq!(typed.parse::<RoomCode>().expect(typed).to_string(), CODE);
         }
-        for wrong in ["", "apple-fox-river-stone", "4827-apple-fox-river", "4827-apple-fox-riv-stone"] {
+        for wrong in [
+            "",
+            "apple-fox-river-stone",
+            "4827-apple-fox-river",
+            "4827-apple-fox-riv-stone",
+        ] {
             assert!(wrong.parse::<RoomCode>().is_err(), "{wrong}");
         }
-        let prefixes: HashSet<&str> =
-            WORDS.lines().map(|word| &word[..word.len().min(DISTINCT_CHARS)]).collect();
-        assert_eq!((prefixes.len(), WORDS.lines().count()), (WORD_COUNT, WORD_COUNT));
-        assert_eq!(RoomCode::random(|bytes| bytes.fill(255), false).to_string(), "3535-zoo-zoo-zoo-zoo");
-        let long = format!("3535{}", "-zoo".repeat(12)).parse::<RoomCode>().expect("the code is valid");
+        let prefixes: HashSet<&str> = WORDS
+            .lines()
+            .map(|word| &word[..word.len().min(DISTINCT_CHARS)])
+            .collect();
+        assert_eq!(
+            (prefixes.len(), WORDS.lines().count()),
+            (WORD_COUNT, WORD_COUNT)
+        );
+        assert_eq!(
+            RoomCode::random(|bytes| bytes.fill(255), false).to_string(),
+            "3535-zoo-zoo-zoo-zoo"
+        );
+        let long = format!("3535{}", "-zoo".repeat(12))
+            .parse::<RoomCode>()
+            .expect("the code is valid");
         assert!(RoomCode::random(|bytes| bytes.fill(255), true) == long);
     }
 
     #[test]
     fn codes_never_panic_and_round_trip() {
         fuzz_text(&[CODE], |text| {
-            let Ok(code) = text.parse::<RoomCode>() else { return };
-            assert!(code.to_string().parse::<RoomCode>().is_ok_and(|again| again == code));
+            let Ok(code) = text.parse::<RoomCode>() else {
+                return;
+            };
+            assert!(
+                code.to_string()
+                    .parse::<RoomCode>()
+                    .is_ok_and(|again| again == code)
+            );
         });
     }
 
     #[test]
     fn keys_and_signatures_match_the_design_doc() {
         let page = include_str!("../../../../docs/design/room-keys.md");
-        let keys = RoomKeys::new(&CODE.parse().expect("the code is valid")).expect("there is memory");
+        let keys =
+            RoomKeys::new(&CODE.parse().expect("the code is valid")).expect("there is memory");
         assert!(page.contains(&format!("proof\n    {}\n", keys.proof)));
         let file = RoomFile {
             path: "a/b.sh".into(),
@@ -216,7 +298,13 @@ mod tests {
             modified_ms: Some(1_700_000_000_000),
             executable: true,
         };
-        let files = &[file, RoomFile { path: "empty/".into(), ..RoomFile::default() }];
+        let files = &[
+            file,
+            RoomFile {
+                path: "empty/".into(),
+                ..RoomFile::default()
+            },
+        ];
         let offer = |name, is_encrypted, files| Statement::Offer {
             name,
             size_bytes: 5,
@@ -227,9 +315,20 @@ mod tests {
         for (end, statement) in [
             ("5:65536,1:0,", offer("grüße.txt", false, &[])),
             ("1:0,0:,1:0,", offer("trip", true, files)),
-            ("HASH,", Statement::Hash(&blake3::hash(b"hello").to_string())),
-            ("accept,32:ID,1:0,", Statement::Accept { is_encrypted: false }),
-            ("accept,32:ID,1:1,", Statement::Accept { is_encrypted: true }),
+            (
+                "HASH,",
+                Statement::Hash(&blake3::hash(b"hello").to_string()),
+            ),
+            (
+                "accept,32:ID,1:0,",
+                Statement::Accept {
+                    is_encrypted: false,
+                },
+            ),
+            (
+                "accept,32:ID,1:1,",
+                Statement::Accept { is_encrypted: true },
+            ),
             ("receipt,32:ID,", Statement::Receipt),
         ] {
             let signature = keys.sign("0f3c9be1d2a84c57b6e0a1f29d7c8e35", statement);

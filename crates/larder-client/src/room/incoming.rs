@@ -7,7 +7,9 @@
 use super::layout::Layout;
 use super::outgoing::path_error;
 use larder_core::{ByteSize, Error, ErrorKind, Name, Result};
-use larder_rest_proto::{MAX_ROOM_FILES, MAX_ROOM_FOLDERS, RoomFile, RoomPieces, room_folder_count};
+use larder_rest_proto::{
+    MAX_ROOM_FILES, MAX_ROOM_FOLDERS, RoomFile, RoomPieces, room_folder_count,
+};
 use larder_sync::{PartFile, supports_syncfs};
 use rustix::fs::Advice;
 use std::collections::BTreeSet;
@@ -46,11 +48,16 @@ impl Contents {
         // receiver's home directory.
         let name = Name::new(name).and_then(|_| Name::new(name.trim_start_matches('.')))?;
         if room_folder_count(&files) > MAX_ROOM_FOLDERS {
-            return Err(Error::invalid(format!("it has more than {MAX_ROOM_FOLDERS} folders")));
+            return Err(Error::invalid(format!(
+                "it has more than {MAX_ROOM_FOLDERS} folders"
+            )));
         }
         let mut paths: Vec<String> = Vec::new();
         for RoomFile { path, size, .. } in &files {
-            let names = path.strip_suffix('/').filter(|_| *size == 0).unwrap_or(path);
+            let names = path
+                .strip_suffix('/')
+                .filter(|_| *size == 0)
+                .unwrap_or(path);
             for name in names.split('/') {
                 Name::new(name).map_err(|error| error.context(format!("the path {path:?}")))?;
             }
@@ -58,17 +65,27 @@ impl Contents {
         }
         paths.sort_unstable();
         if let Some(pair) = paths.windows(2).find(|pair| pair[1].starts_with(&pair[0])) {
-            return Err(Error::invalid(format!("the path {:?} occurs twice", pair[0].trim_end_matches('/'))));
+            return Err(Error::invalid(format!(
+                "the path {:?} occurs twice",
+                pair[0].trim_end_matches('/')
+            )));
         }
         if files.is_empty() {
-            files.push(RoomFile { size: size_bytes, ..RoomFile::default() });
+            files.push(RoomFile {
+                size: size_bytes,
+                ..RoomFile::default()
+            });
         }
         let layout = Layout::new(files.iter().map(|file| file.size));
-        let layout =
-            layout.filter(|layout| layout.size_bytes() == size_bytes && files.len() <= MAX_ROOM_FILES);
-        let layout =
-            layout.ok_or_else(|| Error::invalid("the file sizes do not add up to its total size"))?;
-        Ok(Self { name, files, layout })
+        let layout = layout
+            .filter(|layout| layout.size_bytes() == size_bytes && files.len() <= MAX_ROOM_FILES);
+        let layout = layout
+            .ok_or_else(|| Error::invalid("the file sizes do not add up to its total size"))?;
+        Ok(Self {
+            name,
+            files,
+            layout,
+        })
     }
 
     /// Sets the attributes of a single file. Does nothing if the offer has a file list.
@@ -114,7 +131,13 @@ impl Incoming {
                 remove(&path)?;
             }
         }
-        Ok(Self { contents, dir: dir.to_owned(), staging, content_path, hasher: blake3::Hasher::new() })
+        Ok(Self {
+            contents,
+            dir: dir.to_owned(),
+            staging,
+            content_path,
+            hasher: blake3::Hasher::new(),
+        })
     }
 
     /// Returns how much of the content is stored, in bytes.
@@ -128,7 +151,11 @@ impl Incoming {
     }
 
     fn path(&self, file: &RoomFile) -> PathBuf {
-        if file.path.is_empty() { self.content_path.clone() } else { self.content_path.join(&file.path) }
+        if file.path.is_empty() {
+            self.content_path.clone()
+        } else {
+            self.content_path.join(&file.path)
+        }
     }
 
     /// Returns how many complete parts remain from an earlier attempt, and removes the files that come after
@@ -137,7 +164,10 @@ impl Incoming {
     pub(super) fn reusable_parts(&self, parts: RoomPieces) -> Result<u64> {
         let mut found_bytes = 0;
         for file in self.contents.files.iter().filter(|file| file.size > 0) {
-            let length = self.path(file).metadata().map_or(0, |metadata| metadata.len());
+            let length = self
+                .path(file)
+                .metadata()
+                .map_or(0, |metadata| metadata.len());
             found_bytes += if length > file.size { 0 } else { length };
             if length != file.size {
                 break;
@@ -148,7 +178,9 @@ impl Incoming {
             return remove(&self.content_path).map(|()| 0);
         }
         for (number, file) in self.contents.files.iter().enumerate() {
-            if file.size == 0 || self.contents.layout.start(number) >= kept * parts.plaintext_bytes() {
+            if file.size == 0
+                || self.contents.layout.start(number) >= kept * parts.plaintext_bytes()
+            {
                 remove(&self.path(file))?;
             }
         }
@@ -161,8 +193,8 @@ impl Incoming {
         let mut bytes = vec![0; length];
         for span in self.contents.layout.spans(self.position(), length) {
             let path = self.path(&self.contents.files[span.file]);
-            let read =
-                File::open(&path).and_then(|file| file.read_exact_at(&mut bytes[span.bytes], span.offset));
+            let read = File::open(&path)
+                .and_then(|file| file.read_exact_at(&mut bytes[span.bytes], span.offset));
             read.map_err(|e| path_error(&path, e))?;
         }
         self.hasher.update(&bytes);
@@ -180,15 +212,20 @@ impl Incoming {
     /// # Errors
     /// `NoSpace` if the content does not fit.
     pub(super) fn check_space(&self) -> Result<()> {
-        let Ok(disk) = rustix::fs::fstatvfs(self.staging.file()) else { return Ok(()) };
+        let Ok(disk) = rustix::fs::fstatvfs(self.staging.file()) else {
+            return Ok(());
+        };
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = self.contents.layout.size_bytes() - self.position();
         if disk.f_blocks == 0 || needed <= free {
             return Ok(());
         }
         let dir = self.dir.display();
-        let message =
-            format!("the disk of {dir} is full: {} free, {} needed", ByteSize(free), ByteSize(needed));
+        let message = format!(
+            "the disk of {dir} is full: {} free, {} needed",
+            ByteSize(free),
+            ByteSize(needed)
+        );
         Err(Error::new(ErrorKind::NoSpace, message))
     }
 
@@ -200,16 +237,24 @@ impl Incoming {
         for span in self.contents.layout.spans(start, bytes.len()) {
             let entry = &self.contents.files[span.file];
             let path = self.path(entry);
-            let file =
-                if span.offset == 0 { create(&path, entry) } else { File::options().write(true).open(&path) };
+            let file = if span.offset == 0 {
+                create(&path, entry)
+            } else {
+                File::options().write(true).open(&path)
+            };
             let file = file.map_err(|e| path_error(&path, e))?;
             let end = span.offset + span.bytes.len() as u64;
-            file.write_all_at(&bytes[span.bytes], span.offset).map_err(|e| path_error(&path, e))?;
+            file.write_all_at(&bytes[span.bytes], span.offset)
+                .map_err(|e| path_error(&path, e))?;
             if end / WRITE_BEHIND_BYTES > span.offset / WRITE_BEHIND_BYTES {
                 let from = span.offset / WRITE_BEHIND_BYTES * WRITE_BEHIND_BYTES;
                 // This is only a hint, so ignore errors.
-                let _ =
-                    rustix::fs::fadvise(&file, from, NonZeroU64::new(WRITE_BEHIND_BYTES), Advice::DontNeed);
+                let _ = rustix::fs::fadvise(
+                    &file,
+                    from,
+                    NonZeroU64::new(WRITE_BEHIND_BYTES),
+                    Advice::DontNeed,
+                );
             }
             if end == entry.size {
                 set_time(&file, entry);
@@ -234,29 +279,48 @@ impl Incoming {
         self.sync()?;
         for number in 1..=MAX_NAME_ATTEMPTS {
             let name = &self.contents.name;
-            let name = if number == 1 { name.clone() } else { name.with_label(&number.to_string())? };
+            let name = if number == 1 {
+                name.clone()
+            } else {
+                name.with_label(&number.to_string())?
+            };
             let name = OsStr::from_bytes(name.as_bytes());
             let path = self.dir.join(name);
-            match self.staging.publish_entry(self.content_path.file_name().unwrap_or_default(), name) {
+            match self
+                .staging
+                .publish_entry(self.content_path.file_name().unwrap_or_default(), name)
+            {
                 Ok(()) => return Ok(path),
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(e) => return Err(path_error(&path, e)),
             }
         }
-        Err(Error::exists(format!("{} has too many files with this name", self.dir.display())))
+        Err(Error::exists(format!(
+            "{} has too many files with this name",
+            self.dir.display()
+        )))
     }
 
     fn sync(&self) -> Result<()> {
-        if self.contents.files.len() > MAX_INDIVIDUAL_SYNCS && supports_syncfs(self.staging.file()) {
+        if self.contents.files.len() > MAX_INDIVIDUAL_SYNCS && supports_syncfs(self.staging.file())
+        {
             return rustix::fs::syncfs(self.staging.file())
                 .map_err(|e| path_error(&self.content_path, e.into()));
         }
-        let paths: Vec<PathBuf> = self.contents.files.iter().map(|file| self.path(file)).collect();
+        let paths: Vec<PathBuf> = self
+            .contents
+            .files
+            .iter()
+            .map(|file| self.path(file))
+            .collect();
         let paths_and_parents = paths
             .iter()
             .flat_map(|path| path.ancestors())
             .filter(|path| path.starts_with(&self.content_path));
-        paths_and_parents.collect::<BTreeSet<&Path>>().into_iter().try_for_each(sync)
+        paths_and_parents
+            .collect::<BTreeSet<&Path>>()
+            .into_iter()
+            .try_for_each(sync)
     }
 }
 
@@ -264,7 +328,10 @@ impl Incoming {
 /// creating the second fails.
 fn create(path: &Path, entry: &RoomFile) -> io::Result<File> {
     let mut options = File::options();
-    options.write(true).create_new(true).mode(if entry.executable { 0o777 } else { 0o666 });
+    options
+        .write(true)
+        .create_new(true)
+        .mode(if entry.executable { 0o777 } else { 0o666 });
     match (options.open(path), path.parent()) {
         (Err(e), Some(folder)) if e.kind() == io::ErrorKind::NotFound => {
             fs::create_dir_all(folder)?;
@@ -283,13 +350,21 @@ fn set_time(file: &File, entry: &RoomFile) {
 }
 
 fn sync(path: &Path) -> Result<()> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(|e| path_error(path, e))
+    File::open(path)
+        .and_then(|file| file.sync_all())
+        .map_err(|e| path_error(path, e))
 }
 
 /// Removes a file or a folder, if it exists.
 fn remove(path: &Path) -> Result<()> {
-    let is_folder = path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
-    let removed = if is_folder { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    let is_folder = path
+        .symlink_metadata()
+        .is_ok_and(|metadata| metadata.is_dir());
+    let removed = if is_folder {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    };
     match removed {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(path_error(path, e)),
         _ => Ok(()),
@@ -304,7 +379,10 @@ mod tests {
     use std::path::Component;
 
     fn contents(name: &str, paths: &[&str]) -> Result<Contents> {
-        let files = paths.iter().map(|path| RoomFile { path: (*path).into(), ..RoomFile::default() });
+        let files = paths.iter().map(|path| RoomFile {
+            path: (*path).into(),
+            ..RoomFile::default()
+        });
         Contents::new(name, 0, files.collect())
     }
 
@@ -312,17 +390,32 @@ mod tests {
     fn rejects_malicious_file_lists() {
         assert!(contents("trip", &["a", "a.b", "ab/c", "empty/"]).is_ok());
         for name in ["", "..", "../x", "/etc/passwd", "a\0b"] {
-            assert!(contents(name, &[]).is_err() && contents("trip", &[name]).is_err(), "{name}");
+            assert!(
+                contents(name, &[]).is_err() && contents("trip", &[name]).is_err(),
+                "{name}"
+            );
         }
-        for paths in [&["a/../../x"][..], &["a//b"], &["/"], &["a", "a"], &["a", "a/"], &["a/b", "a.b", "a"]]
-        {
+        for paths in [
+            &["a/../../x"][..],
+            &["a//b"],
+            &["/"],
+            &["a", "a"],
+            &["a", "a/"],
+            &["a/b", "a.b", "a"],
+        ] {
             assert!(contents("trip", paths).is_err(), "{paths:?}");
         }
-        let deep: Vec<String> = (0..101).map(|number| format!("{number}/{}f", "a/".repeat(1999))).collect();
+        let deep: Vec<String> = (0..101)
+            .map(|number| format!("{number}/{}f", "a/".repeat(1999)))
+            .collect();
         let deep: Vec<&str> = deep.iter().map(String::as_str).collect();
         assert!(contents("trip", &deep).is_err() && contents("trip", &deep[..100]).is_ok());
         for (path, size_bytes) in [("folder/", 1), ("file", 2)] {
-            let files = vec![RoomFile { path: path.into(), size: 1, ..RoomFile::default() }];
+            let files = vec![RoomFile {
+                path: path.into(),
+                size: 1,
+                ..RoomFile::default()
+            }];
             assert!(Contents::new("trip", size_bytes, files).is_err(), "{path}");
         }
     }
@@ -333,34 +426,58 @@ mod tests {
         for modified_ms in [i64::MIN, -1, 0, i64::MAX] {
             let mut contents = Contents::new("run", 1, Vec::new()).expect("the name is valid");
             contents.set_attributes(modified_ms, true);
-            let mut incoming = Incoming::open(dir.path(), contents, "id").expect("the folder is free");
+            let mut incoming =
+                Incoming::open(dir.path(), contents, "id").expect("the folder is free");
             incoming.write(0, b"x").expect("the file is written");
             let path = incoming.publish().expect("the file is published");
-            assert_eq!(path.metadata().expect("the file exists").mode() & 0o7100, 0o100);
+            assert_eq!(
+                path.metadata().expect("the file exists").mode() & 0o7100,
+                0o100
+            );
         }
     }
 
     #[test]
     fn paths_never_panic_or_escape_the_folder() {
         fuzz_text(&["a/b.txt", "a/../b/", "./c"], |path| {
-            let is_inside = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
+            let is_inside = Path::new(path)
+                .components()
+                .all(|part| matches!(part, Component::Normal(_)));
             assert!(is_inside || contents("trip", &[path]).is_err());
         });
     }
 
     #[test]
     fn staging_folder_rejects_symlinks_and_second_writers() {
-        let [dir, elsewhere] = [(); 2].map(|()| tempfile::tempdir().expect("the folder is created"));
-        let open =
-            |name| Incoming::open(dir.path(), contents(name, &["a"]).expect("the list is valid"), "mark");
+        let [dir, elsewhere] =
+            [(); 2].map(|()| tempfile::tempdir().expect("the folder is created"));
+        let open = |name| {
+            Incoming::open(
+                dir.path(),
+                contents(name, &["a"]).expect("the list is valid"),
+                "mark",
+            )
+        };
         fs::write(elsewhere.path().join("own"), "x").expect("the file is written");
         for name in [".linked.larder-part", "trip"] {
-            std::os::unix::fs::symlink(elsewhere.path(), dir.path().join(name)).expect("the link is created");
+            std::os::unix::fs::symlink(elsewhere.path(), dir.path().join(name))
+                .expect("the link is created");
         }
         assert!(open("linked").is_err());
         let first = open("trip").expect("the staging folder is free");
-        assert_eq!(open("trip").map(drop).map_err(|error| error.kind()), Err(ErrorKind::Conflict));
-        assert_eq!(first.publish().expect("the folder is writable"), dir.path().join("trip (2)"));
-        assert_eq!(fs::read_dir(elsewhere.path()).expect("the folder is listed").count(), 1);
+        assert_eq!(
+            open("trip").map(drop).map_err(|error| error.kind()),
+            Err(ErrorKind::Conflict)
+        );
+        assert_eq!(
+            first.publish().expect("the folder is writable"),
+            dir.path().join("trip (2)")
+        );
+        assert_eq!(
+            fs::read_dir(elsewhere.path())
+                .expect("the folder is listed")
+                .count(),
+            1
+        );
     }
 }

@@ -39,11 +39,17 @@ impl Layout {
     pub(super) fn spans(&self, start: u64, length: usize) -> impl Iterator<Item = Span> {
         let end = start + length as u64;
         let files = self.0.partition_point(|file_end| *file_end <= start)..self.0.len();
-        let spans = files.take_while(move |file| self.start(*file) < end).map(move |file| {
-            let from = self.start(file).max(start);
-            let bytes = (from - start) as usize..(self.0[file].min(end) - start) as usize;
-            Span { file, offset: from - self.start(file), bytes }
-        });
+        let spans = files
+            .take_while(move |file| self.start(*file) < end)
+            .map(move |file| {
+                let from = self.start(file).max(start);
+                let bytes = (from - start) as usize..(self.0[file].min(end) - start) as usize;
+                Span {
+                    file,
+                    offset: from - self.start(file),
+                    bytes,
+                }
+            });
         spans.filter(|span| !span.bytes.is_empty())
     }
 }
@@ -55,9 +61,16 @@ mod tests {
     #[test]
     fn ranges_are_split_at_file_boundaries() {
         let layout = Layout::new([0, 5, 0, 2, 9].into_iter()).expect("the sum is small");
-        let span = |file, offset, bytes| Span { file, offset, bytes };
+        let span = |file, offset, bytes| Span {
+            file,
+            offset,
+            bytes,
+        };
         let spans: Vec<Span> = layout.spans(3, 6).collect();
-        assert_eq!(spans, [span(1, 3, 0..2), span(3, 0, 2..4), span(4, 0, 4..6)]);
+        assert_eq!(
+            spans,
+            [span(1, 3, 0..2), span(3, 0, 2..4), span(4, 0, 4..6)]
+        );
         assert_eq!(layout.spans(5, 2).collect::<Vec<_>>(), [span(3, 0, 0..2)]);
         assert_eq!((layout.size_bytes(), layout.spans(16, 0).count()), (16, 0));
         assert!(Layout::new([u64::MAX, 1].into_iter()).is_none());

@@ -40,7 +40,14 @@ struct Source {
 type ChangeToken = [i64; 6];
 
 fn change_token(file: &Metadata) -> ChangeToken {
-    [file.ino() as i64, file.len() as i64, file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()]
+    [
+        file.ino() as i64,
+        file.len() as i64,
+        file.mtime(),
+        file.mtime_nsec(),
+        file.ctime(),
+        file.ctime_nsec(),
+    ]
 }
 
 #[derive(Default)]
@@ -63,27 +70,49 @@ impl OutgoingFiles {
             let metadata = path.metadata().map_err(|e| path_error(path, e))?;
             let name = file_name(path)?;
             if !metadata.is_file() && !metadata.is_dir() {
-                return Err(Error::invalid(format!("{} is neither a file nor a folder", path.display())));
+                return Err(Error::invalid(format!(
+                    "{} is neither a file nor a folder",
+                    path.display()
+                )));
             }
             if names.contains(&name) {
                 let hint = "send the folder that contains them, or send them one at a time";
-                return Err(Error::invalid(format!("two of the paths are named {name}")).with_hint(hint));
+                return Err(
+                    Error::invalid(format!("two of the paths are named {name}")).with_hint(hint)
+                );
             }
             listing.add(path, if paths.len() == 1 { "" } else { &name }, &metadata)?;
             names.push(name);
         }
-        let Listing { mut files, sources, skipped } = listing;
+        let Listing {
+            mut files,
+            sources,
+            skipped,
+        } = listing;
         let Some((first, others)) = names.split_first().filter(|_| !files.is_empty()) else {
-            return Err(Error::invalid("there is nothing to send: the folder has no files"));
+            return Err(Error::invalid(
+                "there is nothing to send: the folder has no files",
+            ));
         };
         let name = match others.len() {
             0 => first.clone(),
-            more => Name::truncated(&format!("{first} and {more} more"))?.to_string_lossy().into_owned(),
+            more => Name::truncated(&format!("{first} and {more} more"))?
+                .to_string_lossy()
+                .into_owned(),
         };
         let layout = Layout::new(files.iter().map(|file| file.size));
-        let layout = layout.ok_or_else(|| Error::new(ErrorKind::TooLarge, "the files are too large"))?;
+        let layout =
+            layout.ok_or_else(|| Error::new(ErrorKind::TooLarge, "the files are too large"))?;
         let single_file = files.pop_if(|file| file.path.is_empty());
-        Ok(Self { name, files, single_file, skipped, sources, layout, hasher: Mutex::default() })
+        Ok(Self {
+            name,
+            files,
+            single_file,
+            skipped,
+            sources,
+            layout,
+            hasher: Mutex::default(),
+        })
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
@@ -106,25 +135,34 @@ impl OutgoingFiles {
     /// `Conflict` if a file has changed; disk errors.
     pub(super) fn read(&self, start: u64, buffer: &mut [u8]) -> Result<()> {
         for span in self.layout.spans(start, buffer.len()) {
-            let Source { path, change_token: listed_token } = &self.sources[span.file];
+            let Source {
+                path,
+                change_token: listed_token,
+            } = &self.sources[span.file];
             // Do not block if the file has been replaced by a pipe.
-            let file = File::options().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path);
+            let file = File::options()
+                .read(true)
+                .custom_flags(OFlags::NONBLOCK.bits() as i32)
+                .open(path);
             let file = file.map_err(|e| path_error(path, e))?;
             let read = file.read_exact_at(&mut buffer[span.bytes], span.offset);
             // Check after the read, because a write updates the timestamps before the data.
             if change_token(&file.metadata().map_err(|e| path_error(path, e))?) != *listed_token {
                 let message = format!("{} changed while it was being sent", path.display());
-                return Err(
-                    Error::conflict(message).with_hint("send it again when no application is writing to it")
-                );
+                return Err(Error::conflict(message)
+                    .with_hint("send it again when no application is writing to it"));
             }
             read.map_err(|e| path_error(path, e))?;
         }
         let mut hasher = self.hasher.lock();
-        let already_hashed =
-            hasher.count().checked_sub(start).and_then(|already_hashed| usize::try_from(already_hashed).ok());
+        let already_hashed = hasher
+            .count()
+            .checked_sub(start)
+            .and_then(|already_hashed| usize::try_from(already_hashed).ok());
         hasher.update(
-            already_hashed.and_then(|already_hashed| buffer.get(already_hashed..)).unwrap_or_default(),
+            already_hashed
+                .and_then(|already_hashed| buffer.get(already_hashed..))
+                .unwrap_or_default(),
         );
         Ok(())
     }
@@ -141,7 +179,10 @@ impl OutgoingFiles {
     /// Same as [`OutgoingFiles::read`].
     pub(super) fn hash_more(&self) -> Result<()> {
         let start = self.hashed_bytes();
-        self.read(start, &mut vec![0; HASH_STEP_BYTES.min(self.size_bytes() - start) as usize])
+        self.read(
+            start,
+            &mut vec![0; HASH_STEP_BYTES.min(self.size_bytes() - start) as usize],
+        )
     }
 
     /// Returns the hash of the content, once all of it was read.
@@ -156,25 +197,43 @@ impl Listing {
     fn add(&mut self, path: &Path, relative_path: &str, metadata: &Metadata) -> Result<()> {
         if metadata.is_file() {
             // Check readability now, while the user is still watching.
-            rustix::fs::access(path, rustix::fs::Access::READ_OK).map_err(|e| path_error(path, e.into()))?;
-            let modified_ms =
-                metadata.mtime().saturating_mul(1000).saturating_add(metadata.mtime_nsec() / 1_000_000);
+            rustix::fs::access(path, rustix::fs::Access::READ_OK)
+                .map_err(|e| path_error(path, e.into()))?;
+            let modified_ms = metadata
+                .mtime()
+                .saturating_mul(1000)
+                .saturating_add(metadata.mtime_nsec() / 1_000_000);
             let file = RoomFile {
                 path: relative_path.to_owned(),
                 size: metadata.len(),
                 modified_ms: Some(modified_ms),
                 executable: metadata.mode() & 0o100 != 0,
             };
-            return self.push(file, Source { path: path.to_owned(), change_token: change_token(metadata) });
+            return self.push(
+                file,
+                Source {
+                    path: path.to_owned(),
+                    change_token: change_token(metadata),
+                },
+            );
         }
-        let folder = if relative_path.is_empty() { String::new() } else { format!("{relative_path}/") };
-        let entries = std::fs::read_dir(path).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+        let folder = if relative_path.is_empty() {
+            String::new()
+        } else {
+            format!("{relative_path}/")
+        };
+        let entries =
+            std::fs::read_dir(path).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
         let mut entries = entries.map_err(|e| path_error(path, e))?;
         entries.sort_by_cached_key(std::fs::DirEntry::file_name);
         let before = self.files.len();
         for entry in entries {
             let metadata = entry.metadata().map_err(|e| path_error(&entry.path(), e))?;
-            match entry.file_name().to_str().filter(|_| metadata.is_file() || metadata.is_dir()) {
+            match entry
+                .file_name()
+                .to_str()
+                .filter(|_| metadata.is_file() || metadata.is_dir())
+            {
                 Some(name) => self.add(&entry.path(), &format!("{folder}{name}"), &metadata)?,
                 None => self.skipped.push(entry.path()),
             }
@@ -182,17 +241,26 @@ impl Listing {
         if self.files.len() > before || folder.is_empty() {
             return Ok(());
         }
-        let source = Source { path: path.to_owned(), change_token: ChangeToken::default() };
+        let source = Source {
+            path: path.to_owned(),
+            change_token: ChangeToken::default(),
+        };
         let modified_ms = Some(metadata.mtime().saturating_mul(1000));
-        self.push(RoomFile { path: folder, modified_ms, ..RoomFile::default() }, source)
+        self.push(
+            RoomFile {
+                path: folder,
+                modified_ms,
+                ..RoomFile::default()
+            },
+            source,
+        )
     }
 
     fn push(&mut self, file: RoomFile, source: Source) -> Result<()> {
         if self.files.len() == MAX_ROOM_FILES {
             let message = format!("there are more than {MAX_ROOM_FILES} files");
-            return Err(
-                Error::new(ErrorKind::TooLarge, message).with_hint("send them in parts, or as an archive")
-            );
+            return Err(Error::new(ErrorKind::TooLarge, message)
+                .with_hint("send them in parts, or as an archive"));
         }
         self.files.push(file);
         self.sources.push(source);
@@ -204,7 +272,11 @@ impl Listing {
 /// the canonical path.
 fn file_name(path: &Path) -> Result<String> {
     let canonical = path.canonicalize().map_err(|e| path_error(path, e))?;
-    let name = path.file_name().or(canonical.file_name()).and_then(OsStr::to_str).map(str::to_owned);
+    let name = path
+        .file_name()
+        .or(canonical.file_name())
+        .and_then(OsStr::to_str)
+        .map(str::to_owned);
     name.ok_or_else(|| Error::invalid(format!("the name of {} is not valid UTF-8", path.display())))
 }
 

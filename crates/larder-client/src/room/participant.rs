@@ -16,8 +16,8 @@ use larder_drive::maintenance::TaskProgress;
 use larder_http::client::UntrustedCertificate;
 use larder_policy::transfer::RetryDeadline;
 use larder_rest_proto::{
-    JoinedRoom, NewRoom, ROOM_TOKEN_HEADER, RoomEntry, RoomJoin, RoomMessage, RoomParticipant, RoomReport,
-    RoomStatus, RoomTransfer,
+    JoinedRoom, NewRoom, ROOM_TOKEN_HEADER, RoomEntry, RoomJoin, RoomMessage, RoomParticipant,
+    RoomReport, RoomStatus, RoomTransfer,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -60,19 +60,33 @@ pub struct RoomSettings<'a> {
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum RoomEvent<'a> {
     /// The offer has been published in the room with this code.
-    Offered { code: &'a RoomCode, offer: &'a RoomTransfer },
+    Offered {
+        code: &'a RoomCode,
+        offer: &'a RoomTransfer,
+    },
     /// The receiver is about to be asked whether to accept an offer. `user` is the sender's account, or
     /// `None` for a guest.
-    Proposed { other: &'a str, user: Option<&'a str>, offer: &'a RoomTransfer },
+    Proposed {
+        other: &'a str,
+        user: Option<&'a str>,
+        offer: &'a RoomTransfer,
+    },
     /// A transfer has started or restarted.
-    Accepted { other: &'a str, transfer: &'a RoomTransfer },
+    Accepted {
+        other: &'a str,
+        transfer: &'a RoomTransfer,
+    },
     /// A receiver has all of the content. Browsers do not verify it.
     Delivered { other: &'a str, is_verified: bool },
     /// A transfer to a receiver has failed. The offer remains open.
     Failed { other: &'a str, reason: &'a str },
     /// The content has been stored at `path`. This command received `received_bytes` of it, not counting data
     /// kept from an earlier run.
-    Stored { path: &'a Path, transfer: &'a RoomTransfer, received_bytes: u64 },
+    Stored {
+        path: &'a Path,
+        transfer: &'a RoomTransfer,
+        received_bytes: u64,
+    },
 }
 
 /// A part that the server has requested.
@@ -82,7 +96,8 @@ pub(super) struct PartRequest {
 }
 
 /// The work that a participant does while connected. It receives the queue of part requests.
-pub(super) type Work<'a> = &'a dyn Fn(mpsc::Receiver<PartRequest>) -> LocalBoxFuture<'a, Result<()>>;
+pub(super) type Work<'a> =
+    &'a dyn Fn(mpsc::Receiver<PartRequest>) -> LocalBoxFuture<'a, Result<()>>;
 
 /// The state of the room, as reported by the server.
 #[derive(Default)]
@@ -94,25 +109,41 @@ pub(super) struct RoomView {
 
 impl RoomView {
     pub(super) fn transfer(&self, id: &str) -> Option<&RoomTransfer> {
-        self.transfers.iter().find(|transfer| transfer.transfer_id == id)
+        self.transfers
+            .iter()
+            .find(|transfer| transfer.transfer_id == id)
     }
 
     pub(super) fn is_online(&self, id: &str) -> bool {
-        self.participants.iter().any(|other| other.participant_id == id && other.online)
+        self.participants
+            .iter()
+            .any(|other| other.participant_id == id && other.online)
     }
 
     pub(super) fn participant_name(&self, id: &str) -> String {
-        let found = self.participants.iter().find(|other| other.participant_id == id);
-        found.map_or("the other side", |other| &other.name).to_owned()
+        let found = self
+            .participants
+            .iter()
+            .find(|other| other.participant_id == id);
+        found
+            .map_or("the other side", |other| &other.name)
+            .to_owned()
     }
 
     fn update(&mut self, transfer: RoomTransfer) {
-        match self.transfers.iter_mut().find(|existing| existing.transfer_id == transfer.transfer_id) {
+        match self
+            .transfers
+            .iter_mut()
+            .find(|existing| existing.transfer_id == transfer.transfer_id)
+        {
             Some(existing) => *existing = transfer,
             None => self.transfers.push(transfer),
         }
         if self.transfers.len() > MAX_TRANSFERS {
-            let oldest = self.transfers.iter().position(|old| old.verified || has_failed(old));
+            let oldest = self
+                .transfers
+                .iter()
+                .position(|old| old.verified || has_failed(old));
             self.transfers.remove(oldest.unwrap_or(0));
         }
     }
@@ -120,7 +151,10 @@ impl RoomView {
 
 /// Returns true if a transfer failed, or was canceled or rejected.
 pub(super) fn has_failed(transfer: &RoomTransfer) -> bool {
-    matches!(transfer.status, RoomStatus::Failed | RoomStatus::Cancelled | RoomStatus::Rejected)
+    matches!(
+        transfer.status,
+        RoomStatus::Failed | RoomStatus::Cancelled | RoomStatus::Rejected
+    )
 }
 
 /// A participant in a room.
@@ -146,7 +180,8 @@ impl<'a> RoomClient<'a> {
         purpose: &[u8],
     ) -> Result<Self> {
         let keys = Arc::new(RoomKeys::new(&code)?);
-        let token = blake3::keyed_hash(&settings.secret, &[keys.proof.as_bytes(), purpose].concat());
+        let token =
+            blake3::keyed_hash(&settings.secret, &[keys.proof.as_bytes(), purpose].concat());
         Ok(Self {
             client,
             settings,
@@ -169,16 +204,23 @@ impl<'a> RoomClient<'a> {
         self.client
             .unless_shut_down(async {
                 loop {
-                    let Err(error) = self.run_session(work).await else { return Ok(()) };
+                    let Err(error) = self.run_session(work).await else {
+                        return Ok(());
+                    };
                     // Disk errors can have a transient kind too, but must not be retried.
                     if !error.is_transient() || error.errno().is_some() {
                         return Err(error);
                     }
                     let TransferDeps { tick, jitter, .. } = self.settings.deps;
                     let transfer = tick();
-                    let retry_at =
-                        self.deadline.borrow_mut().record_failure(transfer, error.retry_after(), jitter());
-                    let Some(retry_at) = retry_at else { return Err(error) };
+                    let retry_at = self.deadline.borrow_mut().record_failure(
+                        transfer,
+                        error.retry_after(),
+                        jitter(),
+                    );
+                    let Some(retry_at) = retry_at else {
+                        return Err(error);
+                    };
                     self.show_progress(format!("Waiting: {error}"), 0, 0);
                     self.client.drop_idle();
                     tokio::time::sleep(retry_at.since(transfer)).await;
@@ -194,7 +236,10 @@ impl<'a> RoomClient<'a> {
 
     async fn run_session(&self, work: Work<'_>) -> Result<()> {
         self.join().await?;
-        let mut socket = self.open_socket().await.map_err(|error| self.stale_as_transient(error))?;
+        let mut socket = self
+            .open_socket()
+            .await
+            .map_err(|error| self.stale_as_transient(error))?;
         let (request_sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         while !self.process_message(&mut socket, &request_sender).await? {}
         if !self.has_joined.replace(true) {
@@ -222,18 +267,30 @@ impl<'a> RoomClient<'a> {
     /// # Errors
     /// `Conflict` or `Exists` if another room has the same number.
     pub(super) async fn create_room(&self) -> Result<()> {
-        let request = NewRoom { room_id: self.code.room_id.clone(), proof: self.keys.proof.clone() };
-        self.send(Method::POST, "/api/rooms", json(&request)).await.map(drop)
+        let request = NewRoom {
+            room_id: self.code.room_id.clone(),
+            proof: self.keys.proof.clone(),
+        };
+        self.send(Method::POST, "/api/rooms", json(&request))
+            .await
+            .map(drop)
     }
 
     async fn join(&self) -> Result<()> {
         if self.creates_room {
             // If another user has created the room, joining still succeeds as long as the code matches.
-            self.create_room()
-                .await
-                .or_else(|error| if is_room_number_taken(&error) { Ok(()) } else { Err(error) })?;
+            self.create_room().await.or_else(|error| {
+                if is_room_number_taken(&error) {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            })?;
         }
-        let join = RoomJoin { proof: self.keys.proof.clone(), name: self.settings.name.to_owned() };
+        let join = RoomJoin {
+            proof: self.keys.proof.clone(),
+            name: self.settings.name.to_owned(),
+        };
         let joined = self.call(Method::POST, "/join", json(&join)).await;
         let JoinedRoom { token, .. } = joined.map_err(|error| match error.kind() {
             _ if let Some(certificate) = UntrustedCertificate::from_error(&error) => {
@@ -259,12 +316,20 @@ impl<'a> RoomClient<'a> {
     async fn open_socket(&self) -> Result<SocketReader> {
         let token = self.token.borrow().clone();
         let headers = [(HeaderName::from_static(ROOM_TOKEN_HEADER), token.as_str())];
-        let rejected = match Socket::open(self.client, &self.path("/ws"), &headers, MAX_MESSAGE_BYTES).await?
+        let rejected = match Socket::open(
+            self.client,
+            &self.path("/ws"),
+            &headers,
+            MAX_MESSAGE_BYTES,
+        )
+        .await?
         {
             Ok(socket) => return Ok(socket.reader),
             Err(head) => Socket::rejection(self.client, head).await,
         };
-        Err(rejected.with_hint("rooms need WebSockets, so a proxy in front of the server must forward them"))
+        Err(rejected.with_hint(
+            "rooms need WebSockets, so a proxy in front of the server must forward them",
+        ))
     }
 
     /// Processes the next message. Returns true if it contained the full room state.
@@ -276,13 +341,25 @@ impl<'a> RoomClient<'a> {
         let text = match socket.receive(self.client).await? {
             Received::Text(text) => text,
             Received::Closed { .. } => {
-                return Err(self.client.server.unreachable("it has closed the connection"));
+                return Err(self
+                    .client
+                    .server
+                    .unreachable("it has closed the connection"));
             }
             Received::Heartbeat | Received::Binary(_) => return Ok(false),
         };
         match serde_json::from_str(&text).unwrap_or(RoomMessage::Unknown) {
-            RoomMessage::RoomState(RoomEntry { participant_id, participants, transfers, .. }) => {
-                self.view.send_replace(RoomView { own_id: participant_id, participants, transfers });
+            RoomMessage::RoomState(RoomEntry {
+                participant_id,
+                participants,
+                transfers,
+                ..
+            }) => {
+                self.view.send_replace(RoomView {
+                    own_id: participant_id,
+                    participants,
+                    transfers,
+                });
                 return Ok(true);
             }
             RoomMessage::FileShareOffer { transfer }
@@ -292,9 +369,16 @@ impl<'a> RoomClient<'a> {
             | RoomMessage::FileShareComplete { transfer } => {
                 self.view.send_modify(|view| view.update(transfer))
             }
-            RoomMessage::FileShareRequest { transfer_id, first_chunk, .. } => {
+            RoomMessage::FileShareRequest {
+                transfer_id,
+                first_chunk,
+                ..
+            } => {
                 // A receiver has no parts to send, so failing to queue the request is fine.
-                let _ = request_sender.try_send(PartRequest { transfer_id, first_chunk });
+                let _ = request_sender.try_send(PartRequest {
+                    transfer_id,
+                    first_chunk,
+                });
             }
             RoomMessage::FileShareResend { .. }
             | RoomMessage::Signal { .. }
@@ -311,7 +395,9 @@ impl<'a> RoomClient<'a> {
             if let Some(found) = find(&view.borrow_and_update()) {
                 return found;
             }
-            view.changed().await.expect("the participant holds the sender");
+            view.changed()
+                .await
+                .expect("the participant holds the sender");
         }
     }
 
@@ -319,8 +405,14 @@ impl<'a> RoomClient<'a> {
     /// responses are never merged into the view, because they may be older or newer than the socket's
     /// messages.
     pub(super) async fn wait_for_transfer(&self, id: &str) -> Result<RoomTransfer> {
-        let alive = self.wait_for(|view| view.transfer(id).filter(|transfer| !has_failed(transfer)).cloned());
-        timeout(RESPONSE_TIMEOUT, alive).await.map_err(|_| self.client.server.timed_out())
+        let alive = self.wait_for(|view| {
+            view.transfer(id)
+                .filter(|transfer| !has_failed(transfer))
+                .cloned()
+        });
+        timeout(RESPONSE_TIMEOUT, alive)
+            .await
+            .map_err(|_| self.client.server.timed_out())
     }
 
     /// Converts an error that indicates a stale view into a transient error.
@@ -347,14 +439,28 @@ impl<'a> RoomClient<'a> {
         body: Vec<u8>,
     ) -> Result<ResponseHead> {
         let token = self.token.borrow().clone();
-        let headers = [headers, &[(HeaderName::from_static(ROOM_TOKEN_HEADER), &token)]].concat();
+        let headers = [
+            headers,
+            &[(HeaderName::from_static(ROOM_TOKEN_HEADER), &token)],
+        ]
+        .concat();
         self.client
-            .send_raw(ApiRequest { method, path, headers: &headers, body, options: CallOptions::default() })
+            .send_raw(ApiRequest {
+                method,
+                path,
+                headers: &headers,
+                body,
+                options: CallOptions::default(),
+            })
             .await
     }
 
     async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<bytes::Bytes> {
-        self.response_body(self.send_raw(method, path, &[(header::CONTENT_TYPE, JSON)], body).await?).await
+        self.response_body(
+            self.send_raw(method, path, &[(header::CONTENT_TYPE, JSON)], body)
+                .await?,
+        )
+        .await
     }
 
     /// Returns the JSON body of a successful response.
@@ -362,7 +468,13 @@ impl<'a> RoomClient<'a> {
         if head.response.status() == StatusCode::NO_CONTENT {
             return Ok("null".into());
         }
-        self.client.collect(self.client.expect_type(head, JSON, CallOptions::default()).await?).await
+        self.client
+            .collect(
+                self.client
+                    .expect_type(head, JSON, CallOptions::default())
+                    .await?,
+            )
+            .await
     }
 
     /// Calls an endpoint relative to the room's path.
@@ -373,22 +485,39 @@ impl<'a> RoomClient<'a> {
         body: Vec<u8>,
     ) -> Result<T> {
         let response_body = self.send(method, &self.path(suffix), body).await?;
-        serde_json::from_slice(&response_body)
-            .map_err(|e| self.client.server.invalid_response("invalid JSON").with_source(e))
+        serde_json::from_slice(&response_body).map_err(|e| {
+            self.client
+                .server
+                .invalid_response("invalid JSON")
+                .with_source(e)
+        })
     }
 
     /// Deletes a resource relative to the room's path.
     pub(super) async fn delete(&self, suffix: &str) -> Result<()> {
-        self.send(Method::DELETE, &self.path(suffix), Vec::new()).await.map(drop)
+        self.send(Method::DELETE, &self.path(suffix), Vec::new())
+            .await
+            .map(drop)
     }
 
     /// Reports the outcome of a transfer to the other side.
     pub(super) async fn report(&self, id: &str, report: RoomReport) -> Result<()> {
-        self.send(Method::POST, &self.path(&transfer_path(id, "/progress")), json(&report)).await.map(drop)
+        self.send(
+            Method::POST,
+            &self.path(&transfer_path(id, "/progress")),
+            json(&report),
+        )
+        .await
+        .map(drop)
     }
 
     pub(super) fn show_progress(&self, step: String, result: u64, total: u64) {
-        (self.settings.deps.report)(&TaskProgress { step, done: result, total, bytes: true });
+        (self.settings.deps.report)(&TaskProgress {
+            step,
+            done: result,
+            total,
+            bytes: true,
+        });
     }
 
     /// Shows a transfer's progress, or why it is stalled.
@@ -420,8 +549,12 @@ pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
 /// Runs a command on the calling thread, which also drives the command's connections. A separate thread would
 /// have to wake the calling thread for every 32 KiB.
 pub(super) fn run(command: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|e| Error::io("start a connection", e))?.block_on(command)
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .map_err(|e| Error::io("start a connection", e))?
+        .block_on(command)
 }
 
 /// Runs disk I/O on a blocking thread, so that the socket is still served. The work continues even if the
@@ -430,5 +563,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let work: Box<dyn FnOnce() -> Result<T> + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|e| Error::internal(e.to_string()))?
 }

@@ -5,8 +5,8 @@
 use super::code::{RoomCode, Statement, digest, part_context};
 use super::incoming::{Contents, Incoming};
 use super::participant::{
-    LEAVE_TIMEOUT, RoomClient, RoomEvent, RoomSettings, RoomView, has_failed, json, run, run_blocking,
-    transfer_path,
+    LEAVE_TIMEOUT, RoomClient, RoomEvent, RoomSettings, RoomView, has_failed, json, run,
+    run_blocking, transfer_path,
 };
 use super::sender::ID_PREFIX_DIGITS;
 use crate::ApiClient;
@@ -77,7 +77,8 @@ pub fn receive(
     options: ReceiveOptions<'_>,
 ) -> Result<()> {
     let dir = options.dir;
-    let absolute_dir = std::path::absolute(dir).map_err(|e| Error::io(dir.display().to_string(), e))?;
+    let absolute_dir =
+        std::path::absolute(dir).map_err(|e| Error::io(dir.display().to_string(), e))?;
     let receiver = Receiver {
         room: RoomClient::new(client, settings, code, absolute_dir.as_os_str().as_bytes())?,
         options,
@@ -100,11 +101,19 @@ pub fn receive(
                 }
             }
             let Some(next) = receiver.choose_offer(&receiver.room.view.borrow()) else {
-                return if has_stored { Ok(()) } else { Err(Error::denied("no offer was accepted")) };
+                return if has_stored {
+                    Ok(())
+                } else {
+                    Err(Error::denied("no offer was accepted"))
+                };
             };
             if matches!(options.consent, Consent::First) {
-                let message = format!("the room also offers {:?}, which was not received", next.filename);
-                let hint = "run the command in a terminal to choose, or pass --yes to accept all offers";
+                let message = format!(
+                    "the room also offers {:?}, which was not received",
+                    next.filename
+                );
+                let hint =
+                    "run the command in a terminal to choose, or pass --yes to accept all offers";
                 return Err(Error::denied(message).with_hint(hint));
             }
         }
@@ -113,7 +122,8 @@ pub fn receive(
 
 fn with_space_hint(error: Error) -> Error {
     if error.kind().is_full() {
-        return error.with_hint("free up space and run the command again: it resumes where it stopped");
+        return error
+            .with_hint("free up space and run the command again: it resumes where it stopped");
     }
     error
 }
@@ -156,7 +166,10 @@ struct Offer {
 
 /// Returns the prefix of an offer's ID that stays the same when the sender repeats the offer.
 fn id_prefix(offer: &RoomTransfer) -> &str {
-    offer.offer_id.get(..ID_PREFIX_DIGITS).unwrap_or(&offer.offer_id)
+    offer
+        .offer_id
+        .get(..ID_PREFIX_DIGITS)
+        .unwrap_or(&offer.offer_id)
 }
 
 fn tampering_error(message: String) -> Error {
@@ -167,9 +180,17 @@ fn tampering_error(message: String) -> Error {
 impl Receiver<'_> {
     /// Receives one offer, and sends the receipt. Returns false if the user declines the offer.
     async fn receive_next(&self) -> Result<bool> {
-        self.room.run_with_retries(&|_| self.work(false).boxed_local()).await?;
-        let Some(transfer) = self.accepted.borrow().clone() else { return Ok(false) };
-        let path = self.staged.borrow().as_ref().and_then(|staged| staged.published.lock().clone());
+        self.room
+            .run_with_retries(&|_| self.work(false).boxed_local())
+            .await?;
+        let Some(transfer) = self.accepted.borrow().clone() else {
+            return Ok(false);
+        };
+        let path = self
+            .staged
+            .borrow()
+            .as_ref()
+            .and_then(|staged| staged.published.lock().clone());
         let received_bytes = self.received_bytes.take();
         let stored = RoomEvent::Stored {
             path: &path.expect("stored content has a final path"),
@@ -177,12 +198,24 @@ impl Receiver<'_> {
             received_bytes,
         };
         (self.room.settings.notify)(stored);
-        if self.room.client.unless_shut_down(self.send_receipt(&transfer)).await.is_err() {
+        if self
+            .room
+            .client
+            .unless_shut_down(self.send_receipt(&transfer))
+            .await
+            .is_err()
+        {
             // The files are already safe. A lost receipt only leaves the sender waiting unnecessarily.
-            let _ = timeout(RECEIPT_TIMEOUT, self.room.run_with_retries(&|_| self.work(true).boxed_local()))
-                .await;
+            let _ = timeout(
+                RECEIPT_TIMEOUT,
+                self.room
+                    .run_with_retries(&|_| self.work(true).boxed_local()),
+            )
+            .await;
         }
-        self.finished_offers.borrow_mut().insert(id_prefix(&transfer).to_owned());
+        self.finished_offers
+            .borrow_mut()
+            .insert(id_prefix(&transfer).to_owned());
         self.staged.take();
         self.accepted.take();
         Ok(true)
@@ -190,7 +223,9 @@ impl Receiver<'_> {
 
     /// Returns true if the user wants the offer, and asks if necessary.
     async fn is_wanted(&self, offer: &Offer) -> Result<bool> {
-        let Consent::Ask(ask) = self.options.consent else { return Ok(true) };
+        let Consent::Ask(ask) = self.options.consent else {
+            return Ok(true);
+        };
         let earlier = self.question.borrow().clone();
         if let Some((content_id, answer)) = earlier {
             // Wait even if the question was about another offer, so that answers cannot be mixed up.
@@ -202,23 +237,37 @@ impl Receiver<'_> {
         {
             let view = self.room.view.borrow();
             let sender_id = &offer.entry.sender_id;
-            let sender = view.participants.iter().find(|other| other.participant_id == *sender_id);
+            let sender = view
+                .participants
+                .iter()
+                .find(|other| other.participant_id == *sender_id);
             let user = sender.and_then(|sender| sender.user.as_deref());
             let other = &view.participant_name(sender_id);
-            (self.room.settings.notify)(RoomEvent::Proposed { other, user, offer: &offer.entry });
+            (self.room.settings.notify)(RoomEvent::Proposed {
+                other,
+                user,
+                offer: &offer.entry,
+            });
         }
         let (reply, answer) = oneshot::channel();
         // The thread is detached, so that an interrupted command does not wait for the answer.
         let thread = std::thread::Builder::new().name("larder-question".to_owned());
-        thread.spawn(move || reply.send(ask())).map_err(|e| Error::io("starting a thread", e))?;
+        thread
+            .spawn(move || reply.send(ask()))
+            .map_err(|e| Error::io("starting a thread", e))?;
         let answer = answer.shared();
-        self.question.replace(Some((offer.content_id.clone(), answer.clone())));
+        self.question
+            .replace(Some((offer.content_id.clone(), answer.clone())));
         Ok(answer.await == Ok(true))
     }
 
     async fn send_receipt(&self, transfer: &RoomTransfer) -> Result<()> {
         let signature = Some(self.room.keys.sign(&transfer.offer_id, Statement::Receipt));
-        let receipt = RoomReport { verified: true, signature, ..RoomReport::default() };
+        let receipt = RoomReport {
+            verified: true,
+            signature,
+            ..RoomReport::default()
+        };
         self.room
             .report(&transfer.transfer_id, receipt)
             .await
@@ -230,17 +279,33 @@ impl Receiver<'_> {
         loop {
             // The sender may have canceled the transfer while we were disconnected.
             if let Some(last) = self.accepted.borrow().as_ref() {
-                self.room.view.borrow().transfer(&last.transfer_id).map_or(Ok(()), check_not_failed)?;
+                self.room
+                    .view
+                    .borrow()
+                    .transfer(&last.transfer_id)
+                    .map_or(Ok(()), check_not_failed)?;
             }
-            self.room.show_progress("Waiting for the sender".to_owned(), 0, 0);
-            let offer = self.verify_offer(self.room.wait_for(|view| self.choose_offer(view)).await).await?;
+            self.room
+                .show_progress("Waiting for the sender".to_owned(), 0, 0);
+            let offer = self
+                .verify_offer(self.room.wait_for(|view| self.choose_offer(view)).await)
+                .await?;
             if is_stored {
-                let is_same =
-                    self.staged.borrow().as_ref().is_some_and(|stored| stored.content_id == offer.content_id);
-                return if is_same { self.send_receipt(&self.accept(&offer).await?).await } else { Ok(()) };
+                let is_same = self
+                    .staged
+                    .borrow()
+                    .as_ref()
+                    .is_some_and(|stored| stored.content_id == offer.content_id);
+                return if is_same {
+                    self.send_receipt(&self.accept(&offer).await?).await
+                } else {
+                    Ok(())
+                };
             }
             if !self.is_wanted(&offer).await? {
-                self.finished_offers.borrow_mut().insert(id_prefix(&offer.entry).to_owned());
+                self.finished_offers
+                    .borrow_mut()
+                    .insert(id_prefix(&offer.entry).to_owned());
                 self.accepted.take();
                 return Ok(());
             }
@@ -266,11 +331,16 @@ impl Receiver<'_> {
         let in_progress = self.accepted.borrow();
         let candidates = view.transfers.iter().filter(|offer| {
             offer.sender_id != view.own_id
-                && offer.receiver_id.as_ref().is_none_or(|receiver| *receiver == view.own_id)
+                && offer
+                    .receiver_id
+                    .as_ref()
+                    .is_none_or(|receiver| *receiver == view.own_id)
                 && !has_failed(offer)
                 && !offer.verified
                 && view.is_online(&offer.sender_id)
-                && in_progress.as_ref().is_none_or(|in_progress| in_progress.filename == offer.filename)
+                && in_progress
+                    .as_ref()
+                    .is_none_or(|in_progress| in_progress.filename == offer.filename)
                 && !self.finished_offers.borrow().contains(id_prefix(offer))
         });
         candidates.min_by_key(|offer| !offer.accepted).cloned()
@@ -279,10 +349,14 @@ impl Receiver<'_> {
     /// Shows the transfer's progress. Returns `Some` once the transfer can no longer continue. The value is
     /// an error if it has failed permanently, and `Ok` if the receiver should wait for another offer.
     fn watch(&self, view: &RoomView, accepted: &RoomTransfer) -> Option<Result<()>> {
-        let Some(transfer) = view.transfer(&accepted.transfer_id) else { return Some(Ok(())) };
+        let Some(transfer) = view.transfer(&accepted.transfer_id) else {
+            return Some(Ok(()));
+        };
         self.room.show_transfer(view, transfer);
         // A sender that restarts with different content joins as a different participant.
-        let is_replaced = self.choose_offer(view).is_some_and(|other| other.sender_id != transfer.sender_id)
+        let is_replaced = self
+            .choose_offer(view)
+            .is_some_and(|other| other.sender_id != transfer.sender_id)
             && !view.is_online(&transfer.sender_id);
         (has_failed(transfer) || is_replaced).then(|| check_not_failed(transfer))
     }
@@ -291,8 +365,14 @@ impl Receiver<'_> {
     async fn verify_offer(&self, entry: RoomTransfer) -> Result<Offer> {
         let mut files = Vec::new();
         if entry.file_count > 0 {
-            let listed =
-                self.room.call(Method::GET, &transfer_path(&entry.transfer_id, "/files"), Vec::new()).await;
+            let listed = self
+                .room
+                .call(
+                    Method::GET,
+                    &transfer_path(&entry.transfer_id, "/files"),
+                    Vec::new(),
+                )
+                .await;
             RoomFiles { files } = listed.map_err(|error| self.room.stale_as_transient(error))?;
         }
         let description = Statement::Offer {
@@ -302,38 +382,67 @@ impl Receiver<'_> {
             is_encrypted: entry.offer_sealed,
             files: &files,
         };
-        let is_signed = self.room.keys.verify(&entry.offer_id, description, entry.signature.as_deref());
+        let is_signed =
+            self.room
+                .keys
+                .verify(&entry.offer_id, description, entry.signature.as_deref());
         let are_attributes_signed = entry.attributes.as_ref().is_none_or(|attributes| {
             let statement = Statement::Attributes {
                 modified_ms: attributes.modified_ms,
                 is_executable: attributes.executable,
             };
-            self.room.keys.verify(&entry.offer_id, statement, attributes.signature.as_deref())
+            self.room
+                .keys
+                .verify(&entry.offer_id, statement, attributes.signature.as_deref())
         });
         let is_authentic = is_signed && are_attributes_signed;
         if !is_authentic && !self.room.settings.is_plain {
-            let message = format!("the offer of {:?} is not signed with the code", entry.filename);
+            let message = format!(
+                "the offer of {:?} is not signed with the code",
+                entry.filename
+            );
             let hint = "the server may have modified it; if the sender's application does not sign offers, add \
                  --plain";
             return Err(Error::denied(message).with_hint(hint));
         }
         if !(1..=MAX_ROOM_PART_BYTES).contains(&entry.chunk_size.into()) {
-            return Err(tampering_error("the offer has an invalid chunk size".to_owned()));
+            return Err(tampering_error(
+                "the offer has an invalid chunk size".to_owned(),
+            ));
         }
         // Unsigned offers use the full ID, so that data from an earlier offer is never reused. Without a
         // signed hash, we could not detect that parts from two offers do not match.
-        let id = if is_signed { id_prefix(&entry) } else { &entry.offer_id };
-        let content_id = digest(&[0; 32], id, description).to_hex()[..2 * ID_PREFIX_DIGITS].to_owned();
-        Ok(Offer { entry, files, is_signed, content_id })
+        let id = if is_signed {
+            id_prefix(&entry)
+        } else {
+            &entry.offer_id
+        };
+        let content_id =
+            digest(&[0; 32], id, description).to_hex()[..2 * ID_PREFIX_DIGITS].to_owned();
+        Ok(Offer {
+            entry,
+            files,
+            is_signed,
+            content_id,
+        })
     }
 
     /// Returns the staging area for an offer, including any data received earlier.
     async fn prepare(&self, offer: &Offer) -> Result<StagedContent> {
-        if let Some(staged) = self.staged.take().filter(|staged| staged.content_id == offer.content_id) {
+        if let Some(staged) = self
+            .staged
+            .take()
+            .filter(|staged| staged.content_id == offer.content_id)
+        {
             self.staged.replace(Some(staged.clone()));
             return Ok(staged);
         }
-        let RoomTransfer { filename, file_size, attributes, .. } = &offer.entry;
+        let RoomTransfer {
+            filename,
+            file_size,
+            attributes,
+            ..
+        } = &offer.entry;
         let mut files = offer.files.clone();
         for file in &mut files {
             file.executable &= self.options.allows_executables;
@@ -359,11 +468,19 @@ impl Receiver<'_> {
                 *file_size,
             );
             let incoming = incoming.clone();
-            run_blocking(move || incoming.lock().hash_existing(parts.plaintext_bytes() as usize)).await?;
+            run_blocking(move || {
+                incoming
+                    .lock()
+                    .hash_existing(parts.plaintext_bytes() as usize)
+            })
+            .await?;
         }
         incoming.lock().check_space()?;
-        let staged =
-            StagedContent { content_id: offer.content_id.clone(), incoming, published: Arc::default() };
+        let staged = StagedContent {
+            content_id: offer.content_id.clone(),
+            incoming,
+            published: Arc::default(),
+        };
         self.staged.replace(Some(staged.clone()));
         Ok(staged)
     }
@@ -373,17 +490,35 @@ impl Receiver<'_> {
         let entry = &offer.entry;
         let mut transfer_id = entry.transfer_id.clone();
         if !entry.accepted {
-            let signature =
-                Some(self.room.keys.sign(&entry.offer_id, Statement::Accept { is_encrypted: true }));
-            let accept = RoomAccept { sealed: true, signature, verifies: true, ..RoomAccept::default() };
-            let accepted =
-                self.room.call(Method::POST, &transfer_path(&transfer_id, "/accept"), json(&accept)).await;
+            let signature = Some(
+                self.room
+                    .keys
+                    .sign(&entry.offer_id, Statement::Accept { is_encrypted: true }),
+            );
+            let accept = RoomAccept {
+                sealed: true,
+                signature,
+                verifies: true,
+                ..RoomAccept::default()
+            };
+            let accepted = self
+                .room
+                .call(
+                    Method::POST,
+                    &transfer_path(&transfer_id, "/accept"),
+                    json(&accept),
+                )
+                .await;
             RoomTransfer { transfer_id, .. } =
                 accepted.map_err(|error| self.room.stale_as_transient(error))?;
         }
         let sealed = entry.offer_sealed;
         let announced = self.room.wait_for_transfer(&transfer_id).await?;
-        let transfer = RoomTransfer { transfer_id, sealed, ..entry.clone() };
+        let transfer = RoomTransfer {
+            transfer_id,
+            sealed,
+            ..entry.clone()
+        };
         let before = self.accepted.replace(Some(transfer.clone()));
         if announced.sealed != sealed {
             return Err(tampering_error(
@@ -392,19 +527,33 @@ impl Receiver<'_> {
         }
         if before.is_none() {
             let other = &self.room.view.borrow().participant_name(&entry.sender_id);
-            (self.room.settings.notify)(RoomEvent::Accepted { other, transfer: &transfer });
+            (self.room.settings.notify)(RoomEvent::Accepted {
+                other,
+                transfer: &transfer,
+            });
         }
         Ok(transfer)
     }
 
     /// Receives the remaining content, verifies all of it, and moves it to its final name.
-    async fn store(&self, offer: &Offer, transfer: &RoomTransfer, staged: &StagedContent) -> Result<()> {
+    async fn store(
+        &self,
+        offer: &Offer,
+        transfer: &RoomTransfer,
+        staged: &StagedContent,
+    ) -> Result<()> {
         loop {
             self.fetch(transfer, &staged.incoming).await?;
             let incoming = staged.incoming.clone();
             let hash = run_blocking(move || Ok(incoming.lock().hash())).await?;
-            let is_intact = self.is_expected_hash(offer, &transfer.transfer_id, &hash).await;
-            let StagedContent { incoming, published, .. } = staged.clone();
+            let is_intact = self
+                .is_expected_hash(offer, &transfer.transfer_id, &hash)
+                .await;
+            let StagedContent {
+                incoming,
+                published,
+                ..
+            } = staged.clone();
             let is_stored = run_blocking(move || {
                 let mut incoming = incoming.lock();
                 if published.lock().is_none() {
@@ -430,11 +579,20 @@ impl Receiver<'_> {
     async fn is_expected_hash(&self, offer: &Offer, id: &str, hash: &str) -> bool {
         if !offer.is_signed {
             let view = self.room.view.borrow();
-            let expected = view.transfer(id).and_then(|transfer| transfer.file_hash.as_deref());
+            let expected = view
+                .transfer(id)
+                .and_then(|transfer| transfer.file_hash.as_deref());
             return expected.is_none_or(|expected| expected == hash);
         }
-        let signature = self.room.wait_for(|view| view.transfer(id)?.hash_signature.clone()).await;
-        self.room.keys.verify(&offer.entry.offer_id, Statement::Hash(hash), Some(&signature))
+        let signature = self
+            .room
+            .wait_for(|view| view.transfer(id)?.hash_signature.clone())
+            .await;
+        self.room.keys.verify(
+            &offer.entry.offer_id,
+            Statement::Hash(hash),
+            Some(&signature),
+        )
     }
 
     /// Receives the missing parts, and requests a part again if it fails to decrypt.
@@ -449,7 +607,11 @@ impl Receiver<'_> {
             }
             let started_at = Instant::now();
             match self
-                .fetch_from(transfer, incoming, position / transfer.part_layout().plaintext_bytes())
+                .fetch_from(
+                    transfer,
+                    incoming,
+                    position / transfer.part_layout().plaintext_bytes(),
+                )
                 .await
             {
                 Ok(None) => {}
@@ -466,8 +628,8 @@ impl Receiver<'_> {
                     let is_stalled = current.is_some_and(|current| {
                         current.waiting_for.is_some() || current.status == RoomStatus::Paused
                     });
-                    let timed_out =
-                        error.kind() == ErrorKind::Unavailable && started_at.elapsed() >= RESPONSE_TIMEOUT;
+                    let timed_out = error.kind() == ErrorKind::Unavailable
+                        && started_at.elapsed() >= RESPONSE_TIMEOUT;
                     if !is_stalled || !timed_out || error.errno().is_some() {
                         return Err(error);
                     }
@@ -489,7 +651,9 @@ impl Receiver<'_> {
             range if range.is_empty() => 0,
             range => (range.end - range.start + parts.overhead_bytes()) as usize,
         };
-        let mut content = self.open_content(&transfer.transfer_id, first * parts.wire_bytes()).await?;
+        let mut content = self
+            .open_content(&transfer.transfer_id, first * parts.wire_bytes())
+            .await?;
         let mut part = content.next(length(first)).await?;
         for number in first..parts.count() {
             let range = parts.plaintext_range(number);
@@ -497,11 +661,17 @@ impl Receiver<'_> {
             let keys = self.room.keys.clone();
             let incoming = incoming.clone();
             let storing = run_blocking(move || {
-                let plain =
-                    if parts.encrypted { keys.cipher.decrypt(&context, &mut part) } else { Some(&part[..]) };
-                plain.map_or(Ok(false), |plain| incoming.lock().write(range.start, plain).map(|()| true))
+                let plain = if parts.encrypted {
+                    keys.cipher.decrypt(&context, &mut part)
+                } else {
+                    Some(&part[..])
+                };
+                plain.map_or(Ok(false), |plain| {
+                    incoming.lock().write(range.start, plain).map(|()| true)
+                })
             });
-            self.received_bytes.set(self.received_bytes.get() + (range.end - range.start));
+            self.received_bytes
+                .set(self.received_bytes.get() + (range.end - range.start));
             let mut next = pin!(maybe_done(content.next(length(number + 1))));
             let mut storing = pin!(storing);
             // An error in this part takes precedence over a connection error.
@@ -524,7 +694,12 @@ impl Receiver<'_> {
         let path = self.room.path(&transfer_path(id, "/content"));
         let head = self
             .room
-            .send_raw(Method::GET, &path, &[(header::RANGE, &format!("bytes={start}-"))], Vec::new())
+            .send_raw(
+                Method::GET,
+                &path,
+                &[(header::RANGE, &format!("bytes={start}-"))],
+                Vec::new(),
+            )
             .await?;
         if head.response.status() == StatusCode::OK && start > 0 {
             return Err(tampering_error(
@@ -532,15 +707,25 @@ impl Receiver<'_> {
             ));
         }
         // The content can have any media type.
-        let media_type =
-            head.response.headers().get(header::CONTENT_TYPE).and_then(|media_type| media_type.to_str().ok());
+        let media_type = head
+            .response
+            .headers()
+            .get(header::CONTENT_TYPE)
+            .and_then(|media_type| media_type.to_str().ok());
         let media_type = media_type
             .and_then(|media_type| media_type.split(';').next())
             .unwrap_or_default()
             .trim()
             .to_owned();
         let response = client
-            .expect_type(head, &media_type, CallOptions { is_long_lived: true, ..CallOptions::default() })
+            .expect_type(
+                head,
+                &media_type,
+                CallOptions {
+                    is_long_lived: true,
+                    ..CallOptions::default()
+                },
+            )
             .await;
         Ok(ContentStream {
             client,
@@ -558,8 +743,13 @@ impl Receiver<'_> {
             kind if kind.is_full() => "the receiver's disk is full",
             _ => "the receiver cannot store it",
         };
-        let Some(transfer) = self.accepted.take() else { return };
-        let report = RoomReport { error: Some(why.to_owned()), ..RoomReport::default() };
+        let Some(transfer) = self.accepted.take() else {
+            return;
+        };
+        let report = RoomReport {
+            error: Some(why.to_owned()),
+            ..RoomReport::default()
+        };
         let _ = self.room.report(&transfer.transfer_id, report).await;
     }
 }
@@ -573,14 +763,20 @@ fn check_not_failed(transfer: &RoomTransfer) -> Result<()> {
     if !has_failed(transfer) || transfer.timed_out {
         return Ok(());
     }
-    let message =
-        format!("{} has not arrived: {}", transfer.filename, why.unwrap_or("the sender canceled it"));
+    let message = format!(
+        "{} has not arrived: {}",
+        transfer.filename,
+        why.unwrap_or("the sender canceled it")
+    );
     Err(Error::denied(message)
         .with_hint("if it is sent again unchanged, this command receives only what is missing"))
 }
 
 fn corrupt_content_error(transfer: &RoomTransfer) -> Error {
-    tampering_error(format!("{} arrived corrupted {MAX_ATTEMPTS} times", transfer.filename))
+    tampering_error(format!(
+        "{} arrived corrupted {MAX_ATTEMPTS} times",
+        transfer.filename
+    ))
 }
 
 /// The response that carries the content.
@@ -600,7 +796,11 @@ impl ContentStream<'_> {
                 self.buffered =
                     more.ok_or_else(|| self.client.server.unreachable("the content ended early"))?;
             }
-            part.extend_from_slice(&self.buffered.split_to(self.buffered.len().min(length - part.len())));
+            part.extend_from_slice(
+                &self
+                    .buffered
+                    .split_to(self.buffered.len().min(length - part.len())),
+            );
         }
         Ok(part)
     }

@@ -70,7 +70,9 @@ pub fn send(
         let mut room = match &options.code {
             Some(code) => RoomClient::new(client, settings, code.clone(), &purpose)?,
             None => {
-                client.unless_shut_down(new_room(client, settings, &purpose, options.has_long_code)).await?
+                client
+                    .unless_shut_down(new_room(client, settings, &purpose, options.has_long_code))
+                    .await?
             }
         };
         room.creates_room = options.can_create_room;
@@ -86,7 +88,10 @@ pub fn send(
             is_announced: Cell::new(false),
             read_bytes: Cell::new(0),
         };
-        let outcome = sender.room.run_with_retries(&|requests| sender.work(requests).boxed_local()).await;
+        let outcome = sender
+            .room
+            .run_with_retries(&|requests| sender.work(requests).boxed_local())
+            .await;
         // The server eventually cleans up anything left behind.
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, sender.leave(outcome.as_ref().err())).await;
         outcome
@@ -104,7 +109,9 @@ async fn new_room<'a>(
         let code = RoomCode::random(settings.random, has_long_code);
         let room = RoomClient::new(client, settings, code, purpose)?;
         match room.create_room().await {
-            Err(error) if is_room_number_taken(&error) && retries < MAX_ROOM_NUMBER_RETRIES => retries += 1,
+            Err(error) if is_room_number_taken(&error) && retries < MAX_ROOM_NUMBER_RETRIES => {
+                retries += 1
+            }
             Err(error) if error.kind() != ErrorKind::Unavailable || !settings.wait_forever => {
                 return Err(error);
             }
@@ -166,9 +173,16 @@ impl Sender<'_> {
     fn signed_attributes(&self, offer_id: &str) -> Option<RoomAttributes> {
         let file = self.content.single_file.as_ref()?;
         let modified_ms = file.modified_ms?;
-        let statement = Statement::Attributes { modified_ms, is_executable: file.executable };
+        let statement = Statement::Attributes {
+            modified_ms,
+            is_executable: file.executable,
+        };
         let signature = Some(self.room.keys.sign(offer_id, statement));
-        Some(RoomAttributes { modified_ms, executable: file.executable, signature })
+        Some(RoomAttributes {
+            modified_ms,
+            executable: file.executable,
+            signature,
+        })
     }
 
     /// Adopts the offers made by an earlier run of the same command that was killed. Deliveries that the
@@ -179,7 +193,11 @@ impl Sender<'_> {
             transfer.sender_id == view.own_id
                 && transfer.offer_id.starts_with(&self.id_prefix)
                 && !self.is_announced.get()
-                && self.room.keys.verify(&transfer.offer_id, self.statement(), transfer.signature.as_deref())
+                && self.room.keys.verify(
+                    &transfer.offer_id,
+                    self.statement(),
+                    transfer.signature.as_deref(),
+                )
         });
         for transfer in earlier {
             self.offers.borrow_mut().push(transfer.offer_id.clone());
@@ -194,7 +212,11 @@ impl Sender<'_> {
     /// Returns the offers of this content, and their transfers.
     fn own_transfers(&self, view: &RoomView) -> Vec<RoomTransfer> {
         let offers = self.offers.borrow();
-        view.transfers.iter().filter(|transfer| offers.contains(&transfer.offer_id)).cloned().collect()
+        view.transfers
+            .iter()
+            .filter(|transfer| offers.contains(&transfer.offer_id))
+            .cloned()
+            .collect()
     }
 
     /// Keeps an offer open in the room, and monitors its transfers. Returns when the sender may leave.
@@ -207,24 +229,38 @@ impl Sender<'_> {
             for transfer in &own_transfers {
                 self.handle_update(transfer).await?;
             }
-            let running = own_transfers.iter().find(|transfer| self.is_running(transfer));
-            if !self.completed_receivers.borrow().is_empty() && !self.options.keep_open && running.is_none() {
+            let running = own_transfers
+                .iter()
+                .find(|transfer| self.is_running(transfer));
+            if !self.completed_receivers.borrow().is_empty()
+                && !self.options.keep_open
+                && running.is_none()
+            {
                 return Ok(());
             }
-            let Some(offer) =
-                own_transfers.iter().find(|offer| offer.receiver_id.is_none() && !has_failed(offer))
+            let Some(offer) = own_transfers
+                .iter()
+                .find(|offer| offer.receiver_id.is_none() && !has_failed(offer))
             else {
                 self.offer().await?;
                 continue;
             };
             if !self.is_announced.replace(true) {
-                (self.room.settings.notify)(RoomEvent::Offered { code: &self.room.code, offer });
+                (self.room.settings.notify)(RoomEvent::Offered {
+                    code: &self.room.code,
+                    offer,
+                });
             }
             match running.or_else(|| own_transfers.iter().find(|transfer| self.is_open(transfer))) {
                 Some(transfer) => self.room.show_transfer(&self.room.view.borrow(), transfer),
-                None => self.room.show_progress("Waiting for a receiver".to_owned(), 0, 0),
+                None => self
+                    .room
+                    .show_progress("Waiting for a receiver".to_owned(), 0, 0),
             }
-            changes.changed().await.expect("the participant holds the sender");
+            changes
+                .changed()
+                .await
+                .expect("the participant holds the sender");
         }
     }
 
@@ -260,7 +296,11 @@ impl Sender<'_> {
             signature: Some(self.room.keys.sign(id, self.statement())),
             ..RoomOffer::default()
         };
-        match self.room.call(Method::POST, "/file-transfer/offer", json(&offer)).await {
+        match self
+            .room
+            .call(Method::POST, "/file-transfer/offer", json(&offer))
+            .await
+        {
             Ok(offer) if has_failed(&offer) => Ok(false),
             Ok(_) => self.room.wait_for_transfer(id).await.map(|_| true),
             Err(error) if error.kind() == ErrorKind::Exists => Ok(false),
@@ -272,10 +312,14 @@ impl Sender<'_> {
     /// Notifies the user when a transfer starts or finishes. Cancels a transfer whose acceptance is forged.
     async fn handle_update(&self, transfer: &RoomTransfer) -> Result<()> {
         let id = &transfer.transfer_id;
-        let Some(receiver) = &transfer.receiver_id else { return Ok(()) };
+        let Some(receiver) = &transfer.receiver_id else {
+            return Ok(());
+        };
         let had_failed = self.reported_finished.borrow_mut().remove(id);
         if had_failed.is_some_and(|had_failed| !had_failed || has_failed(transfer)) {
-            self.reported_finished.borrow_mut().insert(id.clone(), has_failed(transfer));
+            self.reported_finished
+                .borrow_mut()
+                .insert(id.clone(), has_failed(transfer));
             return Ok(());
         }
         let other = &self.room.view.borrow().participant_name(receiver);
@@ -295,7 +339,9 @@ impl Sender<'_> {
                 other,
                 reason: "the acceptance is not signed with the code, so nothing was sent",
             });
-            self.reported_finished.borrow_mut().insert(id.clone(), false);
+            self.reported_finished
+                .borrow_mut()
+                .insert(id.clone(), false);
             return self
                 .room
                 .delete(&transfer_path(id, ""))
@@ -308,16 +354,29 @@ impl Sender<'_> {
             if !self.is_delivered(transfer) {
                 return Ok(());
             }
-            self.completed_receivers.borrow_mut().insert(receiver.clone());
-            notify(RoomEvent::Delivered { other, is_verified: transfer.accept_sealed });
+            self.completed_receivers
+                .borrow_mut()
+                .insert(receiver.clone());
+            notify(RoomEvent::Delivered {
+                other,
+                is_verified: transfer.accept_sealed,
+            });
         }
-        self.reported_finished.borrow_mut().insert(id.clone(), has_failed(transfer));
+        self.reported_finished
+            .borrow_mut()
+            .insert(id.clone(), has_failed(transfer));
         Ok(())
     }
 
     fn is_accept_signed(&self, transfer: &RoomTransfer) -> bool {
-        let accept = Statement::Accept { is_encrypted: transfer.accept_sealed };
-        self.room.keys.verify(&transfer.offer_id, accept, transfer.accept_signature.as_deref())
+        let accept = Statement::Accept {
+            is_encrypted: transfer.accept_sealed,
+        };
+        self.room.keys.verify(
+            &transfer.offer_id,
+            accept,
+            transfer.accept_signature.as_deref(),
+        )
     }
 
     /// Returns true if the receiver has proven that it knows the code, and the parts are encrypted if both
@@ -336,41 +395,59 @@ impl Sender<'_> {
             return transfer.status == RoomStatus::Completed;
         }
         let receipt = transfer.verified_signature.as_deref();
-        let is_genuine = self.room.keys.verify(&transfer.offer_id, Statement::Receipt, receipt);
-        transfer.verified && (is_genuine || !transfer.accept_sealed || !self.is_accept_signed(transfer))
+        let is_genuine = self
+            .room
+            .keys
+            .verify(&transfer.offer_id, Statement::Receipt, receipt);
+        transfer.verified
+            && (is_genuine || !transfer.accept_sealed || !self.is_accept_signed(transfer))
     }
 
     /// Returns true for a transfer that has started and not finished.
     fn is_open(&self, transfer: &RoomTransfer) -> bool {
-        transfer.accepted && !self.reported_finished.borrow().contains_key(&transfer.transfer_id)
+        transfer.accepted
+            && !self
+                .reported_finished
+                .borrow()
+                .contains_key(&transfer.transfer_id)
     }
 
     /// Returns true for an open transfer that is worth waiting for. A browser keeps downloading after its
     /// page is closed.
     fn is_running(&self, transfer: &RoomTransfer) -> bool {
-        let is_online = transfer.receiver_id.as_ref().is_some_and(|id| self.room.view.borrow().is_online(id));
+        let is_online = transfer
+            .receiver_id
+            .as_ref()
+            .is_some_and(|id| self.room.view.borrow().is_online(id));
         self.is_open(transfer) && (is_online || transfer.status == RoomStatus::Active)
     }
 
     /// Reads the requested parts in order, and uploads several concurrently.
     async fn serve(&self, mut requests: mpsc::Receiver<PartRequest>) -> Result<()> {
-        let parts =
-            stream::poll_fn(|context| requests.poll_recv(context)).then(|request| self.read_part(request));
+        let parts = stream::poll_fn(|context| requests.poll_recv(context))
+            .then(|request| self.read_part(request));
         parts
             .try_for_each_concurrent(MAX_PARTS_IN_FLIGHT, async |part| {
-                let Some(OutgoingPart { path, body, digest }) = part else { return Ok(()) };
+                let Some(OutgoingPart { path, body, digest }) = part else {
+                    return Ok(());
+                };
                 let mut headers = vec![(header::CONTENT_TYPE, "application/octet-stream")];
                 headers.extend(digest.as_deref().map(|digest| (CONTENT_DIGEST, digest)));
                 match self
                     .room
-                    .response_body(self.room.send_raw(Method::PUT, &path, &headers, body).await?)
+                    .response_body(
+                        self.room
+                            .send_raw(Method::PUT, &path, &headers, body)
+                            .await?,
+                    )
                     .await
                 {
                     Ok(_) => self.room.record_progress(),
                     // The part arrived corrupted. The server requests it again or fails the transfer.
                     Err(error) if error.code() == ErrorCode::PartDamaged => {}
                     // The part is no longer needed.
-                    Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
+                    Err(error)
+                        if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
                     Err(error) => return Err(self.room.stale_as_transient(error)),
                 }
                 Ok(())
@@ -380,14 +457,26 @@ impl Sender<'_> {
 
     /// Reads a part, or returns `None` if the server is not entitled to it.
     async fn read_part(&self, request: PartRequest) -> Result<Option<OutgoingPart>> {
-        let PartRequest { transfer_id, first_chunk } = request;
-        let Some(transfer) = self.room.view.borrow().transfer(&transfer_id).cloned() else { return Ok(None) };
+        let PartRequest {
+            transfer_id,
+            first_chunk,
+        } = request;
+        let Some(transfer) = self.room.view.borrow().transfer(&transfer_id).cloned() else {
+            return Ok(None);
+        };
         let encrypted = transfer.sealed;
-        let parts =
-            RoomPieces { file_size: self.content.size_bytes(), chunk_size: ROOM_CHUNK_BYTES, encrypted };
+        let parts = RoomPieces {
+            file_size: self.content.size_bytes(),
+            chunk_size: ROOM_CHUNK_BYTES,
+            encrypted,
+        };
         let range = parts.plaintext_range(first_chunk / parts.chunks_per_part());
-        let is_valid_part = first_chunk.is_multiple_of(parts.chunks_per_part()) && !range.is_empty();
-        if !is_valid_part || !self.offers.borrow().contains(&transfer.offer_id) || !self.may_send(&transfer) {
+        let is_valid_part =
+            first_chunk.is_multiple_of(parts.chunks_per_part()) && !range.is_empty();
+        if !is_valid_part
+            || !self.offers.borrow().contains(&transfer.offer_id)
+            || !self.may_send(&transfer)
+        {
             return Ok(None);
         }
         let content = self.content.clone();
@@ -396,19 +485,26 @@ impl Sender<'_> {
         let read = run_blocking(move || {
             let length = (range.end - range.start) as usize;
             let mut body = vec![0; length + parts.overhead_bytes() as usize];
-            let (salt, rest) = body.split_at_mut(if encrypted { PartCipher::SALT_BYTES } else { 0 });
+            let (salt, rest) =
+                body.split_at_mut(if encrypted { PartCipher::SALT_BYTES } else { 0 });
             content.read(range.start, &mut rest[..length])?;
             if encrypted {
                 random(salt);
-                keys.cipher.encrypt(&part_context(&transfer.offer_id, first_chunk), &mut body);
+                keys.cipher
+                    .encrypt(&part_context(&transfer.offer_id, first_chunk), &mut body);
             }
             Ok(((!encrypted).then(|| content_digest(&body)), body))
         });
         let (digest, body) = read.await?;
         self.read_bytes.set(self.read_bytes.get().max(range.end));
         // Wakes `publish_hash`.
-        self.room.view.send_if_modified(|_| range.end == parts.file_size);
-        let path = self.room.path(&transfer_path(&transfer_id, &format!("/chunks/{first_chunk}")));
+        self.room
+            .view
+            .send_if_modified(|_| range.end == parts.file_size);
+        let path = self.room.path(&transfer_path(
+            &transfer_id,
+            &format!("/chunks/{first_chunk}"),
+        ));
         Ok(Some(OutgoingPart { path, body, digest }))
     }
 
@@ -423,21 +519,29 @@ impl Sender<'_> {
                 .iter()
                 .any(|transfer| transfer.status == RoomStatus::Completed && self.is_open(transfer));
             while content.hashed_bytes()
-                < if is_awaited { content.size_bytes() } else { self.read_bytes.get() }
+                < if is_awaited {
+                    content.size_bytes()
+                } else {
+                    self.read_bytes.get()
+                }
             {
                 let content = content.clone();
                 run_blocking(move || content.hash_more()).await?;
             }
             if let Some(hash) = content.hash() {
-                for RoomTransfer { offer_id, .. } in
-                    own_transfers.into_iter().filter(|transfer| !has_failed(transfer))
+                for RoomTransfer { offer_id, .. } in own_transfers
+                    .into_iter()
+                    .filter(|transfer| !has_failed(transfer))
                 {
                     if published.insert(offer_id.clone()) {
                         self.send_hash(offer_id, &hash).await?;
                     }
                 }
             }
-            changes.changed().await.expect("the participant holds the sender");
+            changes
+                .changed()
+                .await
+                .expect("the participant holds the sender");
         }
     }
 
@@ -449,8 +553,12 @@ impl Sender<'_> {
             transfer_id: Some(offer_id),
             ..RoomOffer::default()
         };
-        let sent = self.room.call::<RoomTransfer>(Method::POST, "/file-transfer/offer", json(&offer)).await;
-        sent.map(drop).map_err(|error| self.room.stale_as_transient(error))
+        let sent = self
+            .room
+            .call::<RoomTransfer>(Method::POST, "/file-transfer/offer", json(&offer))
+            .await;
+        sent.map(drop)
+            .map_err(|error| self.room.stale_as_transient(error))
     }
 
     /// Cancels the remaining transfers and the offer. Also deletes the room if this sender created it and
@@ -470,9 +578,13 @@ impl Sender<'_> {
             let id = &transfer.transfer_id;
             // Canceling does not affect a completed transfer, so its receiver would keep waiting for the
             // hash.
-            let lacks_hash = transfer.status == RoomStatus::Completed && transfer.hash_signature.is_none();
+            let lacks_hash =
+                transfer.status == RoomStatus::Completed && transfer.hash_signature.is_none();
             let reason = reason.or(lacks_hash.then_some("the sender canceled it"));
-            let report = RoomReport { error: reason.map(str::to_owned), ..RoomReport::default() };
+            let report = RoomReport {
+                error: reason.map(str::to_owned),
+                ..RoomReport::default()
+            };
             let _ = match reason {
                 Some(_) if transfer.accepted => self.room.report(id, report).await,
                 _ => self.room.delete(&transfer_path(id, "")).await,
@@ -482,7 +594,10 @@ impl Sender<'_> {
         // Keep it if another participant has not finished, because a browser may still be downloading.
         let is_used = {
             let view = self.room.view.borrow();
-            let mut others = view.participants.iter().map(|other| Some(&other.participant_id));
+            let mut others = view
+                .participants
+                .iter()
+                .map(|other| Some(&other.participant_id));
             let delivered: Vec<_> = own_transfers
                 .iter()
                 .filter(|delivered| delivered.verified)

@@ -57,8 +57,12 @@ impl DeviceFolders {
     /// `Invalid` if the schedule is a task that runs on the server, or if this user has no home directory.
     pub fn local_path(&self, schedule: &ScheduleEntry) -> Result<PathBuf> {
         let path = schedule.local_path.as_deref();
-        let path = path.ok_or_else(|| Error::invalid("this schedule does not sync a folder on a device"))?;
-        let home = self.home.as_ref().ok_or_else(|| Error::invalid("this user has no home directory"))?;
+        let path =
+            path.ok_or_else(|| Error::invalid("this schedule does not sync a folder on a device"))?;
+        let home = self
+            .home
+            .as_ref()
+            .ok_or_else(|| Error::invalid("this user has no home directory"))?;
         // If `path` is absolute, `join` discards the home directory.
         Ok(home.join(path.strip_prefix("~/").unwrap_or(path)))
     }
@@ -91,7 +95,11 @@ impl DeviceFolders {
         allowed_list.extend(is_allowed.then_some(entry));
         std::fs::create_dir_all(&self.config_dir)
             .map_err(|e| Error::io(self.config_dir.display().to_string(), e))?;
-        save_json(&Disk::new(self.config_dir.clone(), None), ALLOWED_FILE, &allowed_list)
+        save_json(
+            &Disk::new(self.config_dir.clone(), None),
+            ALLOWED_FILE,
+            &allowed_list,
+        )
     }
 
     /// Returns true if a schedule is allowed on this device.
@@ -107,7 +115,11 @@ impl DeviceFolders {
             sync_deletions: schedule.sync_deletions,
             resolve_conflicts: schedule.resolve_conflicts,
         };
-        AllowedFolders { server: self.server.clone(), schedule: schedule.schedule_id.clone(), folders }
+        AllowedFolders {
+            server: self.server.clone(),
+            schedule: schedule.schedule_id.clone(),
+            folders,
+        }
     }
 
     fn all_allowed(&self) -> Result<Vec<AllowedFolders>> {
@@ -134,7 +146,10 @@ mod tests {
             resolve_conflicts: Some(Resolution::KeepBoth),
             ..ScheduleEntry::default()
         };
-        let folders = DeviceFolders { home: Some("/home/ann".into()), ..DeviceFolders::default() };
+        let folders = DeviceFolders {
+            home: Some("/home/ann".into()),
+            ..DeviceFolders::default()
+        };
         let expected = [
             "--selective",
             "--keep-deleted",
@@ -144,6 +159,11 @@ mod tests {
             "/tmp/--watch",
             "--max-delete=100",
         ];
-        assert_eq!(folders.arguments(&schedule).expect("there is a home directory"), expected);
+        assert_eq!(
+            folders
+                .arguments(&schedule)
+                .expect("there is a home directory"),
+            expected
+        );
     }
 }

@@ -11,7 +11,9 @@ pub use folder::DeviceFolders;
 use crate::ApiClient;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::Clock;
-use larder_rest_proto::{DueRun, NewRunReport, NextRun, RunOutcome, ScheduleEntry, ScheduleType, time};
+use larder_rest_proto::{
+    DueRun, NewRunReport, NextRun, RunOutcome, ScheduleEntry, ScheduleType, time,
+};
 use process::SyncProcess;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -62,7 +64,12 @@ pub struct DeviceSchedules {
 
 impl DeviceSchedules {
     /// Creates a schedule runner for the server behind `connection`.
-    pub fn new(connection: ApiClient, folders: DeviceFolders, options: RunOptions, clock: Clock) -> Self {
+    pub fn new(
+        connection: ApiClient,
+        folders: DeviceFolders,
+        options: RunOptions,
+        clock: Clock,
+    ) -> Self {
         Self {
             folders,
             clock,
@@ -83,7 +90,10 @@ impl DeviceSchedules {
     /// again.
     pub fn poll(&mut self) -> Duration {
         let running = std::mem::take(&mut self.running);
-        self.running = running.into_iter().filter_map(|running| self.poll_run(running)).collect();
+        self.running = running
+            .into_iter()
+            .filter_map(|running| self.poll_run(running))
+            .collect();
         for _ in 0..MAX_RUNS {
             if self.next_poll_at > Instant::now() || self.running.len() >= MAX_RUNS {
                 break;
@@ -95,7 +105,11 @@ impl DeviceSchedules {
             }
         }
         let until_next_poll = self.next_poll_at.saturating_duration_since(Instant::now());
-        if self.running.is_empty() { until_next_poll } else { CHILD_CHECK_INTERVAL }
+        if self.running.is_empty() {
+            until_next_poll
+        } else {
+            CHILD_CHECK_INTERVAL
+        }
     }
 
     /// Polls the server for a run. If there is none, schedules the next poll.
@@ -110,13 +124,18 @@ impl DeviceSchedules {
             // Clamp the delay, because the server's clock may differ from ours.
             let remaining_s = next_run_at.secs().saturating_sub(self.clock.now().secs());
             let remaining = Duration::from_secs(u64::try_from(remaining_s).unwrap_or_default());
-            self.next_poll_at = Instant::now() + remaining.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+            self.next_poll_at =
+                Instant::now() + remaining.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
         }
         Ok(run)
     }
 
     fn record_error(&mut self, error: Error) {
-        if self.last_error.as_ref().is_none_or(|last| last.kind() != error.kind()) {
+        if self
+            .last_error
+            .as_ref()
+            .is_none_or(|last| last.kind() != error.kind())
+        {
             tracing::warn!(%error, server = %self.folders.server, "failed to poll for schedules");
         }
         self.last_error = Some(error);
@@ -124,26 +143,51 @@ impl DeviceSchedules {
 
     fn begin_run(&mut self, run: DueRun) {
         let id = &run.schedule.schedule_id;
-        if let Some(running) = self.running.iter_mut().find(|other| other.run.schedule.schedule_id == *id) {
+        if let Some(running) = self
+            .running
+            .iter_mut()
+            .find(|other| other.run.schedule.schedule_id == *id)
+        {
             // This schedule is already running. Its lease, which entitles this device to the run, expired
             // because the device was asleep or offline, so continue under the new lease.
             running.run = run;
             return;
         }
         match self.spawn_sync(&run.schedule) {
-            Ok(process) => self.running.push(RunningSync { run, process, reported_at: Instant::now() }),
+            Ok(process) => self.running.push(RunningSync {
+                run,
+                process,
+                reported_at: Instant::now(),
+            }),
             Err(error) => {
-                let hint = error.hint().map(|hint| format!(": {hint}")).unwrap_or_default();
+                let hint = error
+                    .hint()
+                    .map(|hint| format!(": {hint}"))
+                    .unwrap_or_default();
                 let error = Some(format!("{error}{hint}"));
-                self.report(&run, true, RunOutcome { error, ..RunOutcome::default() }, false);
+                self.report(
+                    &run,
+                    true,
+                    RunOutcome {
+                        error,
+                        ..RunOutcome::default()
+                    },
+                    false,
+                );
             }
         }
     }
 
     fn spawn_sync(&self, schedule: &ScheduleEntry) -> Result<SyncProcess> {
         if !self.folders.is_allowed(schedule)? {
-            let message = format!("this device does not allow schedule {}", schedule.schedule_id);
-            let hint = format!("run `larder admin schedule allow {}` on it", schedule.schedule_id);
+            let message = format!(
+                "this device does not allow schedule {}",
+                schedule.schedule_id
+            );
+            let hint = format!(
+                "run `larder admin schedule allow {}` on it",
+                schedule.schedule_id
+            );
             return Err(Error::denied(message).with_hint(hint));
         }
         SyncProcess::start(&self.arguments(schedule)?)
@@ -152,8 +196,9 @@ impl DeviceSchedules {
     /// Returns the command line arguments for syncing a schedule's folder.
     fn arguments(&self, schedule: &ScheduleEntry) -> Result<Vec<OsString>> {
         let RunOptions { data, config, once } = &self.options;
-        let mut arguments =
-            Vec::from(["sync", "--json", "--server", self.folders.server.as_str()].map(OsString::from));
+        let mut arguments = Vec::from(
+            ["sync", "--json", "--server", self.folders.server.as_str()].map(OsString::from),
+        );
         for (option, path) in [("--data", data), ("--config", config)] {
             if let Some(path) = path {
                 arguments.extend([OsString::from(option), path.into()]);
@@ -175,7 +220,11 @@ impl DeviceSchedules {
         if running.reported_at.elapsed() >= REPORT_INTERVAL {
             // Only watched folders report intermediate results. Other runs report when they finish.
             let is_watched = is_watched(&running.run.schedule);
-            let outcome = if is_watched { running.process.take_outcome() } else { RunOutcome::default() };
+            let outcome = if is_watched {
+                running.process.take_outcome()
+            } else {
+                RunOutcome::default()
+            };
             running.reported_at = Instant::now();
             if !self.report(&running.run, false, outcome, false) {
                 running.process.stop_and_wait();
@@ -186,11 +235,24 @@ impl DeviceSchedules {
     }
 
     /// Sends a report. Returns false if the server has canceled the run.
-    fn report(&self, run: &DueRun, is_finished: bool, outcome: RunOutcome, may_retry: bool) -> bool {
+    fn report(
+        &self,
+        run: &DueRun,
+        is_finished: bool,
+        outcome: RunOutcome,
+        may_retry: bool,
+    ) -> bool {
         let RunOutcome { counts, error } = outcome;
-        let DueRun { lease, schedule, .. } = run;
-        let report =
-            NewRunReport { lease: lease.clone(), done: is_finished, counts, error, retry: may_retry };
+        let DueRun {
+            lease, schedule, ..
+        } = run;
+        let report = NewRunReport {
+            lease: lease.clone(),
+            done: is_finished,
+            counts,
+            error,
+            retry: may_retry,
+        };
         match self.connection.report_run(&schedule.schedule_id, &report) {
             Ok(_) => true,
             // If the server is unreachable, the run continues.
@@ -206,12 +268,22 @@ impl DeviceSchedules {
     /// # Errors
     /// The error from the last poll, if that poll failed.
     pub fn stop(mut self) -> Result<()> {
-        self.running.iter().for_each(|running| running.process.request_stop());
+        self.running
+            .iter()
+            .for_each(|running| running.process.request_stop());
         for RunningSync { run, process, .. } in std::mem::take(&mut self.running) {
             process.stop_and_wait();
             // Watching a folder never finishes on its own, so stopping it is not an error.
             let error = (!is_watched(&run.schedule)).then(|| "the device stopped it".to_owned());
-            self.report(&run, true, RunOutcome { error, ..RunOutcome::default() }, true);
+            self.report(
+                &run,
+                true,
+                RunOutcome {
+                    error,
+                    ..RunOutcome::default()
+                },
+                true,
+            );
         }
         self.last_error.map_or(Ok(()), Err)
     }
@@ -228,19 +300,35 @@ mod tests {
 
     fn schedules(options: RunOptions) -> DeviceSchedules {
         let server = "http://127.0.0.1:1".to_owned();
-        let connection =
-            ApiClient::new(&server, &crate::Credentials::Token("x"), Vec::new()).expect("a client starts");
-        let folders = DeviceFolders { server, home: Some("/home/ann".into()), ..DeviceFolders::default() };
+        let connection = ApiClient::new(&server, &crate::Credentials::Token("x"), Vec::new())
+            .expect("a client starts");
+        let folders = DeviceFolders {
+            server,
+            home: Some("/home/ann".into()),
+            ..DeviceFolders::default()
+        };
         DeviceSchedules::new(connection, folders, options, Clock::system())
     }
 
     #[test]
     fn run_inherits_data_and_config_paths() {
         let [data, config] = ["/my/data", "/my/larder.toml"].map(|path| Some(PathBuf::from(path)));
-        let schedules = schedules(RunOptions { data, config, once: true });
-        let schedule = ScheduleEntry { local_path: Some("/tmp/a".to_owned()), ..Default::default() };
-        let arguments = schedules.arguments(&schedule).expect("there is a home directory");
-        assert_eq!(arguments[4..8], ["--data", "/my/data", "--config", "/my/larder.toml"]);
+        let schedules = schedules(RunOptions {
+            data,
+            config,
+            once: true,
+        });
+        let schedule = ScheduleEntry {
+            local_path: Some("/tmp/a".to_owned()),
+            ..Default::default()
+        };
+        let arguments = schedules
+            .arguments(&schedule)
+            .expect("there is a home directory");
+        assert_eq!(
+            arguments[4..8],
+            ["--data", "/my/data", "--config", "/my/larder.toml"]
+        );
     }
 
     #[test]
@@ -252,10 +340,17 @@ mod tests {
             schedule: ScheduleEntry::default(),
         };
         let process = SyncProcess::start(&["--list".into()]).expect("the test binary starts");
-        schedules.running.push(RunningSync { run: run("old"), process, reported_at: Instant::now() });
+        schedules.running.push(RunningSync {
+            run: run("old"),
+            process,
+            reported_at: Instant::now(),
+        });
         schedules.begin_run(run("new"));
         let running = schedules.running.remove(0);
-        assert_eq!((running.run.lease.as_str(), schedules.running.len()), ("new", 0));
+        assert_eq!(
+            (running.run.lease.as_str(), schedules.running.len()),
+            ("new", 0)
+        );
         running.process.stop_and_wait();
     }
 }

@@ -64,10 +64,17 @@ impl SyncProcess {
         let stderr_writer = stdout_writer.try_clone().map_err(io_error)?;
         // This link points to the running binary, even if an upgrade has replaced the file.
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("larder").args(arguments).env_remove("NOTIFY_SOCKET");
-        command.stdin(Stdio::null()).stdout(stdout_writer).stderr(stderr_writer);
+        command
+            .arg0("larder")
+            .args(arguments)
+            .env_remove("NOTIFY_SOCKET");
+        command
+            .stdin(Stdio::null())
+            .stdout(stdout_writer)
+            .stderr(stderr_writer);
         // If this process is killed, nothing else would stop a child that is watching a folder.
-        let exit_with_parent = || set_parent_process_death_signal(Some(Signal::TERM)).map_err(Into::into);
+        let exit_with_parent =
+            || set_parent_process_death_signal(Some(Signal::TERM)).map_err(Into::into);
         // SAFETY: the closure only makes a single system call, which only affects the new process.
         unsafe { command.pre_exec(exit_with_parent) };
         let process = command.spawn().map_err(io_error)?;
@@ -75,7 +82,9 @@ impl SyncProcess {
         drop(command);
         let (sender, lines) = sync_channel(MAX_BUFFERED_LINES);
         let forward_output = move |_: &SyncChild| {
-            let mut lines = BufReader::new(reader).split(b'\n').map_while(std::io::Result::ok);
+            let mut lines = BufReader::new(reader)
+                .split(b'\n')
+                .map_while(std::io::Result::ok);
             // This stops when the process exits or the receiver is dropped.
             let _ = lines.try_for_each(|line| sender.send(line));
         };
@@ -108,7 +117,10 @@ impl SyncProcess {
             Err(error) => {
                 let error = Some(error.to_string());
                 return Some(SyncExit {
-                    outcome: RunOutcome { error, ..self.take_outcome() },
+                    outcome: RunOutcome {
+                        error,
+                        ..self.take_outcome()
+                    },
                     may_retry: true,
                 });
             }
@@ -120,9 +132,15 @@ impl SyncProcess {
         let RunOutcome { counts, error } = std::mem::take(&mut self.outcome);
         let error = error.or_else(|| self.waiting_reason.take());
         let error = error.or_else(|| Some(format!("`larder sync` exited with {status}")));
-        let outcome = RunOutcome { counts, error: error.filter(|_| !status.success()) };
+        let outcome = RunOutcome {
+            counts,
+            error: error.filter(|_| !status.success()),
+        };
         // No exit code means that a signal killed the process, for example during a shutdown.
-        Some(SyncExit { outcome, may_retry: status.code().is_none_or(|code| code == EX_TEMPFAIL) })
+        Some(SyncExit {
+            outcome,
+            may_retry: status.code().is_none_or(|code| code == EX_TEMPFAIL),
+        })
     }
 
     fn handle_line(&mut self, line: &[u8]) {
@@ -148,7 +166,11 @@ impl SyncProcess {
         self.request_stop();
         // If the process is still running after this, stopping the reader thread kills it.
         let deadline = Instant::now() + EXIT_TIMEOUT;
-        while self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())).is_ok() {}
+        while self
+            .lines
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            .is_ok()
+        {}
     }
 }
 
@@ -164,8 +186,12 @@ fn merge_output(outcome: &mut RunOutcome, response: &Value) {
             .map(str::to_owned)
             .or_else(|| first_failure(&response["failed"]));
         for field in ["failed", "waiting"] {
-            counts
-                .insert(field.to_owned(), response[field].as_object().map_or(0, |paths| paths.len() as u64));
+            counts.insert(
+                field.to_owned(),
+                response[field]
+                    .as_object()
+                    .map_or(0, |paths| paths.len() as u64),
+            );
         }
     }
     if response["message"].is_string() {
@@ -181,7 +207,10 @@ fn merge_output(outcome: &mut RunOutcome, response: &Value) {
 /// Returns why the first of `items` was not synced.
 fn first_failure(items: &Value) -> Option<String> {
     let (path, why) = items.as_object()?.iter().next()?;
-    Some(format!("{path} was not synced: {}", why.as_str().unwrap_or_default()))
+    Some(format!(
+        "{path} was not synced: {}",
+        why.as_str().unwrap_or_default()
+    ))
 }
 
 #[cfg(test)]
@@ -194,7 +223,13 @@ mod tests {
         let running = SyncProcess::start(&["--list".into()]).expect("the test binary starts");
         let process = running.process.clone();
         drop(running);
-        assert!(process.0.lock().try_wait().is_ok_and(|status| status.is_some()));
+        assert!(
+            process
+                .0
+                .lock()
+                .try_wait()
+                .is_ok_and(|status| status.is_some())
+        );
         assert_eq!(Arc::strong_count(&process), 1, "the thread has exited");
     }
 
@@ -203,16 +238,33 @@ mod tests {
         let mut outcome = RunOutcome::default();
         let mut after = |response: Value| {
             merge_output(&mut outcome, &response);
-            (outcome.counts["sent"], outcome.counts["failed"], outcome.error.clone())
+            (
+                outcome.counts["sent"],
+                outcome.counts["failed"],
+                outcome.error.clone(),
+            )
         };
-        let failed = json!({ "sent": 3, "conflicts": ["a"], "failed": { "b": "no space", "c": "" } });
-        assert_eq!(after(failed), (3, 2, Some("b was not synced: no space".to_owned())));
-        assert_eq!(after(json!({ "sent": 1, "conflicts": [], "failed": {} })), (4, 2, None));
-        let error =
-            json!({ "kind": "conflict", "message": "9 files would be deleted", "hint": "check them" });
-        assert_eq!(after(error).2.as_deref(), Some("9 files would be deleted: check them"));
-        assert_eq!(after(json!({ "message": "offline" })).2.as_deref(), Some("offline"));
-        let warning = json!({ "sent": 0, "failed": {}, "waiting": { "d": "" }, "warnings": ["9 deletions"] });
+        let failed =
+            json!({ "sent": 3, "conflicts": ["a"], "failed": { "b": "no space", "c": "" } });
+        assert_eq!(
+            after(failed),
+            (3, 2, Some("b was not synced: no space".to_owned()))
+        );
+        assert_eq!(
+            after(json!({ "sent": 1, "conflicts": [], "failed": {} })),
+            (4, 2, None)
+        );
+        let error = json!({ "kind": "conflict", "message": "9 files would be deleted", "hint": "check them" });
+        assert_eq!(
+            after(error).2.as_deref(),
+            Some("9 files would be deleted: check them")
+        );
+        assert_eq!(
+            after(json!({ "message": "offline" })).2.as_deref(),
+            Some("offline")
+        );
+        let warning =
+            json!({ "sent": 0, "failed": {}, "waiting": { "d": "" }, "warnings": ["9 deletions"] });
         assert_eq!(after(warning).2.as_deref(), Some("9 deletions"));
     }
 }

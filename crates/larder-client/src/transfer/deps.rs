@@ -33,7 +33,12 @@ pub(crate) fn pause(wait: Duration) {
 impl TransferDeps<'_> {
     /// Shows a step whose length is unknown.
     pub(super) fn show(&self, step: String) {
-        (self.report)(&TaskProgress { step, done: 0, total: 0, bytes: true });
+        (self.report)(&TaskProgress {
+            step,
+            done: 0,
+            total: 0,
+            bytes: true,
+        });
     }
 
     /// Backs off after `error` before the transfer's next attempt, and passes the reason to `show`.

@@ -83,7 +83,11 @@ impl Downloader<'_> {
     }
 
     /// Repeats `request` while the server is unreachable, until `deadline` has passed.
-    pub(super) fn retry<T>(&self, mut deadline: RetryDeadline, request: impl Fn() -> Result<T>) -> Result<T> {
+    pub(super) fn retry<T>(
+        &self,
+        mut deadline: RetryDeadline,
+        request: impl Fn() -> Result<T>,
+    ) -> Result<T> {
         loop {
             match request() {
                 Ok(response) => return Ok(response),
@@ -93,14 +97,34 @@ impl Downloader<'_> {
     }
 
     /// Downloads the file `node`, which is at `path` in the project, as a transfer that the server tracks.
-    pub(super) fn download(&self, node: &Node, path: &str, target: Target) -> Result<DownloadedFile> {
-        let Self { connection, origin, project, options, deps } = *self;
-        let root =
-            node.manifest_root().ok_or_else(|| Error::invalid(format!("{path} is not a regular file")))?;
+    pub(super) fn download(
+        &self,
+        node: &Node,
+        path: &str,
+        target: Target,
+    ) -> Result<DownloadedFile> {
+        let Self {
+            connection,
+            origin,
+            project,
+            options,
+            deps,
+        } = *self;
+        let root = node
+            .manifest_root()
+            .ok_or_else(|| Error::invalid(format!("{path} is not a regular file")))?;
         let download = self.retry(self.deadline(), || Download::new(origin, node.id, root))?;
         let request_mode = Some(RequestMode::Delta);
-        let request = NewDownload { file_path: path.to_owned(), request_mode, ..NewDownload::default() };
-        let id = self.retry(self.deadline(), || connection.request_file(project, &request))?.download_id;
+        let request = NewDownload {
+            file_path: path.to_owned(),
+            request_mode,
+            ..NewDownload::default()
+        };
+        let id = self
+            .retry(self.deadline(), || {
+                connection.request_file(project, &request)
+            })?
+            .download_id;
         let transfer = Transfer {
             connection,
             origin,
@@ -109,7 +133,10 @@ impl Downloader<'_> {
             download,
             path,
             stall_reason: Mutex::default(),
-            commands: Mutex::new(CommandState { command: Command::Continue, requests: Cancel::new() }),
+            commands: Mutex::new(CommandState {
+                command: Command::Continue,
+                requests: Cancel::new(),
+            }),
             changed: Condvar::new(),
             deps,
         };
@@ -144,7 +171,10 @@ fn failure_report(error: &Error) -> Option<TransferChange> {
         return None;
     }
     let why = error.to_string().chars().take(MAX_MESSAGE_CHARS).collect();
-    Some(TransferChange { error_message: Some(why), ..TransferChange::new(TransferAction::Fail) })
+    Some(TransferChange {
+        error_message: Some(why),
+        ..TransferChange::new(TransferAction::Fail)
+    })
 }
 
 /// Waits before retrying if the server was unreachable, and passes the reason to `show`.
@@ -157,7 +187,11 @@ pub(super) fn wait(
     deadline: &mut RetryDeadline,
     show: impl FnOnce(String),
 ) -> Result<()> {
-    if error.kind() == ErrorKind::Unavailable { deps.back_off(error, deadline, show) } else { Err(error) }
+    if error.kind() == ErrorKind::Unavailable {
+        deps.back_off(error, deadline, show)
+    } else {
+        Err(error)
+    }
 }
 
 /// The user's command for the transfer, as reported by the server.
@@ -206,7 +240,12 @@ impl Transfer<'_> {
         })
     }
 
-    fn receive(&self, target: &Target, connections: usize, deadline: &mut RetryDeadline) -> Result<()> {
+    fn receive(
+        &self,
+        target: &Target,
+        connections: usize,
+        deadline: &mut RetryDeadline,
+    ) -> Result<()> {
         for round in 0..=MAX_ROUNDS {
             if self.download.find_missing(target.part.file())? {
                 return Ok(());
@@ -220,14 +259,24 @@ impl Transfer<'_> {
                 self.fetch(target, connections, deadline)?;
             }
         }
-        Err(Error::corrupt(format!("{} arrived corrupted {MAX_ROUNDS} times", self.path)))
+        Err(Error::corrupt(format!(
+            "{} arrived corrupted {MAX_ROUNDS} times",
+            self.path
+        )))
     }
 
     /// Fetches the missing chunks, even if the connection is lost repeatedly.
-    fn fetch(&self, target: &Target, connections: usize, deadline: &mut RetryDeadline) -> Result<()> {
+    fn fetch(
+        &self,
+        target: &Target,
+        connections: usize,
+        deadline: &mut RetryDeadline,
+    ) -> Result<()> {
         loop {
             let before = self.download.received_bytes();
-            let outcome = self.download.fetch(target.part.file(), connections, &|| self.wait_until_allowed());
+            let outcome = self.download.fetch(target.part.file(), connections, &|| {
+                self.wait_until_allowed()
+            });
             if self.download.received_bytes() > before {
                 deadline.record_progress();
             } else if outcome
@@ -237,14 +286,15 @@ impl Transfer<'_> {
                 self.check_readable()?;
             }
             let Err(error) = outcome else { return Ok(()) };
-            wait(self.deps, error, deadline, |why| *self.stall_reason.lock() = Some(why)).map_err(
-                |error| {
-                    if error.kind() != ErrorKind::Unavailable {
-                        return error;
-                    }
-                    error.with_hint(RESUME_HINT)
-                },
-            )?;
+            wait(self.deps, error, deadline, |why| {
+                *self.stall_reason.lock() = Some(why)
+            })
+            .map_err(|error| {
+                if error.kind() != ErrorKind::Unavailable {
+                    return error;
+                }
+                error.with_hint(RESUME_HINT)
+            })?;
             *self.stall_reason.lock() = None;
         }
     }
@@ -253,10 +303,13 @@ impl Transfer<'_> {
     /// a chunk, which looks like a lost connection.
     fn check_readable(&self) -> Result<()> {
         let (file, ids) = self.download.interrupted_chunks();
-        match ids.iter().try_for_each(|id| self.origin.check_chunk(file, id)) {
-            Err(error) if error.kind() == ErrorKind::Corrupt => {
-                Err(Error::corrupt("the file is damaged on the server; run `larder admin scrub` there"))
-            }
+        match ids
+            .iter()
+            .try_for_each(|id| self.origin.check_chunk(file, id))
+        {
+            Err(error) if error.kind() == ErrorKind::Corrupt => Err(Error::corrupt(
+                "the file is damaged on the server; run `larder admin scrub` there",
+            )),
             Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
             _ => Ok(()),
         }
@@ -286,7 +339,9 @@ impl Transfer<'_> {
     /// Returns the byte count for intermediate reports. It stays below the file size, because reporting all
     /// bytes would complete the transfer before they are verified.
     fn verified_bytes(&self) -> u64 {
-        self.download.done_bytes().min(self.download.size_bytes().saturating_sub(1))
+        self.download
+            .done_bytes()
+            .min(self.download.size_bytes().saturating_sub(1))
     }
 
     /// Shows the progress and reports it to the server, until the sender of `finished` is dropped.
@@ -295,9 +350,18 @@ impl Transfer<'_> {
         for update in 0_u32.. {
             let done_bytes = self.download.done_bytes();
             let is_paused = self.commands.lock().command == Command::Pause;
-            let path = if is_paused { format!("Paused: {}", self.path) } else { self.path.to_owned() };
+            let path = if is_paused {
+                format!("Paused: {}", self.path)
+            } else {
+                self.path.to_owned()
+            };
             let step = self.stall_reason.lock().clone().unwrap_or(path);
-            (self.deps.report)(&TaskProgress { step, done: done_bytes, total: total_bytes, bytes: true });
+            (self.deps.report)(&TaskProgress {
+                step,
+                done: done_bytes,
+                total: total_bytes,
+                bytes: true,
+            });
             if update.is_multiple_of(UPDATES_PER_REPORT) {
                 // If the server is unreachable, another report follows soon.
                 let _ = self.report_progress(self.verified_bytes());
@@ -314,7 +378,9 @@ impl Transfer<'_> {
         let mut retry = Retry::new(MAX_URGENT_DELAY);
         while let Err(error) = self.report_progress(self.download.size_bytes()) {
             let wait = retry.next_delay((self.deps.jitter)());
-            if error.kind() != ErrorKind::Unavailable || retry.failures() == MAX_FINAL_REPORT_ATTEMPTS {
+            if error.kind() != ErrorKind::Unavailable
+                || retry.failures() == MAX_FINAL_REPORT_ATTEMPTS
+            {
                 return;
             }
             pause(wait);
@@ -324,13 +390,21 @@ impl Transfer<'_> {
     /// Reports to the server that this machine has `verified_bytes` of the file.
     fn report_progress(&self, verified_bytes: u64) -> Result<()> {
         let report = TransferChange::new(TransferAction::Progress);
-        self.send(&TransferChange { bytes_transferred: Some(verified_bytes), ..report })
+        self.send(&TransferChange {
+            bytes_transferred: Some(verified_bytes),
+            ..report
+        })
     }
 
     /// Sends a report to the server, and applies the user's command from the response.
     fn send(&self, report: &TransferChange) -> Result<()> {
-        let TransferEntry { status, error_message, .. } =
-            self.connection.change_transfer(self.project, &self.id, report)?;
+        let TransferEntry {
+            status,
+            error_message,
+            ..
+        } = self
+            .connection
+            .change_transfer(self.project, &self.id, report)?;
         let command = match status {
             TransferState::Paused => Command::Pause,
             TransferState::Cancelled => Command::Stop("the download was canceled".to_owned()),
@@ -358,11 +432,15 @@ mod tests {
 
     #[test]
     fn local_error_fails_the_transfer_without_blaming_a_source() {
-        let report = failure_report(&Error::new(ErrorKind::NoSpace, "film")).expect("the transfer fails");
+        let report =
+            failure_report(&Error::new(ErrorKind::NoSpace, "film")).expect("the transfer fails");
         assert_eq!(
             (report.action, report.error_message.as_deref()),
             (Some(TransferAction::Fail), Some("film"))
         );
-        assert!(failure_report(&Error::unavailable("the server")).is_none(), "rerunning the command resumes");
+        assert!(
+            failure_report(&Error::unavailable("the server")).is_none(),
+            "rerunning the command resumes"
+        );
     }
 }

@@ -57,15 +57,32 @@ pub fn download(
     let path = DrivePath::from_text(from.path)?;
     let connection = &connect()?;
     let origin = &Arc::new(HttpOrigin::new(connect()?, from.project));
-    let downloader = Downloader { connection, origin, project: from.project, options, deps };
+    let downloader = Downloader {
+        connection,
+        origin,
+        project: from.project,
+        options,
+        deps,
+    };
     let start_peers = |size_bytes: u64| {
         let use_peers = options.use_peers && size_bytes >= LARGE_FILE_BYTES;
-        use_peers.then(|| PeerSocket::start(origin, None, deps.jitter)).transpose()
+        use_peers
+            .then(|| PeerSocket::start(origin, None, deps.jitter))
+            .transpose()
     };
-    let node = downloader.retry(RetryDeadline::new(options.wait_forever), || find(&**origin, &path))?;
-    let name = path.names().last().map_or(from.project.as_bytes(), |name| name.as_bytes());
+    let node = downloader.retry(RetryDeadline::new(options.wait_forever), || {
+        find(&**origin, &path)
+    })?;
+    let name = path
+        .names()
+        .last()
+        .map_or(from.project.as_bytes(), |name| name.as_bytes());
     let to = options.destination;
-    let to = if to.is_dir() { to.join(OsStr::from_bytes(name)) } else { to.to_owned() };
+    let to = if to.is_dir() {
+        to.join(OsStr::from_bytes(name))
+    } else {
+        to.to_owned()
+    };
     if !node.is_folder() {
         let _peers = start_peers(node.size_bytes())?;
         match downloader.download(&node, from.path, Target::open(&to)?) {
@@ -74,12 +91,23 @@ pub fn download(
         }
         return Ok(());
     }
-    let folder = FolderDownload { downloader, on_done };
+    let folder = FolderDownload {
+        downloader,
+        on_done,
+    };
     let files = folder.make_folders(&node, &path, &to)?;
     let mut large = folder.download_small(files)?;
     large.sort_by(|a, b| a.path.cmp(&b.path));
-    let _peers = start_peers(large.iter().map(|file| file.node.size_bytes()).max().unwrap_or(0))?;
-    large.iter().try_for_each(|file| folder.download_tracked(file))
+    let _peers = start_peers(
+        large
+            .iter()
+            .map(|file| file.node.size_bytes())
+            .max()
+            .unwrap_or(0),
+    )?;
+    large
+        .iter()
+        .try_for_each(|file| folder.download_tracked(file))
 }
 
 /// Returns the node at `path`.
@@ -110,11 +138,19 @@ struct FolderDownload<'a> {
 impl FolderDownload<'_> {
     /// Lists `folder`, creates it and its subfolders at `to`, and returns the files.
     fn make_folders(&self, folder: &Node, from: &DrivePath, to: &Path) -> Result<Vec<WantedFile>> {
-        let make =
-            |path: &Path| std::fs::create_dir_all(path).map_err(|e| Error::io(path.display().to_string(), e));
+        let make = |path: &Path| {
+            std::fs::create_dir_all(path).map_err(|e| Error::io(path.display().to_string(), e))
+        };
         let origin = self.downloader.origin;
         self.downloader.deps.show("Listing".to_owned());
-        let list = || list_tree(origin, folder.id, vec![(TreePath::new(), folder.id)], &|_, _| false);
+        let list = || {
+            list_tree(
+                origin,
+                folder.id,
+                vec![(TreePath::new(), folder.id)],
+                &|_, _| false,
+            )
+        };
         let mut entries = self.downloader.retry(self.downloader.deadline(), list)?;
         entries.sort_by(|a, b| a.0.cmp(&b.0));
         make(to)?;
@@ -127,12 +163,25 @@ impl FolderDownload<'_> {
             // The path consists of validated names, so it cannot lead out of `to`.
             let local = to.join(OsStr::from_bytes(&relative));
             let below = DrivePath::parse(&relative)?;
-            let names: Vec<_> = from.names().iter().chain(below.names()).map(|name| name.to_text()).collect();
+            let names: Vec<_> = from
+                .names()
+                .iter()
+                .chain(below.names())
+                .map(|name| name.to_text())
+                .collect();
             let path = names.join("/");
             if let Some(root) = found.node.manifest_root().cloned() {
-                files.push(WantedFile { node: found.node, root, path, local });
+                files.push(WantedFile {
+                    node: found.node,
+                    root,
+                    path,
+                    local,
+                });
             } else if !found.node.is_folder() {
-                self.report(&path, Err(Error::unsupported("not a regular file or folder")))?;
+                self.report(
+                    &path,
+                    Err(Error::unsupported("not a regular file or folder")),
+                )?;
             } else if let Err(error) = make(&local) {
                 self.report(&path, Err(error))?;
             } else {
@@ -144,7 +193,8 @@ impl FolderDownload<'_> {
 
     /// Downloads the small files in batches, and returns the files that need a transfer of their own.
     fn download_small(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
-        let is_small = |file: &WantedFile| file.root.depth == 0 && file.root.size_bytes < LARGE_FILE_BYTES;
+        let is_small =
+            |file: &WantedFile| file.root.depth == 0 && file.root.size_bytes < LARGE_FILE_BYTES;
         let (small, large): (Vec<_>, Vec<_>) = files.into_iter().partition(is_small);
         let remaining = Mutex::new(large);
         let size = |file: &WantedFile| file.root.size_bytes;
@@ -182,7 +232,10 @@ impl FolderDownload<'_> {
         let mut counted: HashSet<ChunkId> = chunks.keys().copied().collect();
         self.fetch(&files, &mut chunks)?;
         let has_arrived = |file: &WantedFile| {
-            file.root.extents.iter().all(|extent| extent.id.is_hole() || chunks.contains_key(&extent.id))
+            file.root
+                .extents
+                .iter()
+                .all(|extent| extent.id.is_hole() || chunks.contains_key(&extent.id))
         };
         let (files, incomplete): (Vec<_>, Vec<_>) = files.into_iter().partition(has_arrived);
         let mut batch = TargetBatch::new(files.len());
@@ -203,17 +256,26 @@ impl FolderDownload<'_> {
         batch.flush()?;
         let mut outcomes = Vec::new();
         for (file, download, target) in staged {
-            let published =
-                target.publish(|part| download.find_missing(part), file.node.mtime, file.node.mode);
+            let published = target.publish(
+                |part| download.find_missing(part),
+                file.node.mtime,
+                file.node.mode,
+            );
             outcomes.push((file, published));
         }
         batch.flush()?;
         for (file, published) in outcomes {
-            let received =
-                file.root.extents.iter().filter(|extent| !extent.id.is_hole() && counted.insert(extent.id));
+            let received = file
+                .root
+                .extents
+                .iter()
+                .filter(|extent| !extent.id.is_hole() && counted.insert(extent.id));
             let received_bytes = received.map(|extent| extent.len_bytes).sum();
-            let done =
-                DownloadedFile { path: file.local.clone(), size_bytes: file.root.size_bytes, received_bytes };
+            let done = DownloadedFile {
+                path: file.local.clone(),
+                size_bytes: file.root.size_bytes,
+                received_bytes,
+            };
             self.report(&file.path, published.map(|()| done))?;
         }
         Ok(incomplete)
@@ -226,7 +288,9 @@ impl FolderDownload<'_> {
         loop {
             let before = chunks.len();
             let wanted = files.iter().map(|file| (file.node.id, &file.root));
-            let Err(error) = fetch_small_files(origin, wanted, chunks) else { return Ok(()) };
+            let Err(error) = fetch_small_files(origin, wanted, chunks) else {
+                return Ok(());
+            };
             if chunks.len() > before {
                 deadline.record_progress();
             } else if error.kind() != ErrorKind::Unavailable || origin.project().is_ok() {
@@ -253,7 +317,9 @@ impl FolderDownload<'_> {
     /// Reports the outcome for an item. Fails instead if the disk is full, which affects all files.
     fn report(&self, path: &str, outcome: Result<DownloadedFile>) -> Result<()> {
         match outcome {
-            Err(error) if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::QuotaExceeded) => Err(error),
+            Err(error) if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::QuotaExceeded) => {
+                Err(error)
+            }
             outcome => {
                 (self.on_done)(path, outcome);
                 Ok(())
@@ -269,12 +335,16 @@ fn read_unchanged_chunks(file: &WantedFile, chunks: &mut HashMap<ChunkId, Bytes>
     if !file.local.is_file() {
         return;
     }
-    let Ok(old) = File::open(&file.local) else { return };
+    let Ok(old) = File::open(&file.local) else {
+        return;
+    };
     let mut offset = 0_u64;
     for extent in &file.root.extents {
         if !extent.id.is_hole() && extent.len_bytes <= MAX_CHUNK_BYTES as u64 {
             let mut body = vec![0; extent.len_bytes as usize];
-            if old.read_exact_at(&mut body, offset).is_ok() && ChunkId::from_body(&body) == extent.id {
+            if old.read_exact_at(&mut body, offset).is_ok()
+                && ChunkId::from_body(&body) == extent.id
+            {
                 chunks.insert(extent.id, body.into());
             }
         }

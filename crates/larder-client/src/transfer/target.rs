@@ -25,14 +25,24 @@ impl Target {
     pub(super) fn open(path: &Path) -> Result<Self> {
         // Without this check, the download could replace a device file such as `/dev/null`.
         if std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
-            return Err(Error::invalid(format!("{} is not a regular file", path.display())));
+            return Err(Error::invalid(format!(
+                "{} is not a regular file",
+                path.display()
+            )));
         }
         if path.file_name().is_none() {
-            return Err(Error::invalid(format!("{} is not the name of a file", path.display())));
+            return Err(Error::invalid(format!(
+                "{} is not the name of a file",
+                path.display()
+            )));
         }
         let part = PartFile::open(path)?;
         let existed = path.symlink_metadata().is_ok();
-        Ok(Self { path: path.to_owned(), part, existed })
+        Ok(Self {
+            path: path.to_owned(),
+            part,
+            existed,
+        })
     }
 
     /// Moves the complete file to its final name, and gives it the remote file's modification time.
@@ -40,8 +50,11 @@ impl Target {
     pub(super) fn publish(&self, mtime: Timestamp, mode: u16) -> Result<()> {
         self.set_attributes(mtime, mode)?;
         let name = self.path.file_name().unwrap_or_default();
-        let published =
-            if self.existed { self.part.publish_replacing(name) } else { self.part.publish(name) };
+        let published = if self.existed {
+            self.part.publish_replacing(name)
+        } else {
+            self.part.publish(name)
+        };
         published.map_err(|e| Error::io(self.path.display().to_string(), e))
     }
 
@@ -58,7 +71,8 @@ impl Target {
             let _ = file.set_permissions(Permissions::from_mode(mode));
         }
         if let Ok(ns) = u64::try_from(mtime.0) {
-            file.set_modified(UNIX_EPOCH + Duration::from_nanos(ns)).map_err(io_error)?;
+            file.set_modified(UNIX_EPOCH + Duration::from_nanos(ns))
+                .map_err(io_error)?;
         }
         Ok(())
     }
@@ -82,23 +96,35 @@ pub(super) struct StagedTarget {
 impl TargetBatch {
     /// Creates a batch for `count` files.
     pub(super) fn new(count: usize) -> Self {
-        Self { is_large: count > MAX_INDIVIDUAL_SYNCS, file_systems: HashMap::new() }
+        Self {
+            is_large: count > MAX_INDIVIDUAL_SYNCS,
+            file_systems: HashMap::new(),
+        }
     }
 
     /// Closes a complete target.
     pub(super) fn stage(&mut self, target: Target) -> Result<StagedTarget> {
-        let Target { path, part, existed } = target;
+        let Target {
+            path,
+            part,
+            existed,
+        } = target;
         let io_error = |e| Error::io(path.display().to_string(), e);
         let is_flushed_by_batch = self.is_large && supports_syncfs(part.file());
         if is_flushed_by_batch
-            && let Entry::Vacant(slot) =
-                self.file_systems.entry(part.file().metadata().map_err(io_error)?.dev())
+            && let Entry::Vacant(slot) = self
+                .file_systems
+                .entry(part.file().metadata().map_err(io_error)?.dev())
         {
             // A duplicate of the descriptor would keep the partial file locked.
             slot.insert(File::open(PartFile::path_for(&path)).map_err(io_error)?);
         }
         part.keep();
-        Ok(StagedTarget { path, existed, is_flushed_by_batch })
+        Ok(StagedTarget {
+            path,
+            existed,
+            is_flushed_by_batch,
+        })
     }
 
     /// Makes the content and the names of the staged files durable.
@@ -117,7 +143,11 @@ impl StagedTarget {
         mtime: Timestamp,
         mode: u16,
     ) -> Result<()> {
-        let target = Target { part: PartFile::open(&self.path)?, path: self.path, existed: self.existed };
+        let target = Target {
+            part: PartFile::open(&self.path)?,
+            path: self.path,
+            existed: self.existed,
+        };
         if !is_complete(target.part.file())? {
             return Err(Error::conflict("another download has the same destination"));
         }
@@ -125,8 +155,9 @@ impl StagedTarget {
             return target.publish(mtime, mode);
         }
         target.set_attributes(mtime, mode)?;
-        let published =
-            target.part.publish_unflushed(target.path.file_name().unwrap_or_default(), target.existed);
+        let published = target
+            .part
+            .publish_unflushed(target.path.file_name().unwrap_or_default(), target.existed);
         published.map_err(|e| Error::io(target.path.display().to_string(), e))
     }
 }
@@ -151,12 +182,16 @@ mod tests {
         let path = folder.path().join("letter");
         let target = Target::open(&path).expect("the folder is writable");
         std::fs::write(&path, "saved meanwhile").expect("the file is written");
-        let error = target.publish(Timestamp::default(), 0o600).expect_err("the name is taken");
+        let error = target
+            .publish(Timestamp::default(), 0o600)
+            .expect_err("the name is taken");
         assert_eq!(error.kind(), ErrorKind::Exists);
         drop(target);
 
         let target = Target::open(&path).expect("the folder is writable");
-        target.publish(Timestamp::default(), 0o600).expect("the file is replaced");
+        target
+            .publish(Timestamp::default(), 0o600)
+            .expect("the file is replaced");
         assert_eq!(std::fs::read(&path).expect("the file is read"), b"");
     }
 
@@ -169,11 +204,18 @@ mod tests {
             batch.stage(target).expect("the file is staged")
         });
         batch.flush().expect("the files are flushed");
-        std::fs::write(folder.path().join("taken"), "saved meanwhile").expect("the file is written");
-        let outcomes = [(intact, true), (changed, false), (taken, true)].map(|(target, is_complete)| {
-            target.publish(|_| Ok(is_complete), Timestamp::default(), 0o600).map_err(|error| error.kind())
-        });
-        assert_eq!(outcomes, [Ok(()), Err(ErrorKind::Conflict), Err(ErrorKind::Exists)]);
+        std::fs::write(folder.path().join("taken"), "saved meanwhile")
+            .expect("the file is written");
+        let outcomes =
+            [(intact, true), (changed, false), (taken, true)].map(|(target, is_complete)| {
+                target
+                    .publish(|_| Ok(is_complete), Timestamp::default(), 0o600)
+                    .map_err(|error| error.kind())
+            });
+        assert_eq!(
+            outcomes,
+            [Ok(()), Err(ErrorKind::Conflict), Err(ErrorKind::Exists)]
+        );
         assert!(folder.path().join("intact").exists() && !folder.path().join("changed").exists());
     }
 
@@ -182,14 +224,26 @@ mod tests {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let target = Target::open(&folder.path().join("letter")).expect("the folder is writable");
         assert_eq!(target.path, folder.path().join("letter"));
-        let other = Target::open(&target.path).map(drop).expect_err("it is in use");
+        let other = Target::open(&target.path)
+            .map(drop)
+            .expect_err("it is in use");
         assert_eq!(other.kind(), ErrorKind::Conflict);
         std::fs::write(PartFile::path_for(&target.path), "dear").expect("the file is written");
         assert!(!target.path.exists());
-        target.publish(Timestamp::new(5, 0), 0o4666).expect("the file is published");
+        target
+            .publish(Timestamp::new(5, 0), 0o4666)
+            .expect("the file is published");
         let published = std::fs::metadata(&target.path).expect("the file exists");
         assert_eq!((published.mtime(), published.mode() & 0o7777), (5, 0o644));
-        assert_eq!(std::fs::read(&target.path).expect("the file is read"), b"dear");
-        assert_eq!(std::fs::read_dir(folder.path()).expect("the folder is listed").count(), 1);
+        assert_eq!(
+            std::fs::read(&target.path).expect("the file is read"),
+            b"dear"
+        );
+        assert_eq!(
+            std::fs::read_dir(folder.path())
+                .expect("the folder is listed")
+                .count(),
+            1
+        );
     }
 }

@@ -13,15 +13,26 @@ use larder_sync::folder::Upload;
 /// from [`Upload::run`].
 pub fn upload(upload: &Upload<'_>, wait_forever: bool, deps: TransferDeps<'_>) -> Result<()> {
     let total = upload.total_bytes();
-    let step = if upload.is_move() { "Moving" } else { "Uploading" };
+    let step = if upload.is_move() {
+        "Moving"
+    } else {
+        "Uploading"
+    };
     let report = |done: u64| {
-        (deps.report)(&TaskProgress { step: step.into(), done: done.min(total), total, bytes: true });
+        (deps.report)(&TaskProgress {
+            step: step.into(),
+            done: done.min(total),
+            total,
+            bytes: true,
+        });
     };
     let mut deadline = RetryDeadline::new(wait_forever);
     deadline.record_progress();
     loop {
         let before = upload.sent_bytes();
-        let Err(error) = upload.run(&report) else { return Ok(()) };
+        let Err(error) = upload.run(&report) else {
+            return Ok(());
+        };
         if !error.is_transient() {
             return Err(error);
         }

@@ -21,7 +21,15 @@ pub(crate) fn response(body: &[u8; 5], is_chunked: bool) -> Vec<u8> {
     }
     let (first, rest) = frames.split_at(7);
     let chunked = b"Transfer-Encoding: chunked\r\n\r\n7\r\n";
-    [&head[..], chunked, first, b"\r\n6\r\n", rest, b"\r\n0\r\n\r\n"].concat()
+    [
+        &head[..],
+        chunked,
+        first,
+        b"\r\n6\r\n",
+        rest,
+        b"\r\n0\r\n\r\n",
+    ]
+    .concat()
 }
 
 /// Reads a chunk request and returns its request line and headers.
@@ -80,12 +88,17 @@ pub(crate) fn with_server(
     test: impl FnOnce(&HttpOrigin),
 ) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new());
     let origin = HttpOrigin::new(connection.expect("the client connects"), "home");
     let server = std::thread::spawn(move || run_server(listener));
     test(&origin);
-    server.join().expect("the server gets the expected requests");
+    server
+        .join()
+        .expect("the server gets the expected requests");
 }
 
 pub(crate) fn fetch(origin: &HttpOrigin) -> Result<Vec<Option<Bytes>>> {
@@ -102,7 +115,10 @@ pub(crate) fn fetch(origin: &HttpOrigin) -> Result<Vec<Option<Bytes>>> {
 #[test]
 fn fetches_over_prepared_reused_and_new_connections() {
     let run_server = |listener: TcpListener| {
-        serve(&listener, &[response(b"hello", true), response(b"hello", false)]);
+        serve(
+            &listener,
+            &[response(b"hello", true), response(b"hello", false)],
+        );
         serve(&listener, &[response(b"hello", true)]);
     };
     let fetch_thrice = |origin: &HttpOrigin| {
@@ -132,8 +148,13 @@ fn a_request_is_sent_again_if_its_connection_was_lost() {
 /// Asserts that the client closes the connection without sending another request.
 fn assert_dropped(mut peer: TcpStream) {
     let mut requests = Vec::new();
-    peer.read_to_end(&mut requests).expect("the client closes the connection");
-    assert!(requests.is_empty(), "{}", String::from_utf8_lossy(&requests));
+    peer.read_to_end(&mut requests)
+        .expect("the client closes the connection");
+    assert!(
+        requests.is_empty(),
+        "{}",
+        String::from_utf8_lossy(&requests)
+    );
 }
 
 #[test]
@@ -162,8 +183,10 @@ fn lookups_do_not_reuse_connections_from_before_a_loss() {
         request(peer);
         let body = r#"{"entries":[],"complete":false}"#;
         let length = body.len();
-        let head = format!("HTTP/1.1 200 OK\r\nContent-Type: {JSON}\r\nContent-Length: {length}\r\n\r\n");
-        peer.write_all((head + body).as_bytes()).expect("response is sent");
+        let head =
+            format!("HTTP/1.1 200 OK\r\nContent-Type: {JSON}\r\nContent-Length: {length}\r\n\r\n");
+        peer.write_all((head + body).as_bytes())
+            .expect("response is sent");
     };
     let run_server = move |listener: TcpListener| {
         let accept = || listener.accept().expect("client connects").0;
@@ -191,29 +214,54 @@ fn trailing_bytes_are_never_read_as_the_next_response() {
     };
     with_server(run_server, |origin| {
         for body in ["first", "later"] {
-            assert_eq!(fetch(origin).expect("both chunks get a response")[0], Some(Bytes::from(body)));
+            assert_eq!(
+                fetch(origin).expect("both chunks get a response")[0],
+                Some(Bytes::from(body))
+            );
         }
     });
 }
 
 #[test]
 fn unusable_responses_are_errors() {
-    let head = "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: 13\r\n\r\n";
+    let head =
+        "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: 13\r\n\r\n";
     let page = "HTTP/1.1 502 Bad Gateway\r\nContent-Type: text/html\r\n\r\n<h1>Later</h1>";
     let problem = r#"{"kind":"not-found","detail":"there is no node 7"}"#;
     let rejection = "HTTP/1.0 404 Not Found\r\nContent-Type: application/problem+json\r\n\r\n";
     let cases = [
         (page.into(), ErrorKind::Unavailable, false),
-        ([rejection, problem].concat().into_bytes(), ErrorKind::NotFound, true),
-        ([head.as_bytes(), b"\x05\0\0\0hel"].concat(), ErrorKind::Unavailable, true),
-        ([head.as_bytes(), b"\0\0\0\x7f"].concat(), ErrorKind::Corrupt, true),
+        (
+            [rejection, problem].concat().into_bytes(),
+            ErrorKind::NotFound,
+            true,
+        ),
+        (
+            [head.as_bytes(), b"\x05\0\0\0hel"].concat(),
+            ErrorKind::Unavailable,
+            true,
+        ),
+        (
+            [head.as_bytes(), b"\0\0\0\x7f"].concat(),
+            ErrorKind::Corrupt,
+            true,
+        ),
     ];
     for (response, kind, counts_as_received) in cases {
         with_server(
             |listener| serve(&listener, &[response]),
             |origin| {
-                assert_eq!(fetch(origin).expect_err("the response has no chunks").kind(), kind);
-                assert_eq!(origin.received_counter() > 0, counts_as_received, "{kind:?}");
+                assert_eq!(
+                    fetch(origin)
+                        .expect_err("the response has no chunks")
+                        .kind(),
+                    kind
+                );
+                assert_eq!(
+                    origin.received_counter() > 0,
+                    counts_as_received,
+                    "{kind:?}"
+                );
             },
         );
     }

@@ -10,8 +10,12 @@ use std::net::TcpListener;
 /// the chunks that the client received.
 fn fetch_with_frames(frames: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let connection =
+        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
     let mut response = b"HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\n".to_vec();
     response.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");
     for frame in frames {
@@ -37,7 +41,10 @@ fn fetch_with_frames(frames: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
             peer.write_all(&response).expect("response is sent");
         });
         let origin = HttpOrigin::new(connection, "home");
-        let wanted = [1, 2, 3].map(|node| FileChunk { node: NodeId(node), id: ChunkId([7; 32]) });
+        let wanted = [1, 2, 3].map(|node| FileChunk {
+            node: NodeId(node),
+            id: ChunkId([7; 32]),
+        });
         let mut arrived = Vec::new();
         origin.file_chunks(&wanted, &Cancel::new(), &mut |at, body| {
             assert_eq!(at, arrived.len());
@@ -57,7 +64,11 @@ fn chunks_of_several_files_are_read_from_one_response() {
 
 #[test]
 fn rejects_malformed_responses() {
-    let kind = |frames: &[&[u8]]| fetch_with_frames(frames).expect_err("the response is invalid").kind();
+    let kind = |frames: &[&[u8]]| {
+        fetch_with_frames(frames)
+            .expect_err("the response is invalid")
+            .kind()
+    };
     assert_eq!(kind(&[b"\x02\0\0\0a"]), ErrorKind::Unavailable);
     assert_eq!(kind(&[b"\0\0\0\x7f"]), ErrorKind::Corrupt);
 }

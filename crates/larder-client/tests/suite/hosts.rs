@@ -10,12 +10,12 @@ use std::net::TcpListener;
 #[test]
 fn host_devices_are_cached() {
     let path = DrivePath::parse("/my film").expect("the path is valid");
-    let file =
-        r#"{"name":"my film","held_by":[{"device_id":"1","name":"laptop"},{"device_id":"2","name":""}]}"#;
+    let file = r#"{"name":"my film","held_by":[{"device_id":"1","name":"laptop"},{"device_id":"2","name":""}]}"#;
     with_retries(|| {
         // The server responds to only one request.
-        let names =
-            with_response("200 OK", JSON, &[file], |origin| Ok([(); 2].map(|()| origin.host_names(&path))));
+        let names = with_response("200 OK", JSON, &[file], |origin| {
+            Ok([(); 2].map(|()| origin.host_names(&path)))
+        });
         assert_eq!(names.expect("nothing fails"), [["laptop"], ["laptop"]]);
     });
 }
@@ -32,12 +32,16 @@ fn host_query_is_retried_after_a_busy_response() {
     };
     let hosted_file = r#"{"name":"film","held_by":[{"device_id":"1","name":"laptop"}]}"#;
     with_retries(|| {
-        let responses = [body("503 Service Unavailable", PROBLEM, "{}"), body("200 OK", JSON, hosted_file)];
+        let responses = [
+            body("503 Service Unavailable", PROBLEM, "{}"),
+            body("200 OK", JSON, hosted_file),
+        ];
         let serving = |listener: TcpListener| {
             for response in responses {
                 let (mut peer, _) = listener.accept().expect("the client connects");
                 request(&mut peer);
-                peer.write_all(response.as_bytes()).expect("the response is sent");
+                peer.write_all(response.as_bytes())
+                    .expect("the response is sent");
             }
         };
         with_server(serving, |origin| {

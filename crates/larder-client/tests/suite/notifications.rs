@@ -27,7 +27,8 @@ fn send(listener: &TcpListener, frame: &[u8]) {
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {accept}\r\n\r\n"
     );
-    peer.write_all(&[response.as_bytes(), frame].concat()).expect("the frame is sent");
+    peer.write_all(&[response.as_bytes(), frame].concat())
+        .expect("the frame is sent");
     // Wait until the client has read the frame and closed the connection.
     let _ = peer.read_to_end(&mut Vec::new());
 }
@@ -35,13 +36,24 @@ fn send(listener: &TcpListener, frame: &[u8]) {
 #[test]
 fn keeps_using_websockets_after_a_server_restart() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let connection =
+        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
     std::thread::scope(|scope| {
-        scope.spawn(move || [GOING_AWAY, CHANGES].iter().for_each(|frame| send(&listener, frame)));
+        scope.spawn(move || {
+            [GOING_AWAY, CHANGES]
+                .iter()
+                .for_each(|frame| send(&listener, frame))
+        });
         let origin = HttpOrigin::new(connection, "home");
         let wait = || origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-        assert_eq!(wait().expect_err("the server stops").kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            wait().expect_err("the server stops").kind(),
+            ErrorKind::Unavailable
+        );
         assert!(wait().expect("a notification arrives").has_changes);
     });
 }

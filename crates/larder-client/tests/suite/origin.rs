@@ -1,7 +1,9 @@
 //! Feeds canned responses to the HTTP client, which must accept only responses that a Larder server would
 //! send.
 
-use larder_client::{ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited};
+use larder_client::{
+    ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited,
+};
 use larder_core::{ChunkId, Cursor, ErrorKind, Name, NodeId, Result};
 use larder_device_proto::{Cancel, Origin, WaitOutcome};
 use std::io::{Read, Write};
@@ -32,11 +34,17 @@ fn with_rate_limited_response<T>(
     call: impl FnOnce(&HttpOrigin) -> Result<T>,
 ) -> Result<T> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let head =
-        format!("HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nTransfer-Encoding: chunked\r\n\r\n");
-    let chunks: String =
-        fragments.iter().map(|fragment| format!("{:x}\r\n{fragment}\r\n", fragment.len())).collect();
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nTransfer-Encoding: chunked\r\n\r\n"
+    );
+    let chunks: String = fragments
+        .iter()
+        .map(|fragment| format!("{:x}\r\n{fragment}\r\n", fragment.len()))
+        .collect();
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new())
         .expect("a client starts")
         .with_rate_limiter(limiter);
@@ -44,7 +52,8 @@ fn with_rate_limited_response<T>(
         scope.spawn(move || {
             let (mut peer, _) = listener.accept().expect("client connects");
             request(&mut peer);
-            peer.write_all(format!("{head}{chunks}0\r\n\r\n").as_bytes()).expect("response is sent");
+            peer.write_all(format!("{head}{chunks}0\r\n\r\n").as_bytes())
+                .expect("response is sent");
         });
         call(&HttpOrigin::new(connection, "home"))
     })
@@ -53,21 +62,30 @@ fn with_rate_limited_response<T>(
 /// Connects using `scheme` to a server that always responds with `bytes`, and returns the error message.
 fn protocol_mismatch_error(scheme: &str, bytes: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("{scheme}://{}", listener.local_addr().expect("the address is bound"));
-    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let server = format!(
+        "{scheme}://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let connection =
+        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
     std::thread::scope(|scope| {
         scope.spawn(move || {
             let (mut peer, _) = listener.accept().expect("client connects");
             assert_ne!(peer.read(&mut [0; 4096]).expect("the request is read"), 0);
             peer.write_all(bytes).expect("response is sent");
         });
-        lookup(&HttpOrigin::new(connection, "home")).expect_err("the protocols differ").to_string()
+        lookup(&HttpOrigin::new(connection, "home"))
+            .expect_err("the protocols differ")
+            .to_string()
     })
 }
 
 #[test]
 fn reports_a_wrong_url_scheme() {
-    let plain = protocol_mismatch_error("https", b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
+    let plain = protocol_mismatch_error(
+        "https",
+        b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n",
+    );
     assert!(plain.ends_with("does not use TLS"), "{plain}");
     // A TLS `unexpected_message` alert. Source: RFC 8446 § 6.
     let tls = protocol_mismatch_error("http", b"\x15\x03\x03\x00\x02\x02\x0a");
@@ -93,14 +111,21 @@ pub(crate) fn read_head(peer: &mut TcpStream) -> String {
 
 pub(crate) fn lookup(origin: &HttpOrigin) -> Result<bool> {
     let name = Name::new("a").expect("the name is valid");
-    origin.lookup(NodeId::ROOT, &name).map(|found| found.is_some())
+    origin
+        .lookup(NodeId::ROOT, &name)
+        .map(|found| found.is_some())
 }
 
 #[test]
 fn an_error_keeps_the_code_that_the_server_sent() {
-    for (sent, expected) in [("part-damaged", "part-damaged"), ("of-a-later-release", "invalid")] {
-        let body = format!(r#"{{"kind":"invalid","code":"{sent}","params":{{"max":3}},"detail":"x"}}"#);
-        let error = with_response("400 Bad Request", PROBLEM, &[&body], lookup).expect_err("it is rejected");
+    for (sent, expected) in [
+        ("part-damaged", "part-damaged"),
+        ("of-a-later-release", "invalid"),
+    ] {
+        let body =
+            format!(r#"{{"kind":"invalid","code":"{sent}","params":{{"max":3}},"detail":"x"}}"#);
+        let error = with_response("400 Bad Request", PROBLEM, &[&body], lookup)
+            .expect_err("it is rejected");
         assert_eq!(error.code().as_str(), expected);
         assert_eq!(error.params().and_then(|params| params.max), Some(3));
     }
@@ -110,17 +135,42 @@ fn an_error_keeps_the_code_that_the_server_sent() {
 fn only_larder_problem_responses_count_as_rejections() {
     let problem = r#"{"kind":"not-found","detail":"there is no node 7"}"#;
     let kind = |status, media_type, body: &str| {
-        with_response(status, media_type, &[body], lookup).expect_err("a refusal").kind()
+        with_response(status, media_type, &[body], lookup)
+            .expect_err("a refusal")
+            .kind()
     };
     assert_eq!(kind("404 Not Found", PROBLEM, problem), ErrorKind::NotFound);
-    assert_eq!(kind("401 Unauthorized", PROBLEM, problem), ErrorKind::Denied);
+    assert_eq!(
+        kind("401 Unauthorized", PROBLEM, problem),
+        ErrorKind::Denied
+    );
     let bug = r#"{"kind":"internal","detail":"x"}"#;
     let later = r#"{"kind":"of-a-later-release","detail":"x"}"#;
-    assert_eq!(kind("500 Internal Server Error", PROBLEM, bug), ErrorKind::Internal);
-    assert_eq!(kind("500 Internal Server Error", PROBLEM, later), ErrorKind::Unavailable);
-    for status in ["401 Unauthorized", "403 Forbidden", "404 Not Found", "409 Conflict", "302 Found"] {
-        assert_eq!(kind(status, "text/html", "<h1>Log in</h1>"), ErrorKind::Unavailable, "{status}");
-        assert_eq!(kind(status, "text/html", problem), ErrorKind::Unavailable, "{status}");
+    assert_eq!(
+        kind("500 Internal Server Error", PROBLEM, bug),
+        ErrorKind::Internal
+    );
+    assert_eq!(
+        kind("500 Internal Server Error", PROBLEM, later),
+        ErrorKind::Unavailable
+    );
+    for status in [
+        "401 Unauthorized",
+        "403 Forbidden",
+        "404 Not Found",
+        "409 Conflict",
+        "302 Found",
+    ] {
+        assert_eq!(
+            kind(status, "text/html", "<h1>Log in</h1>"),
+            ErrorKind::Unavailable,
+            "{status}"
+        );
+        assert_eq!(
+            kind(status, "text/html", problem),
+            ErrorKind::Unavailable,
+            "{status}"
+        );
         assert_eq!(
             kind(status, PROBLEM, r#"{"title":"another program's"}"#),
             ErrorKind::Unavailable,
@@ -134,13 +184,19 @@ fn responses_of_another_media_type_are_rejected() {
     let empty_lookup = r#"{"entries":[],"complete":false}"#;
     assert!(!with_response("200 OK", JSON, &[empty_lookup], lookup).expect("response is valid"));
     assert!(
-        !with_response("200 OK", "Application/JSON; charset=utf-8", &[empty_lookup], lookup)
-            .expect("response is valid")
+        !with_response(
+            "200 OK",
+            "Application/JSON; charset=utf-8",
+            &[empty_lookup],
+            lookup
+        )
+        .expect("response is valid")
     );
     let error = with_response("200 OK", "text/html", &[empty_lookup], lookup)
         .expect_err("an HTML page is not a valid response");
     assert!(
-        error.kind() == ErrorKind::Unavailable && error.to_string().contains("not from a Larder server"),
+        error.kind() == ErrorKind::Unavailable
+            && error.to_string().contains("not from a Larder server"),
         "{error}"
     );
     let wait = |origin: &HttpOrigin| origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
@@ -156,14 +212,26 @@ fn rejects_unsorted_listings() {
         let numbers = r#""kind":"folder","mode":493,"uid":0,"gid":0,"nlink":2"#;
         format!(r#"{{"id":"{id}",{numbers},{times},"parent":"1"}}"#)
     };
-    let page = format!(r#"{{"entries":[{{"name":"b","node":{}}}],"more":true}}"#, node(2));
+    let page = format!(
+        r#"{{"entries":[{{"name":"b","node":{}}}],"more":true}}"#,
+        node(2)
+    );
     let list = |after: &str| {
         let after = Name::new(after).expect("the name is valid");
-        with_response("200 OK", JSON, &[&page], |origin| origin.entries(NodeId::ROOT, Some(&after), 9))
+        with_response("200 OK", JSON, &[&page], |origin| {
+            origin.entries(NodeId::ROOT, Some(&after), 9)
+        })
     };
-    assert_eq!(list("a").expect("the names follow").next, Some(Name::new("b").expect("the name is valid")));
+    assert_eq!(
+        list("a").expect("the names follow").next,
+        Some(Name::new("b").expect("the name is valid"))
+    );
     for after in ["b", "c"] {
-        assert_eq!(list(after).expect_err("the names do not follow").kind(), ErrorKind::Corrupt, "{after}");
+        assert_eq!(
+            list(after).expect_err("the names do not follow").kind(),
+            ErrorKind::Corrupt,
+            "{after}"
+        );
     }
 }
 
@@ -173,21 +241,44 @@ fn names_that_would_leave_the_folder_are_rejected() {
     let numbers = r#""kind":"folder","mode":493,"uid":0,"gid":0,"nlink":2"#;
     let node = format!(r#"{{"id":"7",{numbers},{times},"parent":"1"}}"#);
     let long = "x".repeat(300);
-    for hostile in
-        ["", ".", "..", "a/b", "/etc/passwd", "../../etc/passwd", "a%00b", "%2E%2E", "a%2Fb", &long]
-    {
+    for hostile in [
+        "",
+        ".",
+        "..",
+        "a/b",
+        "/etc/passwd",
+        "../../etc/passwd",
+        "a%00b",
+        "%2E%2E",
+        "a%2Fb",
+        &long,
+    ] {
         let page = format!(r#"{{"entries":[{{"name":"{hostile}","node":{node}}}],"more":false}}"#);
-        let error = with_response("200 OK", JSON, &[&page], |origin| origin.entries(NodeId::ROOT, None, 9));
-        assert_eq!(error.expect_err("the name is invalid").kind(), ErrorKind::Corrupt, "{hostile}");
+        let error = with_response("200 OK", JSON, &[&page], |origin| {
+            origin.entries(NodeId::ROOT, None, 9)
+        });
+        assert_eq!(
+            error.expect_err("the name is invalid").kind(),
+            ErrorKind::Corrupt,
+            "{hostile}"
+        );
         let name = format!(r#"{{"parent":"1","name":"{hostile}","node":{node}}}"#);
         let feed = format!(r#"{{"changes":[{{"name":{name}}}],"cursor":"AQ","more":false}}"#);
-        let error = with_response("200 OK", JSON, &[&feed], |origin| origin.changes(&Cursor(vec![0]), 9));
-        assert_eq!(error.expect_err("the name is invalid").kind(), ErrorKind::Corrupt, "{hostile}");
+        let error = with_response("200 OK", JSON, &[&feed], |origin| {
+            origin.changes(&Cursor(vec![0]), 9)
+        });
+        assert_eq!(
+            error.expect_err("the name is invalid").kind(),
+            ErrorKind::Corrupt,
+            "{hostile}"
+        );
     }
     let feed = format!(
         r#"{{"changes":[{{"name":{{"parent":"1","name":"a","node":{node}}}}}],"cursor":"AQ","more":false}}"#
     );
-    let changes = with_response("200 OK", JSON, &[&feed], |origin| origin.changes(&Cursor(vec![0]), 9));
+    let changes = with_response("200 OK", JSON, &[&feed], |origin| {
+        origin.changes(&Cursor(vec![0]), 9)
+    });
     assert_eq!(changes.expect("the changes are valid").changes.len(), 1);
 }
 
@@ -195,18 +286,31 @@ fn names_that_would_leave_the_folder_are_rejected() {
 fn change_pages_without_progress_are_rejected() {
     let feed = |cursor: &str, more: bool| {
         let body = format!(r#"{{"changes":[],"cursor":"{cursor}","more":{more}}}"#);
-        with_response("200 OK", JSON, &[&body], |origin| origin.changes(&Cursor(vec![0]), 9))
+        with_response("200 OK", JSON, &[&body], |origin| {
+            origin.changes(&Cursor(vec![0]), 9)
+        })
     };
     assert!(!feed("AA", false).expect("the feed ends").more);
     assert!(feed("AQ", true).expect("the cursor advances").more);
-    assert_eq!(feed("AA", true).expect_err("the cursor does not advance").kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        feed("AA", true)
+            .expect_err("the cursor does not advance")
+            .kind(),
+        ErrorKind::Corrupt
+    );
 }
 
 #[test]
 fn reassembles_events_split_across_reads() {
     let wait = |origin: &HttpOrigin| origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-    let changes = WaitOutcome { has_changes: true, rules_changed: false };
-    let rules = WaitOutcome { has_changes: false, rules_changed: true };
+    let changes = WaitOutcome {
+        has_changes: true,
+        rules_changed: false,
+    };
+    let rules = WaitOutcome {
+        has_changes: false,
+        rules_changed: true,
+    };
     for (fragments, expected) in [
         (&["data: x\n\n"][..], changes),
         (&[": beat\n\n", "event: news\nda", "ta: x\n", "\n"], changes),
@@ -223,8 +327,8 @@ fn reassembles_events_split_across_reads() {
         assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
     let endless = "data: x".repeat(2000);
-    let error =
-        with_response("200 OK", "text/event-stream", &[&endless], wait).expect_err("the event is too long");
+    let error = with_response("200 OK", "text/event-stream", &[&endless], wait)
+        .expect_err("the event is too long");
     assert_eq!(error.kind(), ErrorKind::Corrupt);
 }
 
@@ -234,30 +338,49 @@ fn one_stream_delivers_all_events() {
         let wait = |rules| origin.wait(&Cursor(Vec::new()), rules, Duration::from_secs(60));
         Ok([wait(3)?, wait(3)?, wait(3)?, wait(7)?])
     };
-    let events = ["data: a\n\ndata: b\n\nevent: ru", "les\ndata: 7\n\ndata: c\n\n"];
+    let events = [
+        "data: a\n\ndata: b\n\nevent: ru",
+        "les\ndata: 7\n\ndata: c\n\n",
+    ];
     let outcomes = with_response("200 OK", "text/event-stream", &events, wait)
         .expect("all events arrive over one connection");
-    assert_eq!(outcomes.map(|outcome| outcome.rules_changed), [false, false, true, false]);
+    assert_eq!(
+        outcomes.map(|outcome| outcome.rules_changed),
+        [false, false, true, false]
+    );
 }
 
 #[test]
 fn falls_back_to_an_event_stream_without_websockets() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let connection =
+        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
     let events = "Content-Type: text/event-stream\r\nContent-Length: 9\r\n\r\ndata: x\n\n";
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            let accept = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: x\r\n\r\n";
+            let accept =
+                "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: x\r\n\r\n";
             for (wants_upgrade, response) in [
-                (true, "400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".to_owned()),
+                (
+                    true,
+                    "400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".to_owned(),
+                ),
                 (false, format!("200 OK\r\nConnection: close\r\n{events}")),
                 (true, format!("101 Switching Protocols\r\n{accept}")),
             ] {
                 let (mut peer, _) = listener.accept().expect("client connects");
                 let request_head = request(&mut peer);
-                assert_eq!(request_head.contains("upgrade: websocket"), wants_upgrade, "{request_head}");
-                peer.write_all(format!("HTTP/1.1 {response}").as_bytes()).expect("response is sent");
+                assert_eq!(
+                    request_head.contains("upgrade: websocket"),
+                    wants_upgrade,
+                    "{request_head}"
+                );
+                peer.write_all(format!("HTTP/1.1 {response}").as_bytes())
+                    .expect("response is sent");
             }
         });
         let origin = HttpOrigin::new(connection, "home");
@@ -274,21 +397,31 @@ fn retry_after_of_a_busy_server_is_returned() {
     for (status, media_type, wait_s) in [
         ("503 Busy\r\nRetry-After: 7", "text/html", Some(7)),
         ("429 Slower\r\nRetry-After: 3", PROBLEM, Some(3)),
-        ("503 Busy\r\nRetry-After: Fri, 31 Dec 1999 23:59:59 GMT", PROBLEM, None),
+        (
+            "503 Busy\r\nRetry-After: Fri, 31 Dec 1999 23:59:59 GMT",
+            PROBLEM,
+            None,
+        ),
         ("503 Busy", PROBLEM, None),
     ] {
-        let error =
-            with_response(status, media_type, &[problem], lookup).expect_err("the request is rejected");
+        let error = with_response(status, media_type, &[problem], lookup)
+            .expect_err("the request is rejected");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert_eq!(error.retry_after(), wait_s.map(Duration::from_secs), "{status}");
+        assert_eq!(
+            error.retry_after(),
+            wait_s.map(Duration::from_secs),
+            "{status}"
+        );
     }
 }
 
 #[test]
 fn unreachable_host_is_distinguished_from_a_busy_server() {
     for elsewhere in [true, false] {
-        let problem = format!(r#"{{"kind":"unavailable","detail":"not now","elsewhere":{elsewhere}}}"#);
-        let error = with_response("503 Busy", PROBLEM, &[problem.as_str()], lookup).expect_err("a refusal");
+        let problem =
+            format!(r#"{{"kind":"unavailable","detail":"not now","elsewhere":{elsewhere}}}"#);
+        let error =
+            with_response("503 Busy", PROBLEM, &[problem.as_str()], lookup).expect_err("a refusal");
         assert_eq!(error.is_hosted_elsewhere(), elsewhere);
     }
 }
@@ -296,8 +429,12 @@ fn unreachable_host_is_distinguished_from_a_busy_server() {
 #[test]
 fn canceled_requests_return_immediately() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let connection =
+        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
     let origin = HttpOrigin::new(connection, "home");
     let cancel = Cancel::new();
     let fetch = || origin.chunks(NodeId(7), &[ChunkId([7; 32])], &cancel, &mut |_, _| Ok(()));
@@ -305,9 +442,15 @@ fn canceled_requests_return_immediately() {
         let call = scope.spawn(fetch);
         let _silent = listener.accept().expect("client connects");
         cancel.cancel();
-        let error = call.join().expect("no panic").expect_err("there is no response");
+        let error = call
+            .join()
+            .expect("no panic")
+            .expect_err("there is no response");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert!(error.message().contains("canceled"), "it has waited for the server: {error}");
+        assert!(
+            error.message().contains("canceled"),
+            "it has waited for the server: {error}"
+        );
     });
     assert!(fetch().is_err(), "later requests fail, too");
 }
@@ -315,9 +458,16 @@ fn canceled_requests_return_immediately() {
 #[test]
 fn slow_responses_are_abandoned() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
-    let origin = HttpOrigin::new(connection.with_body_timeout(Duration::from_millis(500)), "home");
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let connection =
+        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let origin = HttpOrigin::new(
+        connection.with_body_timeout(Duration::from_millis(500)),
+        "home",
+    );
     let error = std::thread::scope(|scope| {
         scope.spawn(move || {
             let (mut peer, _) = listener.accept().expect("client connects");
@@ -365,10 +515,17 @@ impl StreamLimiter for LargestRead {
 
 #[test]
 fn long_responses_are_rate_limited_in_small_reads() {
-    let empty_lookup = format!(r#"{{"entries":[],"complete":false,"padding":"{}"}}"#, "x".repeat(8 << 20));
+    let empty_lookup = format!(
+        r#"{{"entries":[],"complete":false,"padding":"{}"}}"#,
+        "x".repeat(8 << 20)
+    );
     let largest_read = LargestRead::default();
-    with_rate_limited_response(("200 OK", JSON, &[&empty_lookup]), Arc::new(largest_read.clone()), lookup)
-        .expect("response is valid");
+    with_rate_limited_response(
+        ("200 OK", JSON, &[&empty_lookup]),
+        Arc::new(largest_read.clone()),
+        lookup,
+    )
+    .expect("response is valid");
     let bytes = largest_read.0.load(Ordering::Relaxed);
     assert!((1..=64 << 10).contains(&bytes), "{bytes} bytes at once");
 }
@@ -376,14 +533,28 @@ fn long_responses_are_rate_limited_in_small_reads() {
 #[test]
 fn renewed_tokens_are_used_for_later_requests() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
     let connection =
         ApiClient::new(&server, &Credentials::Token("old"), Vec::new()).expect("a client starts");
     let login_count = Arc::new(AtomicUsize::new(0));
     let shared_login_count = login_count.clone();
-    let token_source =
-        move || Some(if shared_login_count.load(Ordering::Relaxed) == 0 { "old" } else { "new" }.to_owned());
-    let origin = HttpOrigin::new(connection.with_renewal(Box::new(token_source), Box::new(|| None)), "home");
+    let token_source = move || {
+        Some(
+            if shared_login_count.load(Ordering::Relaxed) == 0 {
+                "old"
+            } else {
+                "new"
+            }
+            .to_owned(),
+        )
+    };
+    let origin = HttpOrigin::new(
+        connection.with_renewal(Box::new(token_source), Box::new(|| None)),
+        "home",
+    );
     std::thread::scope(|scope| {
         scope.spawn(move || {
             for _ in 0..3 {
@@ -392,18 +563,29 @@ fn renewed_tokens_are_used_for_later_requests() {
                 let (status, media_type, body) = if has_new_token {
                     ("200 OK", JSON, r#"{"entries":[],"complete":false}"#)
                 } else {
-                    ("401 Unauthorized", PROBLEM, r#"{"kind":"denied","detail":"no such device"}"#)
+                    (
+                        "401 Unauthorized",
+                        PROBLEM,
+                        r#"{"kind":"denied","detail":"no such device"}"#,
+                    )
                 };
-                let head =
-                    format!("HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nConnection: close\r\n");
+                let head = format!(
+                    "HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nConnection: close\r\n"
+                );
                 let response = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-                peer.write_all(response.as_bytes()).expect("response is sent");
+                peer.write_all(response.as_bytes())
+                    .expect("response is sent");
             }
         });
-        assert_eq!(lookup(&origin).expect_err("the token is unknown").kind(), ErrorKind::Denied);
+        assert_eq!(
+            lookup(&origin).expect_err("the token is unknown").kind(),
+            ErrorKind::Denied
+        );
         login_count.store(1, Ordering::Relaxed);
         assert_eq!(
-            lookup(&origin).expect_err("the renewed token applies to the next request").kind(),
+            lookup(&origin)
+                .expect_err("the renewed token applies to the next request")
+                .kind(),
             ErrorKind::Unavailable
         );
         assert!(!lookup(&origin).expect("response is valid"));
@@ -414,12 +596,25 @@ fn renewed_tokens_are_used_for_later_requests() {
 fn lookups_and_listings_wait_only_until_the_deadline() {
     // The kernel accepts connections, but nothing ever responds.
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let server = format!(
+        "http://{}",
+        listener.local_addr().expect("the address is bound")
+    );
+    let connection =
+        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
     let origin = HttpOrigin::new(connection, "home").with_deadline(Duration::from_millis(10));
     let started = std::time::Instant::now();
-    for result in [lookup(&origin).map(drop), origin.entries(NodeId::ROOT, None, 1).map(drop)] {
-        assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
+    for result in [
+        lookup(&origin).map(drop),
+        origin.entries(NodeId::ROOT, None, 1).map(drop),
+    ] {
+        assert_eq!(
+            result.map_err(|error| error.kind()),
+            Err(ErrorKind::Unavailable)
+        );
     }
-    assert!(started.elapsed() < Duration::from_secs(30), "a request waited for the default timeout");
+    assert!(
+        started.elapsed() < Duration::from_secs(30),
+        "a request waited for the default timeout"
+    );
 }

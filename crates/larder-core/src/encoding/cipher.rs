@@ -45,12 +45,17 @@ impl DeterministicCipher {
         hasher.update(context.as_bytes());
         hasher.update(plaintext);
         let hash = hasher.finalize();
-        let nonce: &[u8; NONCE_BYTES] = hash.as_bytes().first_chunk().expect("a hash is longer than a nonce");
+        let nonce: &[u8; NONCE_BYTES] = hash
+            .as_bytes()
+            .first_chunk()
+            .expect("a hash is longer than a nonce");
         let mut ciphertext = Vec::with_capacity(plaintext.len() + Self::OVERHEAD_BYTES);
         ciphertext.extend_from_slice(nonce);
         ciphertext.extend_from_slice(plaintext);
         let body = &mut ciphertext[NONCE_BYTES..];
-        let tag = self.cipher.encrypt_inout_detached(nonce.into(), context.as_bytes(), body.into());
+        let tag = self
+            .cipher
+            .encrypt_inout_detached(nonce.into(), context.as_bytes(), body.into());
         ciphertext.extend_from_slice(&tag.expect("values are far smaller than 256 GiB"));
         ciphertext
     }
@@ -65,7 +70,12 @@ impl DeterministicCipher {
         let (nonce, rest) = ciphertext.split_first_chunk_mut::<NONCE_BYTES>()?;
         let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>()?;
         self.cipher
-            .decrypt_inout_detached((&*nonce).into(), context.as_bytes(), body.into(), (&*tag).into())
+            .decrypt_inout_detached(
+                (&*nonce).into(),
+                context.as_bytes(),
+                body.into(),
+                (&*tag).into(),
+            )
             .ok()?;
         ciphertext.truncate(ciphertext.len() - TAG_BYTES);
         ciphertext.drain(..NONCE_BYTES);
@@ -83,11 +93,20 @@ mod tests {
         let cipher = DeterministicCipher::new(&[1; KEY_BYTES]);
         for plaintext in [&b""[..], b"x", &[7; 600]] {
             let text = cipher.encrypt("ann users", plaintext);
-            assert_eq!(cipher.decrypt("ann users", &text).as_deref(), Some(plaintext));
-            assert_eq!(cipher.encrypt("ann users", plaintext), text, "encryption is deterministic");
-            for (other, context) in
-                [(&cipher, "ben users"), (&cipher, ""), (&DeterministicCipher::new(&[2; 32]), "ann users")]
-            {
+            assert_eq!(
+                cipher.decrypt("ann users", &text).as_deref(),
+                Some(plaintext)
+            );
+            assert_eq!(
+                cipher.encrypt("ann users", plaintext),
+                text,
+                "encryption is deterministic"
+            );
+            for (other, context) in [
+                (&cipher, "ben users"),
+                (&cipher, ""),
+                (&DeterministicCipher::new(&[2; 32]), "ann users"),
+            ] {
                 assert_eq!(other.decrypt(context, &text), None, "{context}");
             }
             for at in 0..text.len() {
@@ -106,7 +125,11 @@ mod tests {
     fn fuzzed_input_never_panics_or_decrypts_to_other_bytes() {
         let cipher = DeterministicCipher::new(&[1; KEY_BYTES]);
         fuzz_text(&[&cipher.encrypt("ann users", &[7; 60])], |text| {
-            assert!(cipher.decrypt("ann users", text).is_none_or(|plaintext| plaintext == [7; 60]));
+            assert!(
+                cipher
+                    .decrypt("ann users", text)
+                    .is_none_or(|plaintext| plaintext == [7; 60])
+            );
         });
     }
 }

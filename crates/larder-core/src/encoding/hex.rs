@@ -35,7 +35,10 @@ mod tests {
     fn round_trips_and_rejects_invalid_hex() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(decode(&encode(&all)), Some(all));
-        assert_eq!((encode(&[0x0a, 0xf0]).as_str(), decode("0AF0")), ("0af0", Some(vec![0x0a, 0xf0])));
+        assert_eq!(
+            (encode(&[0x0a, 0xf0]).as_str(), decode("0AF0")),
+            ("0af0", Some(vec![0x0a, 0xf0]))
+        );
         for invalid in ["0", "+1", "0x", " 1", "ä"] {
             assert_eq!(decode(invalid), None, "{invalid}");
         }

@@ -40,7 +40,9 @@ pub fn encode(bytes: &[u8]) -> Cow<'_, str> {
 
 /// Decodes a string produced by [`encode`].
 pub fn decode(text: &str) -> Cow<'_, [u8]> {
-    let Some((start, rest)) = text.split_once(ESCAPE) else { return Cow::Borrowed(text.as_bytes()) };
+    let Some((start, rest)) = text.split_once(ESCAPE) else {
+        return Cow::Borrowed(text.as_bytes());
+    };
     let mut bytes = start.as_bytes().to_vec();
     for part in rest.split(ESCAPE) {
         if let Some(byte) = parse_escaped_byte(part) {
@@ -77,8 +79,12 @@ fn push_escaped(bytes: &[u8], text: &mut String) {
 /// has only one encoding.
 fn parse_escaped_byte(text: &str) -> Option<u8> {
     let digits = text.get(..2)?;
-    let is_upper = digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'A'..=b'F'));
-    u8::from_str_radix(digits, 16).ok().filter(|byte| is_upper && !byte.is_ascii())
+    let is_upper = digits
+        .bytes()
+        .all(|digit| matches!(digit, b'0'..=b'9' | b'A'..=b'F'));
+    u8::from_str_radix(digits, 16)
+        .ok()
+        .filter(|byte| is_upper && !byte.is_ascii())
 }
 
 #[cfg(test)]
@@ -90,19 +96,34 @@ mod tests {
         for (bytes, text) in [
             ("caf\u{e9} 100%".as_bytes(), "caf\u{e9} 100%"),
             (b"caf\xe9/\xff\xfe", "caf\u{fffd}E9/\u{fffd}FF\u{fffd}FE"),
-            ("\u{fffd}e9\u{fffd}2F\u{fffd}".as_bytes(), "\u{fffd}e9\u{fffd}2F\u{fffd}"),
+            (
+                "\u{fffd}e9\u{fffd}2F\u{fffd}".as_bytes(),
+                "\u{fffd}e9\u{fffd}2F\u{fffd}",
+            ),
             ("\u{fffd}E9".as_bytes(), "\u{fffd}EF\u{fffd}BF\u{fffd}BDE9"),
         ] {
             assert_eq!((&*encode(bytes), &*decode(text)), (text, bytes));
         }
-        assert_eq!(sanitize_for_display("a\n\u{202e}txt.exe"), "a\u{240a}\u{fffd}txt.exe");
+        assert_eq!(
+            sanitize_for_display("a\n\u{202e}txt.exe"),
+            "a\u{240a}\u{fffd}txt.exe"
+        );
     }
 
     #[test]
     fn arbitrary_bytes_round_trip() {
-        let characters = [&b"\xef"[..], b"\xbf", b"\xbd", ESCAPE_BYTES, b"E", b"9", "\u{e9}".as_bytes()];
+        let characters = [
+            &b"\xef"[..],
+            b"\xbf",
+            b"\xbd",
+            ESCAPE_BYTES,
+            b"E",
+            b"9",
+            "\u{e9}".as_bytes(),
+        ];
         for number in 0..characters.len().pow(6) {
-            let character = |position| characters[number / characters.len().pow(position) % characters.len()];
+            let character =
+                |position| characters[number / characters.len().pow(position) % characters.len()];
             let bytes = (0..6).map(character).collect::<Vec<_>>().concat();
             assert_eq!(*decode(&encode(&bytes)), *bytes);
         }

@@ -28,7 +28,9 @@ impl PartCipher {
     pub fn encrypt(&self, context: &str, buffer: &mut [u8]) {
         let (salt, rest) = buffer.split_at_mut(SALT_BYTES);
         let (part, tag_space) = rest.split_at_mut(rest.len() - TAG_BYTES);
-        let tag = self.key(salt).seal_in_place_separate_tag(nonce(), Aad::from(context), part);
+        let tag = self
+            .key(salt)
+            .seal_in_place_separate_tag(nonce(), Aad::from(context), part);
         tag_space.copy_from_slice(tag.expect("a part is far smaller than 64 GiB").as_ref());
     }
 
@@ -36,7 +38,10 @@ impl PartCipher {
     /// `context`.
     pub fn decrypt<'a>(&self, context: &str, ciphertext: &'a mut [u8]) -> Option<&'a [u8]> {
         let (salt, rest) = ciphertext.split_at_mut_checked(SALT_BYTES)?;
-        self.key(salt).open_in_place(nonce(), Aad::from(context), rest).ok().map(|part| &*part)
+        self.key(salt)
+            .open_in_place(nonce(), Aad::from(context), rest)
+            .ok()
+            .map(|part| &*part)
     }
 
     fn key(&self, salt: &[u8]) -> LessSafeKey {
@@ -64,14 +69,24 @@ mod tests {
         });
         assert_eq!(ciphertext.len(), 7 + 40);
         assert_ne!(ciphertext[SALT_BYTES..][..7], other[SALT_BYTES..][..7]);
-        assert_eq!(cipher.decrypt("id/0", &mut ciphertext.clone()), Some(&b"a piece"[..]));
+        assert_eq!(
+            cipher.decrypt("id/0", &mut ciphertext.clone()),
+            Some(&b"a piece"[..])
+        );
         assert_eq!(cipher.decrypt("id/15", &mut ciphertext.clone()), None);
-        assert_eq!(PartCipher([2; 32]).decrypt("id/0", &mut ciphertext.clone()), None);
+        assert_eq!(
+            PartCipher([2; 32]).decrypt("id/0", &mut ciphertext.clone()),
+            None
+        );
         for at in 0..ciphertext.len() {
             let mut changed = ciphertext.clone();
             changed[at] ^= 1;
             assert_eq!(cipher.decrypt("id/0", &mut changed), None, "{at}");
-            assert_eq!(cipher.decrypt("id/0", &mut ciphertext[..at].to_vec()), None, "{at}");
+            assert_eq!(
+                cipher.decrypt("id/0", &mut ciphertext[..at].to_vec()),
+                None,
+                "{at}"
+            );
         }
     }
 }

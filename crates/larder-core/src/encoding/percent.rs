@@ -7,7 +7,8 @@ use std::borrow::Cow;
 /// characters. Source: RFC 3986 § 2.3.
 pub fn encode(plain: &[u8], out: &mut Vec<u8>) {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let is_unreserved = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
+    let is_unreserved =
+        |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
     // Most file names need no encoding, and listings encode many of them.
     if plain.iter().all(is_unreserved) {
         out.extend_from_slice(plain);
@@ -17,7 +18,11 @@ pub fn encode(plain: &[u8], out: &mut Vec<u8>) {
         if is_unreserved(byte) {
             out.push(*byte);
         } else {
-            out.extend_from_slice(&[b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
+            out.extend_from_slice(&[
+                b'%',
+                HEX[usize::from(byte >> 4)],
+                HEX[usize::from(byte & 15)],
+            ]);
         }
     }
 }

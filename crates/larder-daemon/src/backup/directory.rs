@@ -30,8 +30,10 @@ pub(super) fn attach(
     // A backup that was copied from a bucket has no marker yet.
     if !path.join(MANIFEST_FOLDER).is_dir() {
         if !may_create {
-            return Err(Error::unavailable(format!("no backup found in {}", path.display()))
-                .with_hint("check the path, and that its disk is mounted"));
+            return Err(
+                Error::unavailable(format!("no backup found in {}", path.display()))
+                    .with_hint("check the path, and that its disk is mounted"),
+            );
         }
         check_mounted(path)?;
     }
@@ -46,7 +48,9 @@ pub(super) fn attach(
 fn check_placement(path: &Path, data: &Path, mount_point: Option<&Path>) -> Result<()> {
     let resolved = resolve(path);
     let is_in_mount = mount_point.is_some_and(|dir| resolved.starts_with(resolve(dir)))
-        || mount_table::all()?.iter().any(|mount| resolved.starts_with(&mount.dir));
+        || mount_table::all()?
+            .iter()
+            .any(|mount| resolved.starts_with(&mount.dir));
     let container = if resolved.starts_with(resolve(data)) {
         "the data directory"
     } else if is_in_mount {
@@ -54,18 +58,29 @@ fn check_placement(path: &Path, data: &Path, mount_point: Option<&Path>) -> Resu
     } else {
         return Ok(());
     };
-    Err(Error::invalid(format!("the backup directory {} is inside {container}", path.display()))
-        .with_hint("choose a directory on another disk"))
+    Err(Error::invalid(format!(
+        "the backup directory {} is inside {container}",
+        path.display()
+    ))
+    .with_hint("choose a directory on another disk"))
 }
 
 /// Refuses to create `path` if its parent is missing or looks like a mount point without its disk: empty, and
 /// on the same file system as the folder above it.
 fn check_mounted(path: &Path) -> Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
+    let Some(parent) = path.parent().filter(|_| !path.exists()) else {
+        return Ok(());
+    };
     let is_empty = std::fs::read_dir(parent).is_ok_and(|mut entries| entries.next().is_none());
     if !parent.exists() || is_empty && device(parent) == device(&parent.join("..")) {
-        return Err(Error::unavailable(format!("no disk is mounted at {}", parent.display()))
-            .with_hint(format!("mount the disk or, if the path is right, create {}", path.display())));
+        return Err(
+            Error::unavailable(format!("no disk is mounted at {}", parent.display())).with_hint(
+                format!(
+                    "mount the disk or, if the path is right, create {}",
+                    path.display()
+                ),
+            ),
+        );
     }
     Ok(())
 }
@@ -94,8 +109,11 @@ mod tests {
     fn unsafe_locations_are_rejected_and_left_untouched() {
         let scratch = tempfile::tempdir().expect("the folder is created");
         let [data, usb, mount] = ["data", "usb", "Larder"].map(|name| scratch.path().join(name));
-        fs::create_dir(&data).and_then(|()| fs::create_dir(&usb)).expect("the folders are created");
-        std::os::unix::fs::symlink(&data, scratch.path().join("link")).expect("the link is created");
+        fs::create_dir(&data)
+            .and_then(|()| fs::create_dir(&usb))
+            .expect("the folders are created");
+        std::os::unix::fs::symlink(&data, scratch.path().join("link"))
+            .expect("the link is created");
         for (name, may_create, expected) in [
             ("data", true, ErrorKind::Invalid),
             ("link/backup", true, ErrorKind::Invalid),
@@ -105,10 +123,13 @@ mod tests {
             ("usb/backups/larder", true, ErrorKind::Unavailable),
             ("usb", false, ErrorKind::Unavailable),
         ] {
-            let error = attach(&scratch.path().join(name), &data, Some(&mount), may_create).expect_err(name);
+            let error = attach(&scratch.path().join(name), &data, Some(&mount), may_create)
+                .expect_err(name);
             assert_eq!(error.kind(), expected, "{name}: {error}");
         }
-        fs::remove_dir(&data).and_then(|()| fs::remove_dir(&usb)).expect("the folders are still empty");
+        fs::remove_dir(&data)
+            .and_then(|()| fs::remove_dir(&usb))
+            .expect("the folders are still empty");
     }
 
     #[test]
@@ -117,6 +138,9 @@ mod tests {
         let [data, path] = ["data", "backup"].map(|name| scratch.path().join(name));
         fs::create_dir_all(path.join(MANIFEST_FOLDER)).expect("the folder is created");
         let marker = attach(&path, &data, None, false).expect("the backup is found");
-        assert_eq!(attach(&path, &data, None, false).expect("the marker is found"), marker);
+        assert_eq!(
+            attach(&path, &data, None, false).expect("the marker is found"),
+            marker
+        );
     }
 }

@@ -68,8 +68,13 @@ pub fn drill(
     backup: &DriveBackup,
     progress: &dyn Fn(TaskProgress),
 ) -> Result<DrillResponse> {
-    let _running = RUNNING.try_lock().ok_or_else(|| Error::conflict("a restore drill is already running"))?;
-    let backup = DriveBackup { primary_lease: None, ..backup.clone() };
+    let _running = RUNNING
+        .try_lock()
+        .ok_or_else(|| Error::conflict("a restore drill is already running"))?;
+    let backup = DriveBackup {
+        primary_lease: None,
+        ..backup.clone()
+    };
     let settings = StoreSettings {
         data: live_settings.data.join(SCRATCH_FOLDER),
         backup: Some(backup.clone()),
@@ -96,13 +101,23 @@ fn restore_and_check(
     backup: &DriveBackup,
     progress: &dyn Fn(TaskProgress),
 ) -> Result<DrillResponse> {
-    let report_step = |step: &str| progress(TaskProgress { step: step.into(), ..TaskProgress::default() });
+    let report_step = |step: &str| {
+        progress(TaskProgress {
+            step: step.into(),
+            ..TaskProgress::default()
+        })
+    };
     let started = Instant::now();
     report_step("Restoring");
-    let restored =
-        restore(&settings.data, &log_deps(settings)?, &backup.deps, RestoreMode::Inspect { at: None })?;
+    let restored = restore(
+        &settings.data,
+        &log_deps(settings)?,
+        &backup.deps,
+        RestoreMode::Inspect { at: None },
+    )?;
     if restored.is_index_lost {
-        let message = "the backup has lost a part of the index, so a restore would have to rebuild it";
+        let message =
+            "the backup has lost a part of the index, so a restore would have to rebuild it";
         return Err(Error::corrupt(message).with_hint("run `larder backup verify`"));
     }
     let opened = OpenDrive::open(settings)?;
@@ -115,7 +130,10 @@ fn restore_and_check(
     report_step("Checking");
     let checked = check(&opened, &mut response);
     checked.and(opened.close())?;
-    Ok(DrillResponse { took_ms: started.elapsed().as_millis() as u64, ..response })
+    Ok(DrillResponse {
+        took_ms: started.elapsed().as_millis() as u64,
+        ..response
+    })
 }
 
 fn check(opened: &OpenDrive, response: &mut DrillResponse) -> Result<()> {
@@ -123,7 +141,8 @@ fn check(opened: &OpenDrive, response: &mut DrillResponse) -> Result<()> {
     let projects = &opened.maintenance.projects;
     if !projects.recount(opened.drive.now())?.is_empty() {
         let message = "the restored drive's file count does not match its counters";
-        return Err(Error::corrupt(message).with_hint("run `larder admin scrub` and `larder backup verify`"));
+        return Err(Error::corrupt(message)
+            .with_hint("run `larder admin scrub` and `larder backup verify`"));
     }
     response.nodes = projects.counts()?.nodes;
     opened.services()?.drives().for_each_drive(|drive| {
@@ -148,7 +167,9 @@ fn pick_random_file(drive: &Drive) -> Result<Option<Node>> {
     let mut folder = NodeId::ROOT;
     for _ in 0..name::MAX_PATH_DEPTH {
         let mut entries = drive.tree().list(folder, None, MAX_ENTRIES)?;
-        let Some(index) = (crate::random::jitter() as usize).checked_rem(entries.len()) else { break };
+        let Some(index) = (crate::random::jitter() as usize).checked_rem(entries.len()) else {
+            break;
+        };
         let node = entries.swap_remove(index).node;
         if !node.is_folder() {
             let is_stored = node.is_file() && drive.local_state(&node)?.0 == LocalState::Available;
@@ -165,9 +186,15 @@ fn read_both_ends(drive: &Arc<Drive>, file: &Node) -> Result<u64> {
     let size_bytes = reader.size_bytes();
     let first_range_end = size_bytes.min(MAX_READ_BYTES);
     let mut read_bytes = 0;
-    for (mut offset, end) in
-        [(0, first_range_end), (size_bytes.saturating_sub(MAX_READ_BYTES).max(first_range_end), size_bytes)]
-    {
+    for (mut offset, end) in [
+        (0, first_range_end),
+        (
+            size_bytes
+                .saturating_sub(MAX_READ_BYTES)
+                .max(first_range_end),
+            size_bytes,
+        ),
+    ] {
         while offset < end {
             let length = reader.read(offset, (end - offset) as usize)?.len() as u64;
             if length == 0 {

@@ -30,18 +30,27 @@ use std::path::Path;
 pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<DriveBackup>> {
     let data = &store.data;
     let saved = BackupRecord::read(data)?;
-    let Some(url) = url(config, saved.as_ref()) else { return Ok(None) };
+    let Some(url) = url(config, saved.as_ref()) else {
+        return Ok(None);
+    };
     let existing_key = existing_key(data, config, saved.as_ref())?;
     if existing_key.is_none() && has_backup(data) {
         return Err(Error::invalid("the backup key for this drive is missing")
             .with_hint("provide it with --backup-key"));
     }
     let key = existing_key.unwrap_or_else(crate::random::array);
-    let record = BackupRecord { key, ..record(url, data, config, saved.as_ref(), !has_backup(data))? };
+    let record = BackupRecord {
+        key,
+        ..record(url, data, config, saved.as_ref(), !has_backup(data))?
+    };
     // An earlier start may have generated the key and then failed before showing it.
-    let has_new_key =
-        config.key.is_none() && (!has_backup(data) || saved.as_ref().is_some_and(|last| last.has_new_key));
-    let backup = BackupRecord { has_new_key, ..record }.connect()?;
+    let has_new_key = config.key.is_none()
+        && (!has_backup(data) || saved.as_ref().is_some_and(|last| last.has_new_key));
+    let backup = BackupRecord {
+        has_new_key,
+        ..record
+    }
+    .connect()?;
     let is_verified = match &saved {
         Some(saved) if saved.url == backup.record.url => {
             saved.credentials == backup.record.credentials || test_credentials(&backup)?
@@ -76,49 +85,71 @@ pub fn restore(
 ) -> Result<Option<RestoreReport>> {
     let data = &store.data;
     let saved = BackupRecord::read(data)?;
-    let url = url(config, saved.as_ref()).ok_or_else(|| Error::invalid("--restore-from needs a URL"))?;
+    let url =
+        url(config, saved.as_ref()).ok_or_else(|| Error::invalid("--restore-from needs a URL"))?;
     let occupied_error = |what: &str| {
-        Error::exists(format!("{} {what}", data.display())).with_hint("choose an empty directory with --data")
+        Error::exists(format!("{} {what}", data.display()))
+            .with_hint("choose an empty directory with --data")
     };
     if let Some(saved) = saved {
         return match saved.view {
-            _ if saved.url != url => Err(occupied_error("contains a drive with a different backup")),
-            Some(view) if at != Some(&view.asked) => {
-                Err(occupied_error(&format!("shows the drive as it was at {}", time::to_local(&view.as_of))))
+            _ if saved.url != url => {
+                Err(occupied_error("contains a drive with a different backup"))
             }
+            Some(view) if at != Some(&view.asked) => Err(occupied_error(&format!(
+                "shows the drive as it was at {}",
+                time::to_local(&view.as_of)
+            ))),
             None if at.is_some() => Err(occupied_error("contains the live drive")),
             _ => Ok(None),
         };
     }
     let mode = match at {
-        Some(at) => RestoreMode::Inspect { at: Some(time::parse(at, Clock::system().now())?) },
+        Some(at) => RestoreMode::Inspect {
+            at: Some(time::parse(at, Clock::system().now())?),
+        },
         None => RestoreMode::TakeOver,
     };
     let deps = log_deps(store)?;
     let record = record(url, data, config, None, false)?;
     let key = config.key.map_or_else(prompt_for_key, Ok)?;
-    let DriveBackup { mut record, deps: backup, .. } = BackupRecord { key, ..record }.connect()?;
+    let DriveBackup {
+        mut record,
+        deps: backup,
+        ..
+    } = BackupRecord { key, ..record }.connect()?;
     if at.is_none() {
         let confirm = |question: &str| Ok(config.may_take_over || confirm(question)?);
-        check_takeover(data, &deps, &backup, confirm).map_err(|error| error.context(&record.url))?;
+        check_takeover(data, &deps, &backup, confirm)
+            .map_err(|error| error.context(&record.url))?;
     }
     prepare_directory(data)?;
-    let restore = if config.should_salvage { backup::salvage } else { backup::restore };
-    let restored = startup::with_progress("Restoring the drive", || restore(data, &deps, &backup, mode));
+    let restore = if config.should_salvage {
+        backup::salvage
+    } else {
+        backup::restore
+    };
+    let restored = startup::with_progress("Restoring the drive", || {
+        restore(data, &deps, &backup, mode)
+    });
     let restored = restored.map_err(|error| match error.kind() {
-        ErrorKind::Exists if data.join(KEY_FILE).exists() => {
-            Error::exists(format!("{} already contains a drive, and its backup was stopped", data.display()))
-                .with_hint(
-                    "remove `restore-from` from the settings: that backup is missing all later changes",
-                )
-        }
+        ErrorKind::Exists if data.join(KEY_FILE).exists() => Error::exists(format!(
+            "{} already contains a drive, and its backup was stopped",
+            data.display()
+        ))
+        .with_hint(
+            "remove `restore-from` from the settings: that backup is missing all later changes",
+        ),
         ErrorKind::Exists => occupied_error("already contains a drive"),
-        ErrorKind::NotFound if at.is_none() => {
-            error.context(&record.url).with_hint("use the URL shown by `larder backup status`")
-        }
+        ErrorKind::NotFound if at.is_none() => error
+            .context(&record.url)
+            .with_hint("use the URL shown by `larder backup status`"),
         _ => error.context(&record.url),
     })?;
-    record.view = at.map(|at| PointInTimeView { asked: at.to_owned(), as_of: time::rfc3339(restored.as_of) });
+    record.view = at.map(|at| PointInTimeView {
+        asked: at.to_owned(),
+        as_of: time::rfc3339(restored.as_of),
+    });
     record.save(data).map(|()| Some(restored))
 }
 
@@ -130,7 +161,9 @@ fn check_takeover(
     backup: &BackupDeps,
     confirm: impl FnOnce(&str) -> Result<bool>,
 ) -> Result<()> {
-    let Some(primary) = backup::current_primary(data, deps, backup)? else { return Ok(()) };
+    let Some(primary) = backup::current_primary(data, deps, backup)? else {
+        return Ok(());
+    };
     let host = &primary.host;
     if primary.is_in_cluster {
         let message = format!("this backup belongs to a cluster, whose last primary was {host}");
@@ -139,18 +172,24 @@ fn check_takeover(
              backup, add `--at 0s`",
         ));
     }
-    let last_upload = primary.last_upload.map(|at| time::to_local(&time::rfc3339(at)));
-    let last_upload = last_upload.map(|at| format!(" (last upload: {at})")).unwrap_or_default();
+    let last_upload = primary
+        .last_upload
+        .map(|at| time::to_local(&time::rfc3339(at)));
+    let last_upload = last_upload
+        .map(|at| format!(" (last upload: {at})"))
+        .unwrap_or_default();
     let consequence = format!(
         "restoring ends the backups of the server on {host}{last_upload}, and reverts newer edits in mounts \
          after saving them to a separate folder"
     );
-    if confirm(&format!("To only test the backup, use `--at 0s` instead: {consequence}. Take over? [y/N] "))?
-    {
+    if confirm(&format!(
+        "To only test the backup, use `--at 0s` instead: {consequence}. Take over? [y/N] "
+    ))? {
         return Ok(());
     }
-    Err(Error::invalid(consequence)
-        .with_hint("if that server is gone, add --take-over; to only test the backup, add `--at 0s`"))
+    Err(Error::invalid(consequence).with_hint(
+        "if that server is gone, add --take-over; to only test the backup, add `--at 0s`",
+    ))
 }
 
 /// Returns the configured URL, or the saved URL if none is configured. The saved URL is also used if it only
@@ -160,7 +199,9 @@ fn url(config: &BackupConfig, saved: Option<&BackupRecord>) -> Option<String> {
     let configured = config.url.clone();
     let saved = saved.map(|saved| saved.url.clone());
     let matching_saved = saved.filter(|url| {
-        configured.as_ref().is_none_or(|configured| url.starts_with(&format!("{configured}?")))
+        configured
+            .as_ref()
+            .is_none_or(|configured| url.starts_with(&format!("{configured}?")))
     });
     matching_saved.or(configured)
 }
@@ -175,10 +216,16 @@ fn existing_key(
     match (config.key, saved) {
         (Some(key), Some(saved)) if key != saved.key => {
             let hint = format!("omit the flag: the correct key is in {}", file.display());
-            Err(Error::invalid("--backup-key does not match this drive's backup key").with_hint(hint))
+            Err(
+                Error::invalid("--backup-key does not match this drive's backup key")
+                    .with_hint(hint),
+            )
         }
         (Some(key), _) => Ok(Some(key)),
-        (None, _) => file.exists().then(|| read_key(&file, "the backup key")).transpose(),
+        (None, _) => file
+            .exists()
+            .then(|| read_key(&file, "the backup key"))
+            .transpose(),
     }
 }
 
@@ -193,17 +240,39 @@ fn record(
 ) -> Result<BackupRecord> {
     let (credentials, marker) = match (as_directory(&url), saved) {
         (Some(_), Some(saved)) if saved.url == url => (None, saved.marker.clone()),
-        (Some(path), _) => {
-            (None, Some(directory::attach(path, data, config.mount_point.as_deref(), is_new)?))
-        }
+        (Some(path), _) => (
+            None,
+            Some(directory::attach(
+                path,
+                data,
+                config.mount_point.as_deref(),
+                is_new,
+            )?),
+        ),
         (None, _) => {
-            let credentials = config.credentials.clone().or_else(|| saved?.credentials.clone());
-            (Some(credentials.ok_or_else(|| missing_credentials_error(&url))?), None)
+            let credentials = config
+                .credentials
+                .clone()
+                .or_else(|| saved?.credentials.clone());
+            (
+                Some(credentials.ok_or_else(|| missing_credentials_error(&url))?),
+                None,
+            )
         }
     };
-    let tuning = config.tuning.or(saved.map(|saved| saved.numbers).unwrap_or_default());
+    let tuning = config
+        .tuning
+        .or(saved.map(|saved| saved.numbers).unwrap_or_default());
     let view = saved.and_then(|saved| saved.view.clone());
-    Ok(BackupRecord { url, credentials, marker, numbers: tuning, view, has_new_key: false, key: [0; 32] })
+    Ok(BackupRecord {
+        url,
+        credentials,
+        marker,
+        numbers: tuning,
+        view,
+        has_new_key: false,
+        key: [0; 32],
+    })
 }
 
 /// Tests new credentials. Returns false if the bucket is unreachable, in which case the credentials are used
@@ -224,7 +293,8 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
     let url = &backup.record.url;
     probe(&*backup.deps.objects).map_err(|error| error.context(url))?;
     let is_new = !is_shared && !has_backup(&store.data);
-    let has_drive = match Standby::new(&store.data, &log_deps(store)?, &backup.deps).latest_epoch() {
+    let has_drive = match Standby::new(&store.data, &log_deps(store)?, &backup.deps).latest_epoch()
+    {
         // The location holds a backup that is encrypted with a different key.
         Err(error) if error.kind() == ErrorKind::Denied && is_new => true,
         epoch => epoch.map_err(|error| error.context(url))? > 0,
@@ -236,7 +306,9 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
     }
     if !has_drive && has_backup(&store.data) {
         let hint = "move the backup's objects there first, or run `larder backup stop` to start a new backup";
-        return Err(Error::invalid(format!("this drive has a backup, but not at {url}")).with_hint(hint));
+        return Err(
+            Error::invalid(format!("this drive has a backup, but not at {url}")).with_hint(hint),
+        );
     }
     Ok(())
 }
@@ -248,7 +320,9 @@ fn probe(objects: &dyn ObjectStore) -> Result<()> {
     let read_back = objects.get(&name, None)?;
     objects.delete(&name)?;
     if read_back.as_deref() != Some(name.as_bytes()) {
-        return Err(Error::unsupported("the bucket did not return an object that was just written to it"));
+        return Err(Error::unsupported(
+            "the bucket did not return an object that was just written to it",
+        ));
     }
     Ok(())
 }

@@ -130,7 +130,8 @@ impl BackupResponse {
 
     /// Returns true if changes have been waiting much longer than the backup interval.
     pub fn is_late(&self) -> bool {
-        matches!(self.role, Role::Unknown | Role::Primary) && self.lag_s > self.interval_s + LATE_THRESHOLD_S
+        matches!(self.role, Role::Unknown | Role::Primary)
+            && self.lag_s > self.interval_s + LATE_THRESHOLD_S
     }
 
     /// Returns true if uploads are failing or late.
@@ -152,7 +153,9 @@ impl BackupResponse {
 /// Returns the free space on the disk that holds `data`. This is not the free space that users see, which for
 /// a drive with a backup is based on the configured drive size.
 pub fn disk_free_bytes(data: &Path) -> Option<u64> {
-    rustix::fs::statvfs(data).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    rustix::fs::statvfs(data)
+        .ok()
+        .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Returns true if the disk that holds `data` has less free space than offloading normally maintains.

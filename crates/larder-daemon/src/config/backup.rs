@@ -50,12 +50,16 @@ impl Config {
     pub fn backup(&self, options: &BackupOptions) -> Result<BackupConfig> {
         let file = &self.file;
         let url = self.parse_setting("backup", [&options.backup, &file.backup], url)?;
-        let restore_url =
-            self.parse_setting("restore-from", [&options.restore_from, &file.restore_from], self::url)?;
+        let restore_url = self.parse_setting(
+            "restore-from",
+            [&options.restore_from, &file.restore_from],
+            self::url,
+        )?;
         if url.is_some() && restore_url.is_some() && url != restore_url {
-            let hint =
-                "a restored drive keeps using the backup that it was restored from: remove one of them";
-            return Err(Error::invalid("--restore-from and --backup name different URLs").with_hint(hint));
+            let hint = "a restored drive keeps using the backup that it was restored from: remove one of them";
+            return Err(
+                Error::invalid("--restore-from and --backup name different URLs").with_hint(hint),
+            );
         }
         let local_size = [&options.backup_local_size, &file.backup_local_size];
         let tuning = BackupTuning {
@@ -101,21 +105,34 @@ impl Config {
         [flag, in_file]: [&Option<String>; 2],
         parse: impl Fn(&str) -> Result<T>,
     ) -> Result<Option<T>> {
-        let parsed_setting = flag.as_ref().or(in_file.as_ref()).map(|text| parse(text)).transpose();
+        let parsed_setting = flag
+            .as_ref()
+            .or(in_file.as_ref())
+            .map(|text| parse(text))
+            .transpose();
         parsed_setting.map_err(|error| error.context(self.origin(flag.is_some(), key)))
     }
 
     fn backup_key(&self, options: &BackupOptions) -> Result<Option<[u8; 32]>> {
-        let Some(path) = options.backup_key.as_ref().or(self.file.backup_key.as_ref()) else {
+        let Some(path) = options
+            .backup_key
+            .as_ref()
+            .or(self.file.backup_key.as_ref())
+        else {
             return Ok(None);
         };
         let origin = self.origin(options.backup_key.is_some(), "backup-key");
-        let Some(key) = path.to_str().and_then(parse_key) else { return read_key(path, &origin).map(Some) };
+        let Some(key) = path.to_str().and_then(parse_key) else {
+            return read_key(path, &origin).map(Some);
+        };
         if env_var("LARDER_BACKUP_KEY").as_deref() == path.to_str() {
             return Ok(Some(key));
         }
         let hint = "other users could see the key there: put it in a file, or in LARDER_BACKUP_KEY";
-        Err(Error::invalid(format!("{origin}: expected a file, not the key itself")).with_hint(hint))
+        Err(
+            Error::invalid(format!("{origin}: expected a file, not the key itself"))
+                .with_hint(hint),
+        )
     }
 }
 
@@ -132,7 +149,10 @@ fn url(text: &str) -> Result<String> {
         ));
     }
     let [endpoint, region] = ["AWS_ENDPOINT_URL", "AWS_REGION"].map(env_var);
-    Ok(text.parse::<S3Url>()?.with_defaults(endpoint.as_deref(), region.as_deref())?.to_string())
+    Ok(text
+        .parse::<S3Url>()?
+        .with_defaults(endpoint.as_deref(), region.as_deref())?
+        .to_string())
 }
 
 fn credentials() -> Option<Credentials> {
@@ -143,7 +163,10 @@ fn credentials() -> Option<Credentials> {
     })
 }
 
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
@@ -159,7 +182,11 @@ fn parse_retention(text: &str) -> Result<i64> {
 }
 
 fn parse_size_or_off(text: &str) -> Result<u64> {
-    if text == "off" { Ok(u64::MAX) } else { parse_size_limit(text) }
+    if text == "off" {
+        Ok(u64::MAX)
+    } else {
+        parse_size_limit(text)
+    }
 }
 
 fn parse_size_limit(text: &str) -> Result<u64> {
@@ -172,36 +199,64 @@ mod tests {
     use super::*;
 
     fn backup(file: &str, options: &BackupOptions) -> Result<BackupConfig, String> {
-        let config = Config::parse(file, "/etc/larder/larder.toml".into()).expect("the syntax is valid");
+        let config =
+            Config::parse(file, "/etc/larder/larder.toml".into()).expect("the syntax is valid");
         config.backup(options).map_err(|error| error.to_string())
     }
 
     #[test]
     fn backup_settings_require_units_and_are_range_checked() {
-        let file = "backup = \"s3://bucket/home\"\nbackup-interval = \"5m\"\nbackup-local-size = \"1GiB\"";
-        let options = BackupOptions { backup_interval: Some("2s".into()), ..BackupOptions::default() };
-        let tuning = backup(file, &options).expect("the settings are valid").tuning;
+        let file =
+            "backup = \"s3://bucket/home\"\nbackup-interval = \"5m\"\nbackup-local-size = \"1GiB\"";
+        let options = BackupOptions {
+            backup_interval: Some("2s".into()),
+            ..BackupOptions::default()
+        };
+        let tuning = backup(file, &options)
+            .expect("the settings are valid")
+            .tuning;
         let lag_ns = Some(2 * SECOND_NS);
         let local_bytes = Some(1 << 30);
-        assert_eq!(tuning, BackupTuning { lag_ns, local_bytes, ..BackupTuning::default() });
+        assert_eq!(
+            tuning,
+            BackupTuning {
+                lag_ns,
+                local_bytes,
+                ..BackupTuning::default()
+            }
+        );
         for (key, value) in [
             ("backup", "bucket"),
             ("backup-interval", "60"),
             ("backup-retention", "1h"),
             ("drive-size", "1MiB"),
         ] {
-            let error = backup(&format!("{key} = {value:?}"), &BackupOptions::default()).err().expect(key);
-            assert!(error.starts_with(&format!("/etc/larder/larder.toml: key `{key}`: ")), "{error}");
+            let error = backup(&format!("{key} = {value:?}"), &BackupOptions::default())
+                .err()
+                .expect(key);
+            assert!(
+                error.starts_with(&format!("/etc/larder/larder.toml: key `{key}`: ")),
+                "{error}"
+            );
         }
     }
 
     #[test]
     fn rejects_an_inline_key_without_echoing_it() {
         let key = "ab".repeat(32);
-        let options = BackupOptions { backup_key: Some(key.clone().into()), ..BackupOptions::default() };
+        let options = BackupOptions {
+            backup_key: Some(key.clone().into()),
+            ..BackupOptions::default()
+        };
         let error = backup("", &options).err().expect("`ps` would show it");
-        assert!(error.starts_with("--backup-key: ") && !error.contains(&key), "{error}");
-        let mistyped = BackupOptions { backup_key: Some(key.replacen("bab", "x", 9).into()), ..options };
+        assert!(
+            error.starts_with("--backup-key: ") && !error.contains(&key),
+            "{error}"
+        );
+        let mistyped = BackupOptions {
+            backup_key: Some(key.replacen("bab", "x", 9).into()),
+            ..options
+        };
         let error = backup("", &mistyped).err().expect("there is no such file");
         assert!(!error.contains("abab"), "{error}");
     }

@@ -25,8 +25,12 @@ pub const KEY_FILE: &str = "copy-key";
 const RECORD_FILE: &str = "copy.json";
 /// Files that are backed up along with the log, so that a restored server presents the same TLS identity to
 /// its clients.
-const TLS_FILES: [&str; 4] =
-    [self_signed::CERT_FILE, self_signed::KEY_FILE, acme::CERTIFICATE_FILE, acme::RECORD_FILE];
+const TLS_FILES: [&str; 4] = [
+    self_signed::CERT_FILE,
+    self_signed::KEY_FILE,
+    acme::CERTIFICATE_FILE,
+    acme::RECORD_FILE,
+];
 
 /// Returns the directory that the backup location `url` names, or `None` if it names a bucket.
 pub fn as_directory(url: &str) -> Option<&Path> {
@@ -122,19 +126,33 @@ impl BackupRecord {
         if !data.join(KEY_FILE).exists() {
             return Ok(None);
         }
-        Ok(Some(Self { key: read_key(&data.join(KEY_FILE), "the backup key")?, ..record }))
+        Ok(Some(Self {
+            key: read_key(&data.join(KEY_FILE), "the backup key")?,
+            ..record
+        }))
     }
 
     /// Saves the record and the key.
     pub fn save(&self, data: &Path) -> Result<()> {
         let folder = Disk::new(data.to_owned(), None);
         folder.replace(KEY_FILE, format!("{}\n", hex::encode(&self.key)).as_bytes())?;
-        folder.replace(RECORD_FILE, &serde_json::to_vec_pretty(self).expect("the record serializes to JSON"))
+        folder.replace(
+            RECORD_FILE,
+            &serde_json::to_vec_pretty(self).expect("the record serializes to JSON"),
+        )
     }
 
     /// Records that the generated key has been shown to the user.
     pub fn mark_key_shown(&self, data: &Path) -> Result<()> {
-        if self.has_new_key { Self { has_new_key: false, ..self.clone() }.save(data) } else { Ok(()) }
+        if self.has_new_key {
+            Self {
+                has_new_key: false,
+                ..self.clone()
+            }
+            .save(data)
+        } else {
+            Ok(())
+        }
     }
 
     /// Removes the record, including the credentials. The key is kept, because the encrypted objects remain
@@ -160,9 +178,21 @@ impl BackupRecord {
     pub fn connect(self) -> Result<DriveBackup> {
         let objects: Arc<dyn ObjectStore> = match (&self.marker, self.credentials.clone()) {
             (Some(marker), _) => Arc::new(Directory::new(Path::new(&self.url), marker)),
-            (None, Some(Credentials { id, secret, session_token })) => {
-                Arc::new(S3::new(&self.url.parse::<S3Url>()?, S3Credentials { id, secret, session_token })?)
-            }
+            (
+                None,
+                Some(Credentials {
+                    id,
+                    secret,
+                    session_token,
+                }),
+            ) => Arc::new(S3::new(
+                &self.url.parse::<S3Url>()?,
+                S3Credentials {
+                    id,
+                    secret,
+                    session_token,
+                },
+            )?),
             (None, None) => return Err(missing_credentials_error(&self.url)),
         };
         let defaults = BackupSettings::default();
@@ -183,7 +213,11 @@ impl BackupRecord {
             now: Arc::new(move || clock.now()),
             settings,
         };
-        Ok(DriveBackup { record: self, deps, primary_lease: None })
+        Ok(DriveBackup {
+            record: self,
+            deps,
+            primary_lease: None,
+        })
     }
 }
 
@@ -214,8 +248,10 @@ impl DriveBackup {
     pub fn load(data: &Path) -> Result<Option<Self>> {
         match BackupRecord::read(data)? {
             None if has_backup(data) => {
-                let message =
-                    format!("the drive in {} has a backup, but its location is unknown", data.display());
+                let message = format!(
+                    "the drive in {} has a backup, but its location is unknown",
+                    data.display()
+                );
                 Err(Error::invalid(message)
                     .with_hint("start it once with --backup, --backup-key and the credentials"))
             }
@@ -226,6 +262,8 @@ impl DriveBackup {
 
 impl fmt::Debug for DriveBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DriveBackup").field("url", &self.record.url).finish_non_exhaustive()
+        f.debug_struct("DriveBackup")
+            .field("url", &self.record.url)
+            .finish_non_exhaustive()
     }
 }

@@ -21,16 +21,34 @@ impl Config {
     /// # Errors
     /// `Invalid`, naming the offending flag or configuration key.
     pub(super) fn certificate(&self, options: &ServerOptions) -> Result<Option<CertificateSource>> {
-        let is_self_signed = options.tls_self_signed.or(self.file.tls_self_signed).unwrap_or(false);
+        let is_self_signed = options
+            .tls_self_signed
+            .or(self.file.tls_self_signed)
+            .unwrap_or(false);
         let self_signed = is_self_signed.then_some(CertificateSource::SelfSigned);
         let sources = [
-            ("tls-cert", options.tls_cert.is_some(), self.tls_files(options)?.map(CertificateSource::Files)),
-            ("tls-self-signed", options.tls_self_signed.is_some(), self_signed),
-            ("tls-acme", options.tls_acme.is_some(), self.acme(options)?.map(CertificateSource::Acme)),
+            (
+                "tls-cert",
+                options.tls_cert.is_some(),
+                self.tls_files(options)?.map(CertificateSource::Files),
+            ),
+            (
+                "tls-self-signed",
+                options.tls_self_signed.is_some(),
+                self_signed,
+            ),
+            (
+                "tls-acme",
+                options.tls_acme.is_some(),
+                self.acme(options)?.map(CertificateSource::Acme),
+            ),
         ];
-        let mut configured =
-            sources.into_iter().filter_map(|(key, is_flag, source)| Some((key, is_flag, source?)));
-        let Some((first_key, _, source)) = configured.next() else { return Ok(None) };
+        let mut configured = sources
+            .into_iter()
+            .filter_map(|(key, is_flag, source)| Some((key, is_flag, source?)));
+        let Some((first_key, _, source)) = configured.next() else {
+            return Ok(None);
+        };
         match configured.next() {
             None => Ok(Some(source)),
             Some((second_key, is_flag, _)) => {
@@ -50,49 +68,89 @@ impl Config {
         let (cert, key) = match (cert, key) {
             (None, None) => return Ok(None),
             (Some(cert), Some(key)) => (cert.clone(), key.clone()),
-            (Some(_), None) => return Err(Error::invalid(format!("{cert_setting} requires tls-key"))),
-            (None, Some(_)) => return Err(Error::invalid(format!("{key_setting} requires tls-cert"))),
+            (Some(_), None) => {
+                return Err(Error::invalid(format!("{cert_setting} requires tls-key")));
+            }
+            (None, Some(_)) => {
+                return Err(Error::invalid(format!("{key_setting} requires tls-cert")));
+            }
         };
         for (path, origin) in [(&cert, &cert_setting), (&key, &key_setting)] {
-            std::fs::metadata(path)
-                .map_err(|e| Error::invalid(format!("{origin}: {}", path.display())).with_source(e))?;
+            std::fs::metadata(path).map_err(|e| {
+                Error::invalid(format!("{origin}: {}", path.display())).with_source(e)
+            })?;
         }
-        Ok(Some(TlsFiles { cert, key, cert_setting, key_setting }))
+        Ok(Some(TlsFiles {
+            cert,
+            key,
+            cert_setting,
+            key_setting,
+        }))
     }
 
     fn acme(&self, options: &ServerOptions) -> Result<Option<AcmeSettings>> {
-        let email = options.tls_acme_email.as_ref().or(self.file.tls_acme_email.as_ref());
-        let directory = options.tls_acme_directory.as_ref().or(self.file.tls_acme_directory.as_ref());
-        let ca = options.tls_acme_ca.as_ref().or(self.file.tls_acme_ca.as_ref());
+        let email = options
+            .tls_acme_email
+            .as_ref()
+            .or(self.file.tls_acme_email.as_ref());
+        let directory = options
+            .tls_acme_directory
+            .as_ref()
+            .or(self.file.tls_acme_directory.as_ref());
+        let ca = options
+            .tls_acme_ca
+            .as_ref()
+            .or(self.file.tls_acme_ca.as_ref());
         let Some(names) = options.tls_acme.as_ref().or(self.file.tls_acme.as_ref()) else {
             let acme_options = [
-                ("tls-acme-email", options.tls_acme_email.is_some(), email.is_some()),
-                ("tls-acme-directory", options.tls_acme_directory.is_some(), directory.is_some()),
+                (
+                    "tls-acme-email",
+                    options.tls_acme_email.is_some(),
+                    email.is_some(),
+                ),
+                (
+                    "tls-acme-directory",
+                    options.tls_acme_directory.is_some(),
+                    directory.is_some(),
+                ),
                 ("tls-acme-ca", options.tls_acme_ca.is_some(), ca.is_some()),
             ];
             return match acme_options.into_iter().find(|(_, _, is_set)| *is_set) {
                 None => Ok(None),
-                Some((key, is_flag, _)) => {
-                    Err(Error::invalid(format!("{} requires tls-acme", self.origin(is_flag, key))))
-                }
+                Some((key, is_flag, _)) => Err(Error::invalid(format!(
+                    "{} requires tls-acme",
+                    self.origin(is_flag, key)
+                ))),
             };
         };
         let origin = self.origin(options.tls_acme.is_some(), "tls-acme");
         if names.is_empty() || names.len() > MAX_DOMAINS {
-            return Err(Error::invalid(format!("{origin}: expected 1 to {MAX_DOMAINS} names")));
+            return Err(Error::invalid(format!(
+                "{origin}: expected 1 to {MAX_DOMAINS} names"
+            )));
         }
         if let Some(invalid) = names.iter().find(|name| !is_dns_name(name)) {
-            let message =
-                format!("{origin}: invalid name {invalid:?}: expected a domain such as drive.example");
+            let message = format!(
+                "{origin}: invalid name {invalid:?}: expected a domain such as drive.example"
+            );
             return Err(Error::invalid(message));
         }
         let directory = directory.map_or(LETS_ENCRYPT, String::as_str);
-        if directory.parse::<Uri>().ok().is_none_or(|url| url.scheme_str() != Some("https")) {
+        if directory
+            .parse::<Uri>()
+            .ok()
+            .is_none_or(|url| url.scheme_str() != Some("https"))
+        {
             let origin = self.origin(options.tls_acme_directory.is_some(), "tls-acme-directory");
-            return Err(Error::invalid(format!("{origin}: expected a URL such as {LETS_ENCRYPT}")));
+            return Err(Error::invalid(format!(
+                "{origin}: expected a URL such as {LETS_ENCRYPT}"
+            )));
         }
         let origin = self.origin(options.tls_acme_ca.is_some(), "tls-acme-ca");
-        let trusted = ca.map(|file| certificates(file, &origin)).transpose()?.unwrap_or_default();
+        let trusted = ca
+            .map(|file| certificates(file, &origin))
+            .transpose()?
+            .unwrap_or_default();
         Ok(Some(AcmeSettings {
             domains: names.iter().map(|name| name.to_ascii_lowercase()).collect(),
             email: email.cloned(),
@@ -116,36 +174,69 @@ mod tests {
 
     /// Returns the certificate source for these flags and this configuration file, or the error message.
     fn source(options: &ServerOptions, file: &str) -> Result<Option<CertificateSource>, String> {
-        let config = Config::parse(file, "/etc/larder/larder.toml".into()).expect("the syntax is valid");
-        config.certificate(options).map_err(|error| error.to_string())
+        let config =
+            Config::parse(file, "/etc/larder/larder.toml".into()).expect("the syntax is valid");
+        config
+            .certificate(options)
+            .map_err(|error| error.to_string())
     }
 
     fn acme_options(names: &[&str]) -> ServerOptions {
         let names = names.iter().map(ToString::to_string).collect();
-        ServerOptions { tls_acme: Some(names), ..ServerOptions::default() }
+        ServerOptions {
+            tls_acme: Some(names),
+            ..ServerOptions::default()
+        }
     }
 
     #[test]
     fn rejects_multiple_certificate_sources() {
         let acme = "tls-acme = [\"drive.example\"]\n";
-        assert!(matches!(source(&ServerOptions::default(), acme), Ok(Some(CertificateSource::Acme(_)))));
-        let options = ServerOptions { tls_self_signed: Some(true), ..ServerOptions::default() };
-        assert!(matches!(source(&options, ""), Ok(Some(CertificateSource::SelfSigned))));
+        assert!(matches!(
+            source(&ServerOptions::default(), acme),
+            Ok(Some(CertificateSource::Acme(_)))
+        ));
+        let options = ServerOptions {
+            tls_self_signed: Some(true),
+            ..ServerOptions::default()
+        };
+        assert!(matches!(
+            source(&options, ""),
+            Ok(Some(CertificateSource::SelfSigned))
+        ));
         let error = source(&options, acme).expect_err("there are two sources");
-        assert!(error.starts_with("/etc/larder/larder.toml: key `tls-acme`: "), "{error}");
+        assert!(
+            error.starts_with("/etc/larder/larder.toml: key `tls-acme`: "),
+            "{error}"
+        );
         assert!(error.contains("tls-self-signed"), "{error}");
         let files = "tls-cert = \"/etc/passwd\"\ntls-key = \"/etc/passwd\"";
-        let error = source(&acme_options(&["drive.example"]), files).expect_err("there are two sources");
-        assert!(error.starts_with("--tls-acme: ") && error.contains("tls-cert"), "{error}");
+        let error =
+            source(&acme_options(&["drive.example"]), files).expect_err("there are two sources");
+        assert!(
+            error.starts_with("--tls-acme: ") && error.contains("tls-cert"),
+            "{error}"
+        );
     }
 
     #[test]
     fn acme_requires_valid_domains_and_an_https_directory() {
         let result = source(&acme_options(&["Drive.example", "b.example"]), "");
-        let Ok(Some(CertificateSource::Acme(settings))) = &result else { panic!("{result:?}") };
+        let Ok(Some(CertificateSource::Acme(settings))) = &result else {
+            panic!("{result:?}")
+        };
         assert_eq!(settings.domains, ["drive.example", "b.example"]);
-        assert_eq!((settings.directory.as_str(), settings.trust_anchors.len()), (LETS_ENCRYPT, 0));
-        for invalid in ["", "*.drive.example", "192.0.2.1", "https://drive.example", "drive.example:443"] {
+        assert_eq!(
+            (settings.directory.as_str(), settings.trust_anchors.len()),
+            (LETS_ENCRYPT, 0)
+        );
+        for invalid in [
+            "",
+            "*.drive.example",
+            "192.0.2.1",
+            "https://drive.example",
+            "drive.example:443",
+        ] {
             let error = source(&acme_options(&[invalid]), "").expect_err(invalid);
             assert!(error.starts_with("--tls-acme: invalid name "), "{error}");
         }
@@ -157,10 +248,16 @@ mod tests {
         ] {
             let file = format!("{key} = {value:?}");
             let error = source(&acme_options(&["drive.example"]), &file).expect_err(value);
-            assert!(error.starts_with(&format!("/etc/larder/larder.toml: key `{key}`: ")), "{error}");
+            assert!(
+                error.starts_with(&format!("/etc/larder/larder.toml: key `{key}`: ")),
+                "{error}"
+            );
         }
         let file = "tls-acme-email = \"ann@drive.example\"";
         let error = source(&ServerOptions::default(), file).expect_err("no names");
-        assert!(error.ends_with("key `tls-acme-email` requires tls-acme"), "{error}");
+        assert!(
+            error.ends_with("key `tls-acme-email` requires tls-acme"),
+            "{error}"
+        );
     }
 }

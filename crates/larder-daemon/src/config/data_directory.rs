@@ -20,7 +20,9 @@ const IGNORED_ENTRIES: [&str; 3] = ["lost+found", ORIGIN_FILE, "lock"];
 
 /// Creates a data directory that only the current user can read, because it will hold every user's files.
 pub fn create_private(data: &Path) -> Result<()> {
-    Disk::new(data.to_owned(), None).create_root().map_err(|error| error.context(data.display()))
+    Disk::new(data.to_owned(), None)
+        .create_root()
+        .map_err(|error| error.context(data.display()))
 }
 
 /// Removes group and other permissions from an existing data directory, provided that it is empty or contains
@@ -32,7 +34,11 @@ pub fn create_private(data: &Path) -> Result<()> {
 pub fn ensure_private(data: &Path) -> Result<()> {
     let shown = data.display();
     let failed = |e| Error::io(format!("data directory {shown}"), e);
-    let mode = std::fs::metadata(data).map_err(failed)?.permissions().mode() & 0o7777;
+    let mode = std::fs::metadata(data)
+        .map_err(failed)?
+        .permissions()
+        .mode()
+        & 0o7777;
     if mode & 0o077 == 0 {
         return Ok(());
     }
@@ -44,8 +50,9 @@ pub fn ensure_private(data: &Path) -> Result<()> {
     }
     let result = std::fs::set_permissions(data, Permissions::from_mode(0o700));
     result.map_err(|e| {
-        let message =
-            format!("data directory {shown} has mode {mode:04o}: run `chmod 700` on it as its owner");
+        let message = format!(
+            "data directory {shown} has mode {mode:04o}: run `chmod 700` on it as its owner"
+        );
         Error::denied(message).with_source(e)
     })?;
     tracing::warn!(path = %shown, old_mode = %format_args!("{mode:04o}"), "data directory made private");
@@ -58,23 +65,34 @@ pub fn ensure_private(data: &Path) -> Result<()> {
 /// # Errors
 /// `Denied`, with advice on how to run the command as the owner.
 pub fn check_owner(data: &Path) -> Result<()> {
-    let mut entries = DRIVE_ENTRIES.iter().filter_map(|name| std::fs::metadata(data.join(name)).ok());
+    let mut entries = DRIVE_ENTRIES
+        .iter()
+        .filter_map(|name| std::fs::metadata(data.join(name)).ok());
     let owner = entries.next().map_or(0, |entry| entry.uid());
     if owner == 0 || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
     let shown = data.display();
     let name = user_name(owner);
-    let message = format!("the drive in {shown} belongs to the user {name}, and no server has it open");
-    let start_hint =
-        if data == Path::new(SERVICE_DATA) { "start it with `systemctl start larder`" } else { "start it" };
-    Err(Error::denied(message).with_hint(format!("{start_hint}, or run the command with `sudo -u {name}`")))
+    let message =
+        format!("the drive in {shown} belongs to the user {name}, and no server has it open");
+    let start_hint = if data == Path::new(SERVICE_DATA) {
+        "start it with `systemctl start larder`"
+    } else {
+        "start it"
+    };
+    Err(Error::denied(message).with_hint(format!(
+        "{start_hint}, or run the command with `sudo -u {name}`"
+    )))
 }
 
 /// Returns true if `data` contains unrelated files and no drive.
 pub fn has_unrelated_files(data: &Path) -> std::io::Result<bool> {
-    let is_unrelated =
-        |entry: std::fs::DirEntry| !IGNORED_ENTRIES.iter().any(|name| entry.file_name() == *name);
+    let is_unrelated = |entry: std::fs::DirEntry| {
+        !IGNORED_ENTRIES
+            .iter()
+            .any(|name| entry.file_name() == *name)
+    };
     let has_unrelated = std::fs::read_dir(data)?.any(|entry| entry.is_ok_and(is_unrelated));
     // Check for a drive last, because another process may be creating it concurrently.
     Ok(has_unrelated && !contains_drive(data))
@@ -86,14 +104,19 @@ mod tests {
     use larder_core::ErrorKind;
 
     fn mode(data: &Path) -> u32 {
-        std::fs::metadata(data).expect("the directory exists").permissions().mode() & 0o777
+        std::fs::metadata(data)
+            .expect("the directory exists")
+            .permissions()
+            .mode()
+            & 0o777
     }
 
     #[test]
     fn world_readable_directory_is_made_private_or_rejected() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         let make_world_readable = |data: &Path| {
-            std::fs::set_permissions(data, Permissions::from_mode(0o755)).expect("the mode is changed")
+            std::fs::set_permissions(data, Permissions::from_mode(0o755))
+                .expect("the mode is changed")
         };
         make_world_readable(dir.path());
         std::fs::create_dir(dir.path().join(IGNORED_ENTRIES[0])).expect("the folder is created");
@@ -101,8 +124,15 @@ mod tests {
         assert_eq!(mode(dir.path()), 0o700);
         make_world_readable(dir.path());
         std::fs::write(dir.path().join("letter.txt"), "x").expect("the file is created");
-        assert_eq!(ensure_private(dir.path()).map_err(|error| error.kind()), Err(ErrorKind::Denied));
-        assert_eq!(mode(dir.path()), 0o755, "a directory with other files is not changed");
+        assert_eq!(
+            ensure_private(dir.path()).map_err(|error| error.kind()),
+            Err(ErrorKind::Denied)
+        );
+        assert_eq!(
+            mode(dir.path()),
+            0o755,
+            "a directory with other files is not changed"
+        );
         std::fs::write(dir.path().join("superblock"), "x").expect("the file is created");
         ensure_private(dir.path()).expect("a directory with a drive is accepted");
         assert_eq!(mode(dir.path()), 0o700);

@@ -13,15 +13,31 @@ impl Config {
     ///
     /// # Errors
     /// `Invalid` if the URL is malformed or other settings are incompatible with it.
-    #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
-    pub fn database(&self, options: &ServerOptions, backup: &BackupConfig) -> Result<Option<PostgresUrl>> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "only the program itself reads the environment"
+    )]
+    pub fn database(
+        &self,
+        options: &ServerOptions,
+        backup: &BackupConfig,
+    ) -> Result<Option<PostgresUrl>> {
         // A point-in-time view never joins the cluster, even if this machine's configuration file names one.
-        let in_file = self.file.cluster.as_ref().filter(|_| options.backup.at.is_none());
-        let Some(text) = options.cluster.as_ref().or(in_file) else { return Ok(None) };
+        let in_file = self
+            .file
+            .cluster
+            .as_ref()
+            .filter(|_| options.backup.at.is_none());
+        let Some(text) = options.cluster.as_ref().or(in_file) else {
+            return Ok(None);
+        };
         let origin = self.origin(options.cluster.is_some(), "cluster");
-        let url: PostgresUrl = text.parse().map_err(|error: Error| error.context(&origin))?;
+        let url: PostgresUrl = text
+            .parse()
+            .map_err(|error: Error| error.context(&origin))?;
         let is_on_command_line = options.cluster.is_some()
-            && std::env::var_os("LARDER_CLUSTER").is_none_or(|in_environment| in_environment != **text);
+            && std::env::var_os("LARDER_CLUSTER")
+                .is_none_or(|in_environment| in_environment != **text);
         let rejection = if url.has_password() && is_on_command_line {
             "must not contain the password, because other users could see it there: put it in PGPASSWORD"
         } else if backup.url.is_none() || backup.key.is_none() {
@@ -49,13 +65,32 @@ mod tests {
 
     #[test]
     fn rejects_a_password_on_the_command_line_without_echoing_it() {
-        let backup = BackupConfig { url: Some("s3://b/p".into()), key: Some([0; 32]), ..Default::default() };
-        for url in ["postgres://u:secret@db/larder", "postgres://u@db/larder?password=secret"] {
-            let config = Config::parse(&format!("cluster = {url:?}"), "larder.toml".into()).expect(url);
-            config.database(&ServerOptions::default(), &backup).expect("`ps` does not show the file");
-            let options = ServerOptions { cluster: Some(url.into()), ..ServerOptions::default() };
-            let error = config.database(&options, &backup).expect_err(url).to_string();
-            assert!(error.contains("PGPASSWORD") && !error.contains("secret"), "{error}");
+        let backup = BackupConfig {
+            url: Some("s3://b/p".into()),
+            key: Some([0; 32]),
+            ..Default::default()
+        };
+        for url in [
+            "postgres://u:secret@db/larder",
+            "postgres://u@db/larder?password=secret",
+        ] {
+            let config =
+                Config::parse(&format!("cluster = {url:?}"), "larder.toml".into()).expect(url);
+            config
+                .database(&ServerOptions::default(), &backup)
+                .expect("`ps` does not show the file");
+            let options = ServerOptions {
+                cluster: Some(url.into()),
+                ..ServerOptions::default()
+            };
+            let error = config
+                .database(&options, &backup)
+                .expect_err(url)
+                .to_string();
+            assert!(
+                error.contains("PGPASSWORD") && !error.contains("secret"),
+                "{error}"
+            );
         }
     }
 }

@@ -17,7 +17,9 @@ pub fn read_key(path: &Path, origin: &str) -> Result<[u8; 32]> {
         && shown.matches(|c: char| c.is_ascii_hexdigit()).count() >= MIN_KEY_LIKE_DIGITS
         && !path.exists()
     {
-        return Err(Error::invalid(format!("{origin}: this is neither a file nor 64 hexadecimal digits")));
+        return Err(Error::invalid(format!(
+            "{origin}: this is neither a file nor 64 hexadecimal digits"
+        )));
     }
     let invalid = |reason: &str| Error::invalid(format!("{origin}: {shown} {reason}"));
     let text = std::fs::read_to_string(path).map_err(|e| {

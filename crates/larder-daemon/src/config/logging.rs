@@ -31,7 +31,9 @@ pub fn start(filter: Option<&str>) -> Result<()> {
         layer.with_ansi(is_terminal).boxed()
     };
     // Fails only if a subscriber exists already, and this function is called once.
-    let _ = tracing_subscriber::registry().with(layer.with_filter(targets)).try_init();
+    let _ = tracing_subscriber::registry()
+        .with(layer.with_filter(targets))
+        .try_init();
     Ok(())
 }
 
@@ -62,7 +64,12 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
-    fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
         let mut fields = EventFields::default();
         event.record(&mut fields);
         writeln!(out, "{fields}")
@@ -83,7 +90,9 @@ impl Visit for EventFields {
         match field.name() {
             "message" => self.message = value,
             "error" => self.values.push(value),
-            name => self.values.push(format!("{} {value}", name.replace('_', " "))),
+            name => self
+                .values
+                .push(format!("{} {value}", name.replace('_', " "))),
         }
     }
 }
@@ -91,12 +100,19 @@ impl Visit for EventFields {
 impl fmt::Display for EventFields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.values.is_empty() { "" } else { ": " };
-        write!(f, "larder: {}{separator}{}", self.message, self.values.join(", "))
+        write!(
+            f,
+            "larder: {}{separator}{}",
+            self.message,
+            self.values.join(", ")
+        )
     }
 }
 
 fn targets(filter: Option<&str>) -> Result<Targets> {
-    let Some(filter) = filter else { return Ok(Targets::new().with_default(LevelFilter::WARN)) };
+    let Some(filter) = filter else {
+        return Ok(Targets::new().with_default(LevelFilter::WARN));
+    };
     Targets::from_str(filter)
         .map_err(|e| Error::invalid(format!("invalid log filter {filter:?}")).with_source(e))
 }
@@ -110,21 +126,31 @@ mod tests {
     fn formats_events_as_sentences_on_a_terminal() {
         let (sender, lines) = std::sync::mpsc::channel();
         let writer = move || LineWriter(sender.clone());
-        let layer = tracing_subscriber::fmt::layer().with_writer(writer).event_format(SentenceFormat);
+        let layer = tracing_subscriber::fmt::layer()
+            .with_writer(writer)
+            .event_format(SentenceFormat);
         tracing::subscriber::with_default(Registry::default().with(layer), || {
             let error = Error::unavailable("host cannot\x1b be reached");
             tracing::warn!(%error, wait_s = 5, "connection lost");
         });
         let line = lines.recv().expect("there is a line");
-        assert_eq!(line, "larder: connection lost: host cannot  be reached, wait s 5\n");
+        assert_eq!(
+            line,
+            "larder: connection lost: host cannot  be reached, wait s 5\n"
+        );
     }
 
     #[test]
     fn newline_in_a_file_name_cannot_forge_a_log_line() {
         let mut log = Vec::new();
         let event = b"WARN larder: failed error=/a\nWARN larder: credentials refused\n";
-        SingleLineWriter(&mut log).write_all(event).expect("writing to a Vec succeeds");
-        assert_eq!(log, b"WARN larder: failed error=/a\\nWARN larder: credentials refused\n");
+        SingleLineWriter(&mut log)
+            .write_all(event)
+            .expect("writing to a Vec succeeds");
+        assert_eq!(
+            log,
+            b"WARN larder: failed error=/a\\nWARN larder: credentials refused\n"
+        );
     }
 
     struct LineWriter(std::sync::mpsc::Sender<String>);
@@ -144,12 +170,23 @@ mod tests {
     #[test]
     fn filter_sets_levels_per_target() {
         let enabled = |filter, target: &str, level| {
-            targets(filter).expect("the filter is valid").would_enable(target, &level)
+            targets(filter)
+                .expect("the filter is valid")
+                .would_enable(target, &level)
         };
         for filter in ["larder_fuse=debug,info", "info,larder_fuse=debug"] {
-            assert!(enabled(Some(filter), "larder_fuse::operation", Level::DEBUG), "{filter}");
-            assert!(!enabled(Some(filter), "larder_drive::push", Level::DEBUG), "{filter}");
-            assert!(enabled(Some(filter), "larder_drive::push", Level::INFO), "{filter}");
+            assert!(
+                enabled(Some(filter), "larder_fuse::operation", Level::DEBUG),
+                "{filter}"
+            );
+            assert!(
+                !enabled(Some(filter), "larder_drive::push", Level::DEBUG),
+                "{filter}"
+            );
+            assert!(
+                enabled(Some(filter), "larder_drive::push", Level::INFO),
+                "{filter}"
+            );
         }
         assert!(
             enabled(Some("larder=debug"), "larder_drive::push", Level::DEBUG),

@@ -110,7 +110,9 @@ struct ConfigFile {
 }
 
 /// Deserializes a list of strings. Also accepts a single comma-separated string, as on the command line.
-fn list<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Option<Vec<String>>, D::Error> {
+fn list<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Vec<String>>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a string or a list of strings")]
     enum OneOrMany {
@@ -175,7 +177,10 @@ impl Config {
     pub fn load(options: &GlobalOptions) -> Result<Config> {
         let candidates = match &options.config {
             Some(path) => vec![path.clone()],
-            None => paths::user_config().into_iter().chain([PathBuf::from(SYSTEM_CONFIG_FILE)]).collect(),
+            None => paths::user_config()
+                .into_iter()
+                .chain([PathBuf::from(SYSTEM_CONFIG_FILE)])
+                .collect(),
         };
         for path in candidates {
             match std::fs::read_to_string(&path) {
@@ -192,11 +197,20 @@ impl Config {
 
     fn parse(text: &str, path: PathBuf) -> Result<Config> {
         let file = toml::from_str(text).map_err(|error| {
-            let line = error.span().map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1);
+            let line = error
+                .span()
+                .map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1);
             let line = line.map_or(String::new(), |line| format!(":{line}"));
-            Error::invalid(format!("{}{line}: {}", path.display(), error.message().replace('\n', " ")))
+            Error::invalid(format!(
+                "{}{line}: {}",
+                path.display(),
+                error.message().replace('\n', " ")
+            ))
         })?;
-        Ok(Config { file, path: Some(path) })
+        Ok(Config {
+            file,
+            path: Some(path),
+        })
     }
 
     /// Describes where a setting came from, for error messages: either its flag, or its file and key.
@@ -223,32 +237,53 @@ impl Config {
     /// `Invalid` if a number is out of range, or if no data directory is given and the user has no home
     /// directory.
     pub fn store(&self, options: &GlobalOptions) -> Result<StoreSettings> {
-        let data = options.data.clone().or_else(|| self.file.data.clone()).or_else(paths::default_data);
-        let data = data.map(paths::expand_tilde).ok_or_else(paths::no_home_error)?;
-        let data = std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
-        let days = options.history_days.or(self.file.history_days).unwrap_or(30);
+        let data = options
+            .data
+            .clone()
+            .or_else(|| self.file.data.clone())
+            .or_else(paths::default_data);
+        let data = data
+            .map(paths::expand_tilde)
+            .ok_or_else(paths::no_home_error)?;
+        let data =
+            std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
+        let days = options
+            .history_days
+            .or(self.file.history_days)
+            .unwrap_or(30);
         let origin = self.origin(options.history_days.is_some(), "history-days");
         let history_days = check_range(days, &(0..=MAX_DAYS), &origin)?;
         let days = options.audit_days.or(self.file.audit_days).unwrap_or(365);
         let origin = self.origin(options.audit_days.is_some(), "audit-days");
         let audit_days = check_range(days, &(1..=MAX_DAYS), &origin)?;
-        let cache_mib = options.cache_mib.or(self.file.cache_mib).unwrap_or_else(crate::memory::cache_mib);
+        let cache_mib = options
+            .cache_mib
+            .or(self.file.cache_mib)
+            .unwrap_or_else(crate::memory::cache_mib);
         let origin = self.origin(options.cache_mib.is_some(), "cache-mib");
         let cache_mib = check_range(cache_mib, &(8..=1 << 20), &origin)?;
-        let deadline_s =
-            options.reader_deadline.or(self.file.reader_deadline).unwrap_or(DEFAULT_READER_DEADLINE_S);
+        let deadline_s = options
+            .reader_deadline
+            .or(self.file.reader_deadline)
+            .unwrap_or(DEFAULT_READER_DEADLINE_S);
         let origin = self.origin(options.reader_deadline.is_some(), "reader-deadline");
         let deadline_s = check_range(deadline_s, &(1..=MAX_READER_DEADLINE_S), &origin)?;
         Ok(StoreSettings {
             data,
             cache_size_bytes: self.cache_size(options)?,
-            indexers: options.indexers.clone().or_else(|| self.file.indexers.clone()),
+            indexers: options
+                .indexers
+                .clone()
+                .or_else(|| self.file.indexers.clone()),
             fetching: fetch::FetchSettings {
                 deadline: Duration::from_secs(deadline_s.into()),
                 pause_blocks_readers: false,
             },
             conflicts: ConflictPolicy::default(),
-            encryption_key: options.encryption_key.clone().or_else(|| self.file.encryption_key.clone()),
+            encryption_key: options
+                .encryption_key
+                .clone()
+                .or_else(|| self.file.encryption_key.clone()),
             history_ns: i64::from(history_days) * DAY_NS,
             audit_ns: i64::from(audit_days) * DAY_NS,
             cache_bytes: cache_mib as usize * (1 << 20),
@@ -262,13 +297,23 @@ impl Config {
     }
 
     fn cache_size(&self, options: &GlobalOptions) -> Result<Option<u64>> {
-        let Some(text) = options.cache_size.as_ref().or(self.file.cache_size.as_ref()) else {
+        let Some(text) = options
+            .cache_size
+            .as_ref()
+            .or(self.file.cache_size.as_ref())
+        else {
             return Ok(None);
         };
-        let too_small = || Error::invalid(format!("{text:?} is too small: expected at least 64MiB"));
+        let too_small =
+            || Error::invalid(format!("{text:?} is too small: expected at least 64MiB"));
         let size = parse_size(text);
-        let size =
-            size.and_then(|size| if size < MIN_CACHE_SIZE_BYTES { Err(too_small()) } else { Ok(size) });
+        let size = size.and_then(|size| {
+            if size < MIN_CACHE_SIZE_BYTES {
+                Err(too_small())
+            } else {
+                Ok(size)
+            }
+        });
         size.map(Some).map_err(|error| {
             let origin = self.origin(options.cache_size.is_some(), "cache-size");
             Error::invalid(format!("{origin}: {error}"))
@@ -280,7 +325,11 @@ fn check_range(number: u32, bounds: &RangeInclusive<u32>, origin: &str) -> Resul
     if bounds.contains(&number) {
         return Ok(number);
     }
-    Err(Error::invalid(format!("{origin}: expected {} to {}", bounds.start(), bounds.end())))
+    Err(Error::invalid(format!(
+        "{origin}: expected {} to {}",
+        bounds.start(),
+        bounds.end()
+    )))
 }
 
 #[cfg(test)]
@@ -293,29 +342,47 @@ mod tests {
 
     #[test]
     fn unknown_key_error_includes_file_and_line() {
-        let error = parse("data = \"/x\"\nlisen = \"y\"\n").expect_err("the key is unknown").to_string();
-        assert!(error.starts_with("/etc/larder/larder.toml:2: ") && error.contains("`lisen`"), "{error}");
+        let error = parse("data = \"/x\"\nlisen = \"y\"\n")
+            .expect_err("the key is unknown")
+            .to_string();
+        assert!(
+            error.starts_with("/etc/larder/larder.toml:2: ") && error.contains("`lisen`"),
+            "{error}"
+        );
     }
 
     #[test]
     fn list_accepts_a_comma_separated_string() {
         let proxies = |value: &str| {
-            let config = parse(&format!("trusted-proxy = {value}")).map_err(|error| error.to_string())?;
-            config.file.trusted_proxy.ok_or_else(|| "there is no list".to_owned())
+            let config =
+                parse(&format!("trusted-proxy = {value}")).map_err(|error| error.to_string())?;
+            config
+                .file
+                .trusted_proxy
+                .ok_or_else(|| "there is no list".to_owned())
         };
         let both = Ok(vec!["127.0.0.1".to_owned(), "10.0.0.0/8".to_owned()]);
         assert_eq!(proxies("\"127.0.0.1, 10.0.0.0/8\""), both);
         assert_eq!(proxies("[\"127.0.0.1\", \"10.0.0.0/8\"]"), both);
         let error = proxies("1").expect_err("a number is not an address");
-        assert!(error.contains("expected a string or a list of strings"), "{error}");
+        assert!(
+            error.contains("expected a string or a list of strings"),
+            "{error}"
+        );
     }
 
     #[test]
     fn example_in_the_guide_is_valid() {
         let guide = include_str!("../../../../docs/guide/settings.md");
-        let example = guide.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
-        let config = parse(example.expect("the guide has a TOML example")).expect("every key is known");
+        let example = guide
+            .split("```toml\n")
+            .nth(1)
+            .and_then(|rest| rest.split("```").next());
+        let config =
+            parse(example.expect("the guide has a TOML example")).expect("every key is known");
         assert_eq!(config.file.cache_mib, Some(256));
-        config.store(&GlobalOptions::default()).expect("all values are within bounds");
+        config
+            .store(&GlobalOptions::default())
+            .expect("all values are within bounds");
     }
 }

@@ -31,7 +31,12 @@ pub struct GlobalOptions {
     #[arg(long, global = true, env = "LARDER_LOG", value_name = "FILTER")]
     pub log: Option<String>,
     /// Key file (64 hex digits) of an encrypted drive. A new drive is encrypted with this key
-    #[arg(long, global = true, env = "LARDER_ENCRYPTION_KEY", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "LARDER_ENCRYPTION_KEY",
+        value_name = "FILE"
+    )]
     pub encryption_key: Option<PathBuf>,
     /// Number of days to keep old versions and deleted files [default: 30]
     #[arg(long, global = true, env = "LARDER_HISTORY_DAYS", value_name = "DAYS")]
@@ -43,14 +48,25 @@ pub struct GlobalOptions {
     #[arg(long, global = true, env = "LARDER_CACHE_MIB", value_name = "MIB")]
     pub cache_mib: Option<u32>,
     /// How long a read waits for data from the server, in seconds [default: 30]
-    #[arg(long, global = true, env = "LARDER_READER_DEADLINE", value_name = "SECONDS")]
+    #[arg(
+        long,
+        global = true,
+        env = "LARDER_READER_DEADLINE",
+        value_name = "SECONDS"
+    )]
     pub reader_deadline: Option<u32>,
     /// Maximum size of a mount's disk cache, such as 10GiB [default: a tenth of the disk, at least 1GiB]
     #[arg(long, global = true, env = "LARDER_CACHE_SIZE", value_name = "SIZE")]
     pub cache_size: Option<String>,
     /// Programs that scan many files, and may therefore only read what is already cached [default: updatedb,
     /// the GNOME and KDE indexers, and thumbnailers]
-    #[arg(long, global = true, env = "LARDER_INDEXERS", value_name = "NAMES", value_delimiter = ',')]
+    #[arg(
+        long,
+        global = true,
+        env = "LARDER_INDEXERS",
+        value_name = "NAMES",
+        value_delimiter = ','
+    )]
     pub indexers: Option<Vec<String>>,
     /// Exchange file content directly with other devices on the local network [default: true]
     #[arg(long, global = true, env = "LARDER_PEERS", value_name = "BOOL")]
@@ -75,10 +91,20 @@ pub struct ServerOptions {
     #[arg(help_heading = "Network")]
     pub listen: Option<SocketAddr>,
     /// Certificate chain (PEM), reloaded on SIGHUP
-    #[arg(long, env = "LARDER_TLS_CERT", value_name = "FILE", help_heading = "TLS")]
+    #[arg(
+        long,
+        env = "LARDER_TLS_CERT",
+        value_name = "FILE",
+        help_heading = "TLS"
+    )]
     pub tls_cert: Option<PathBuf>,
     /// Private key of the certificate (PEM)
-    #[arg(long, env = "LARDER_TLS_KEY", value_name = "FILE", help_heading = "TLS")]
+    #[arg(
+        long,
+        env = "LARDER_TLS_KEY",
+        value_name = "FILE",
+        help_heading = "TLS"
+    )]
     pub tls_key: Option<PathBuf>,
     /// Generate a self-signed certificate, which clients verify by its fingerprint. This is the default when
     /// the server accepts connections from other machines
@@ -96,7 +122,12 @@ pub struct ServerOptions {
     pub tls_self_signed: Option<bool>,
     /// Obtain and renew a certificate for these domains from Let's Encrypt or another ACME CA, and accept the
     /// CA's terms of service. Port 443 of each domain must reach this server
-    #[arg(long, env = "LARDER_TLS_ACME", value_name = "NAMES", value_delimiter = ',')]
+    #[arg(
+        long,
+        env = "LARDER_TLS_ACME",
+        value_name = "NAMES",
+        value_delimiter = ','
+    )]
     #[arg(help_heading = "TLS")]
     pub tls_acme: Option<Vec<String>>,
     /// Email address for notices from the CA
@@ -108,7 +139,12 @@ pub struct ServerOptions {
     #[arg(help_heading = "TLS")]
     pub tls_acme_directory: Option<String>,
     /// Certificates (PEM) to trust for the ACME directory, instead of the system's
-    #[arg(long, env = "LARDER_TLS_ACME_CA", value_name = "FILE", help_heading = "TLS")]
+    #[arg(
+        long,
+        env = "LARDER_TLS_ACME_CA",
+        value_name = "FILE",
+        help_heading = "TLS"
+    )]
     pub tls_acme_ca: Option<PathBuf>,
     /// Allow plain HTTP from other machines. Anyone on the network can then read passwords and files
     #[arg(
@@ -124,18 +160,38 @@ pub struct ServerOptions {
     #[arg(help_heading = "TLS")]
     pub insecure_http: Option<bool>,
     /// Reverse proxies whose forwarded client addresses are trusted, such as 127.0.0.1 or 10.0.0.0/8
-    #[arg(long, env = "LARDER_TRUSTED_PROXY", value_name = "NETWORKS", value_delimiter = ',')]
+    #[arg(
+        long,
+        env = "LARDER_TRUSTED_PROXY",
+        value_name = "NETWORKS",
+        value_delimiter = ','
+    )]
     #[arg(help_heading = "Network")]
     pub trusted_proxy: Option<Vec<Network>>,
     /// URL at which users reach the server, such as https://host, or https://host/drive behind a reverse
     /// proxy
-    #[arg(long, env = "LARDER_PUBLIC_URL", value_name = "URL", help_heading = "Network")]
+    #[arg(
+        long,
+        env = "LARDER_PUBLIC_URL",
+        value_name = "URL",
+        help_heading = "Network"
+    )]
     pub public_url: Option<PublicUrl>,
     /// Rate limit for downloads from the server, such as 2MiB/s, or off
-    #[arg(long, env = "LARDER_LIMIT_DOWN", value_name = "RATE", help_heading = "Limits")]
+    #[arg(
+        long,
+        env = "LARDER_LIMIT_DOWN",
+        value_name = "RATE",
+        help_heading = "Limits"
+    )]
     pub limit_down: Option<String>,
     /// Rate limit for uploads to the server, such as 500KiB/s, or off
-    #[arg(long, env = "LARDER_LIMIT_UP", value_name = "RATE", help_heading = "Limits")]
+    #[arg(
+        long,
+        env = "LARDER_LIMIT_UP",
+        value_name = "RATE",
+        help_heading = "Limits"
+    )]
     pub limit_up: Option<String>,
     /// Maximum file requests per second for each user, counting WebDAV, devices and upload chunks. Further
     /// requests are delayed [default: 10000]
@@ -147,7 +203,12 @@ pub struct ServerOptions {
     #[arg(help_heading = "Limits")]
     pub client_timeout: Option<u32>,
     /// Chunk size of resumable uploads, unless the client chooses one [default: 5MiB]
-    #[arg(long, env = "SYNC_CHUNK_SIZE", value_name = "SIZE", help_heading = "Limits")]
+    #[arg(
+        long,
+        env = "SYNC_CHUNK_SIZE",
+        value_name = "SIZE",
+        help_heading = "Limits"
+    )]
     pub upload_chunk_size: Option<String>,
     /// Maximum concurrent uploads for each user [default: 10]
     #[arg(long, env = "SYNC_MAX_CONCURRENT_UPLOADS", value_name = "NUMBER")]
@@ -187,7 +248,12 @@ pub struct ServerOptions {
     #[arg(help_heading = "Rooms")]
     pub room_file_max: Option<String>,
     /// Media types allowed in rooms, such as "image/*,!image/gif" [default: all]
-    #[arg(long, env = "LARDER_ROOM_TYPES", value_name = "LIST", help_heading = "Rooms")]
+    #[arg(
+        long,
+        env = "LARDER_ROOM_TYPES",
+        value_name = "LIST",
+        help_heading = "Rooms"
+    )]
     pub room_types: Option<String>,
     /// OpenID login options.
     #[command(flatten)]
@@ -197,17 +263,32 @@ pub struct ServerOptions {
     pub backup: BackupOptions,
     /// Join a failover cluster that is coordinated through postgres://USER@HOST/DATABASE. Requires --backup
     /// and --backup-key. The database password can be set in PGPASSWORD
-    #[arg(long, env = "LARDER_CLUSTER", value_name = "URL", hide_env_values = true)]
+    #[arg(
+        long,
+        env = "LARDER_CLUSTER",
+        value_name = "URL",
+        hide_env_values = true
+    )]
     #[arg(help_heading = "High availability")]
     pub cluster: Option<String>,
     /// URL or shell command that receives a message when a health warning begins or ends, and when someone
     /// replaces or deletes many old files
-    #[arg(long, env = "LARDER_NOTIFY", value_name = "URL|COMMAND", hide_env_values = true)]
+    #[arg(
+        long,
+        env = "LARDER_NOTIFY",
+        value_name = "URL|COMMAND",
+        hide_env_values = true
+    )]
     #[arg(help_heading = "Monitoring")]
     pub notify: Option<String>,
     /// Show an existing folder as a read-only project, without copying it. Can be repeated. The files are
     /// not part of the backup or the history
-    #[arg(long, env = "LARDER_SHOW", value_name = "DIR", help_heading = "Existing folders")]
+    #[arg(
+        long,
+        env = "LARDER_SHOW",
+        value_name = "DIR",
+        help_heading = "Existing folders"
+    )]
     pub show: Option<Vec<PathBuf>>,
     /// Run in the background once ready
     #[arg(long, help_heading = None::<&str>)]
@@ -314,7 +395,12 @@ pub struct ProviderOptions {
 pub struct MountOptions {
     /// Options as in mount(8): ro, allow_other, noexec, suid, dev, sync, nonempty, default_permissions and
     /// allow_idmap. Add remount to change the options of an existing mount
-    #[arg(short = 'o', long = "options", value_name = "OPTIONS", value_delimiter = ',')]
+    #[arg(
+        short = 'o',
+        long = "options",
+        value_name = "OPTIONS",
+        value_delimiter = ','
+    )]
     #[arg(help_heading = "Mount options")]
     pub options: Vec<String>,
 }
@@ -325,13 +411,25 @@ pub struct MountPolicy {
     /// What happens when an application reads a file whose fetch is paused: "fetch" downloads the data
     /// anyway, and "wait" blocks until the fetch is resumed, for up to --reader-deadline seconds [default:
     /// fetch]
-    #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true, env = "LARDER_PAUSED_READS")]
+    #[arg(
+        long,
+        value_enum,
+        value_name = "POLICY",
+        hide_possible_values = true,
+        env = "LARDER_PAUSED_READS"
+    )]
     #[arg(help_heading = "Mount options")]
     pub paused_reads: Option<PausedReads>,
     /// How to resolve files that changed both here and on the server: keep-both (save the local version as a
     /// conflict copy), keep-newest, keep-local or keep-server. The losing version stays in the file's history
     /// [default: keep-both]
-    #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true, env = "LARDER_CONFLICTS")]
+    #[arg(
+        long,
+        value_enum,
+        value_name = "POLICY",
+        hide_possible_values = true,
+        env = "LARDER_CONFLICTS"
+    )]
     #[arg(help_heading = "Mount options")]
     pub conflicts: Option<ConflictMode>,
 }
@@ -375,7 +473,9 @@ pub enum ConflictMode {
 pub fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     let ip_only = || text.parse::<IpAddr>().map(|ip| (ip, DEFAULT_PORT).into());
     let resolve = || {
-        let resolved = text.to_socket_addrs().or_else(|_| (text, DEFAULT_PORT).to_socket_addrs());
+        let resolved = text
+            .to_socket_addrs()
+            .or_else(|_| (text, DEFAULT_PORT).to_socket_addrs());
         resolved.ok()?.next()
     };
     let resolved = text.parse().or_else(|_| ip_only()).ok().or_else(resolve);

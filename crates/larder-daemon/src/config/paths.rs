@@ -12,7 +12,10 @@ pub fn home() -> Option<PathBuf> {
 /// Expands a leading `~` to the home directory. Shells do this for `--data ~/drive`, but not for
 /// `--data=~/drive`, and nothing does it for paths in the configuration file.
 pub fn expand_tilde(path: PathBuf) -> PathBuf {
-    let in_home = path.strip_prefix("~").ok().and_then(|rest| Some(home()?.join(rest)));
+    let in_home = path
+        .strip_prefix("~")
+        .ok()
+        .and_then(|rest| Some(home()?.join(rest)));
     in_home.unwrap_or(path)
 }
 
@@ -53,8 +56,10 @@ pub fn check_service_disk(data: &Path) -> Result<()> {
         return Ok(());
     }
     let dir = data.read_link().unwrap_or_else(|_| data.to_owned());
-    Err(Error::unavailable(format!("the service's drive is not at {}", dir.display()))
-        .with_hint("connect and mount its disk, then run `sudo systemctl start larder`"))
+    Err(
+        Error::unavailable(format!("the service's drive is not at {}", dir.display()))
+            .with_hint("connect and mount its disk, then run `sudo systemctl start larder`"),
+    )
 }
 
 /// Returns true if `data` contains a drive, or would if the service's data disk were mounted. Commands must
@@ -85,7 +90,11 @@ pub fn drives_in_home_directories() -> Vec<PathBuf> {
 fn choose_default_data(own: Option<PathBuf>, service: &Path) -> Option<PathBuf> {
     let has_own = own.as_ref().is_some_and(|own| contains_drive(own));
     // Only root and the service's user can see inside the service's directory.
-    if !has_own && is_set_up(service) { Some(service.to_path_buf()) } else { own }
+    if !has_own && is_set_up(service) {
+        Some(service.to_path_buf())
+    } else {
+        own
+    }
 }
 
 /// Entries whose presence indicates that a data directory contains a drive.
@@ -117,13 +126,20 @@ pub fn logins_directory() -> Option<PathBuf> {
 /// published folders. If a data directory is in a custom location, pass it as `data`. The path `dir` must not
 /// contain symlinks.
 pub fn private_folders(dir: &Path, data: Option<PathBuf>) -> Vec<PathBuf> {
-    let standard = [logins_directory(), personal_data(), devices_data(), published_data()];
+    let standard = [
+        logins_directory(),
+        personal_data(),
+        devices_data(),
+        published_data(),
+    ];
     let candidates = standard.into_iter().chain([data]).flatten();
     let relative_paths = candidates.filter_map(|folder| {
         let folder = folder.canonicalize().unwrap_or(folder);
         folder.strip_prefix(dir).ok().map(Path::to_path_buf)
     });
-    relative_paths.filter(|folder| folder != Path::new("")).collect()
+    relative_paths
+        .filter(|folder| folder != Path::new(""))
+        .collect()
 }
 
 /// Returns the error for a user who has no home directory, and therefore no default data directory.
@@ -133,10 +149,14 @@ pub fn no_home_error() -> Error {
 
 /// Returns the directory named by the XDG variable `variable`, falling back to `in_home` under the home
 /// directory.
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 fn user_directory(variable: &str, in_home: &str) -> Option<PathBuf> {
-    let from_env =
-        std::env::var_os(variable).map(PathBuf::from).and_then(|path| path.is_absolute().then_some(path));
+    let from_env = std::env::var_os(variable)
+        .map(PathBuf::from)
+        .and_then(|path| path.is_absolute().then_some(path));
     from_env.or_else(|| home().map(|home| home.join(in_home)))
 }
 

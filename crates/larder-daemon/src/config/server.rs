@@ -86,7 +86,10 @@ impl Config {
                 Error::invalid(format!("{origin}: invalid address {text:?}: {expected}"))
             })?,
         };
-        let insecure = options.insecure_http.or(self.file.insecure_http).unwrap_or(false);
+        let insecure = options
+            .insecure_http
+            .or(self.file.insecure_http)
+            .unwrap_or(false);
         let certificate = match self.certificate(options)? {
             // Default to TLS, so that passwords and files never leave this machine unencrypted by accident.
             None if !listen.ip().is_loopback() && !insecure => Some(CertificateSource::SelfSigned),
@@ -132,7 +135,11 @@ impl Config {
             &options.backup.backup_key,
             &options.provider.oidc_client_secret,
         ];
-        named.into_iter().flatten().filter_map(|path| path.canonicalize().ok()).collect()
+        named
+            .into_iter()
+            .flatten()
+            .filter_map(|path| path.canonicalize().ok())
+            .collect()
     }
 
     /// Returns the folders to show in place, as absolute paths without duplicates. Ignores empty values, so
@@ -148,33 +155,46 @@ impl Config {
             if dir.as_os_str().is_empty() {
                 continue;
             }
-            let dir =
-                std::path::absolute(paths::expand_tilde(dir)).map_err(|e| Error::io(origin.clone(), e))?;
+            let dir = std::path::absolute(paths::expand_tilde(dir))
+                .map_err(|e| Error::io(origin.clone(), e))?;
             // Drops a trailing slash.
             let dir: PathBuf = dir.components().collect();
             if dir.file_name().is_none() || dir.to_str().is_none() {
-                return Err(Error::invalid(format!("{origin}: expected a UTF-8 path that ends with a name")));
+                return Err(Error::invalid(format!(
+                    "{origin}: expected a UTF-8 path that ends with a name"
+                )));
             }
             if !dirs.contains(&dir) {
                 dirs.push(dir);
             }
         }
         if dirs.len() > MAX_SHOWN_FOLDERS {
-            return Err(Error::invalid(format!("{origin}: expected at most {MAX_SHOWN_FOLDERS} folders")));
+            return Err(Error::invalid(format!(
+                "{origin}: expected at most {MAX_SHOWN_FOLDERS} folders"
+            )));
         }
         Ok(dirs)
     }
 
     fn notify(&self, options: &ServerOptions) -> Result<Option<NotifyTarget>> {
-        let text = options.notify.as_deref().or(self.file.notify.as_deref()).unwrap_or_default();
+        let text = options
+            .notify
+            .as_deref()
+            .or(self.file.notify.as_deref())
+            .unwrap_or_default();
         let origin = self.origin(options.notify.is_some(), "notify");
         NotifyTarget::parse(text).map_err(|error| Error::invalid(format!("{origin}: {error}")))
     }
 
     fn client_timeout(&self, options: &ServerOptions) -> Result<Duration> {
-        let seconds = options.client_timeout.or(self.file.client_timeout).unwrap_or(DEFAULT_CLIENT_TIMEOUT_S);
+        let seconds = options
+            .client_timeout
+            .or(self.file.client_timeout)
+            .unwrap_or(DEFAULT_CLIENT_TIMEOUT_S);
         let origin = self.origin(options.client_timeout.is_some(), "client-timeout");
-        Ok(Duration::from_secs(check_range(seconds, &CLIENT_TIMEOUT_RANGE_S, &origin)?.into()))
+        Ok(Duration::from_secs(
+            check_range(seconds, &CLIENT_TIMEOUT_RANGE_S, &origin)?.into(),
+        ))
     }
 
     fn requests_per_user(&self, options: &ServerOptions) -> Result<u32> {
@@ -187,7 +207,11 @@ impl Config {
 
     fn uploads(&self, options: &ServerOptions) -> Result<UploadSettings> {
         let mut uploads = UploadSettings::default();
-        if let Some(text) = options.upload_chunk_size.as_ref().or(self.file.upload_chunk_size.as_ref()) {
+        if let Some(text) = options
+            .upload_chunk_size
+            .as_ref()
+            .or(self.file.upload_chunk_size.as_ref())
+        {
             let origin = self.origin(options.upload_chunk_size.is_some(), "upload-chunk-size");
             // Also accept a plain byte count, which is what scripts put in `SYNC_CHUNK_SIZE`.
             let size = text.parse::<u64>().or_else(|_| parse_size(text));
@@ -199,7 +223,8 @@ impl Config {
         }
         if let Some(number) = options.uploads_per_user.or(self.file.uploads_per_user) {
             let origin = self.origin(options.uploads_per_user.is_some(), "uploads-per-user");
-            uploads.max_active_per_user = check_range(number, &UPLOADS_PER_USER_RANGE, &origin)?.into();
+            uploads.max_active_per_user =
+                check_range(number, &UPLOADS_PER_USER_RANGE, &origin)?.into();
         }
         if let Some(days) = options.upload_days.or(self.file.upload_days) {
             let origin = self.origin(options.upload_days.is_some(), "upload-days");
@@ -209,31 +234,53 @@ impl Config {
     }
 
     fn rooms(&self, options: &ServerOptions) -> Result<RoomLimits> {
-        let timeouts = RoomTimeouts { stall: self.client_timeout(options)? };
-        let mut rooms = RoomLimits { timeouts, ..RoomLimits::default() };
+        let timeouts = RoomTimeouts {
+            stall: self.client_timeout(options)?,
+        };
+        let mut rooms = RoomLimits {
+            timeouts,
+            ..RoomLimits::default()
+        };
         if let Some(number) = options.room_transfers.or(self.file.room_transfers) {
             let origin = self.origin(options.room_transfers.is_some(), "room-transfers");
             rooms.room_transfers = check_range(number, &ROOM_TRANSFERS_RANGE, &origin)? as usize;
         }
-        if let Some(number) = options.room_user_transfers.or(self.file.room_user_transfers) {
+        if let Some(number) = options
+            .room_user_transfers
+            .or(self.file.room_user_transfers)
+        {
             let origin = self.origin(options.room_user_transfers.is_some(), "room-user-transfers");
             rooms.user_transfers = check_range(number, &ROOM_TRANSFERS_RANGE, &origin)? as usize;
         }
         let invalid = |flag: &Option<String>, name: &str, error: Error| {
             Error::invalid(format!("{}: {error}", self.origin(flag.is_some(), name)))
         };
-        if let Some(text) = options.room_bandwidth.as_ref().or(self.file.room_bandwidth.as_ref()) {
+        if let Some(text) = options
+            .room_bandwidth
+            .as_ref()
+            .or(self.file.room_bandwidth.as_ref())
+        {
             let rate = Rate::parse_limit(text);
             rooms.bandwidth =
                 rate.map_err(|error| invalid(&options.room_bandwidth, "room-bandwidth", error))?;
         }
-        if let Some(text) = options.room_file_max.as_ref().or(self.file.room_file_max.as_ref()) {
-            let size =
-                parse_size(text).map_err(|error| invalid(&options.room_file_max, "room-file-max", error));
+        if let Some(text) = options
+            .room_file_max
+            .as_ref()
+            .or(self.file.room_file_max.as_ref())
+        {
+            let size = parse_size(text)
+                .map_err(|error| invalid(&options.room_file_max, "room-file-max", error));
             rooms.max_file_bytes = Some(size?);
         }
-        if let Some(text) = options.room_types.as_ref().or(self.file.room_types.as_ref()) {
-            rooms.types = text.parse().map_err(|error| invalid(&options.room_types, "room-types", error))?;
+        if let Some(text) = options
+            .room_types
+            .as_ref()
+            .or(self.file.room_types.as_ref())
+        {
+            rooms.types = text
+                .parse()
+                .map_err(|error| invalid(&options.room_types, "room-types", error))?;
         }
         Ok(rooms)
     }
@@ -244,7 +291,8 @@ impl Config {
         }
         let networks = self.file.trusted_proxy.iter().flatten().map(|text| {
             let origin = self.origin(false, "trusted-proxy");
-            text.parse().map_err(|error| Error::invalid(format!("{origin}: {error}")))
+            text.parse()
+                .map_err(|error| Error::invalid(format!("{origin}: {error}")))
         });
         networks.collect::<Result<_>>().map(TrustedProxies::new)
     }
@@ -256,12 +304,24 @@ impl Config {
         options: &ServerOptions,
         certificate: Option<&CertificateSource>,
     ) -> Result<Option<PublicUrl>> {
-        let in_file = || self.file.public_url.as_ref().map(|text| text.parse::<PublicUrl>());
+        let in_file = || {
+            self.file
+                .public_url
+                .as_ref()
+                .map(|text| text.parse::<PublicUrl>())
+        };
         let from_certificate = || {
-            let Some(CertificateSource::Acme(acme)) = certificate else { return None };
+            let Some(CertificateSource::Acme(acme)) = certificate else {
+                return None;
+            };
             Some(format!("https://{}", acme.domains[0]).parse())
         };
-        let url = options.public_url.clone().map(Ok).or_else(in_file).or_else(from_certificate);
+        let url = options
+            .public_url
+            .clone()
+            .map(Ok)
+            .or_else(in_file)
+            .or_else(from_certificate);
         url.transpose().map_err(|error| {
             let origin = self.origin(false, "public-url");
             Error::invalid(format!("{origin}: {error}"))
@@ -274,11 +334,15 @@ impl Config {
             Direction::Down => ("limit-down", &self.file.limit_down),
             Direction::Up => ("limit-up", &self.file.limit_up),
         };
-        let Some(text) = flag.or(in_file.as_deref()) else { return Ok(None) };
-        Timetable::parse(text, direction).map(Some).map_err(|error| {
-            let origin = self.origin(flag.is_some(), key);
-            Error::invalid(format!("{origin}: {error}"))
-        })
+        let Some(text) = flag.or(in_file.as_deref()) else {
+            return Ok(None);
+        };
+        Timetable::parse(text, direction)
+            .map(Some)
+            .map_err(|error| {
+                let origin = self.origin(flag.is_some(), key);
+                Error::invalid(format!("{origin}: {error}"))
+            })
     }
 }
 
@@ -293,7 +357,10 @@ mod tests {
     #[test]
     fn bad_rate_names_its_key() {
         let config = parse("limit-down = \"fast\"").expect("the syntax is valid");
-        let error = config.server(&ServerOptions::default()).expect_err("the rate is invalid").to_string();
+        let error = config
+            .server(&ServerOptions::default())
+            .expect_err("the rate is invalid")
+            .to_string();
         assert!(
             error.starts_with("/etc/larder/larder.toml: key `limit-down`: invalid rate \"fast\""),
             "{error}"
@@ -302,46 +369,90 @@ mod tests {
 
     #[test]
     fn flag_overrides_file() {
-        let config = parse("limit-up = \"1MiB/s\"\nlisten = \"127.0.0.1:1\"").expect("the file is valid");
-        let options = ServerOptions { limit_up: Some("off".into()), ..ServerOptions::default() };
+        let config =
+            parse("limit-up = \"1MiB/s\"\nlisten = \"127.0.0.1:1\"").expect("the file is valid");
+        let options = ServerOptions {
+            limit_up: Some("off".into()),
+            ..ServerOptions::default()
+        };
         let settings = config.server(&options).expect("the settings are valid");
-        assert_eq!((settings.limits.up, settings.listen.port()), (Some(Timetable::always(None)), 1));
+        assert_eq!(
+            (settings.limits.up, settings.listen.port()),
+            (Some(Timetable::always(None)), 1)
+        );
     }
 
     #[test]
     fn upload_settings_are_parsed_and_range_checked() {
-        let config = parse("upload-chunk-size = \"1MiB\"\nuploads-per-user = 3").expect("the file is valid");
+        let config =
+            parse("upload-chunk-size = \"1MiB\"\nuploads-per-user = 3").expect("the file is valid");
         let uploads = |chunk: &str, days| {
             let chunk = (!chunk.is_empty()).then(|| chunk.to_owned());
-            let options = ServerOptions { upload_chunk_size: chunk, upload_days: days, ..Default::default() };
-            config.server(&options).map(|settings| settings.uploads).map_err(|error| error.to_string())
+            let options = ServerOptions {
+                upload_chunk_size: chunk,
+                upload_days: days,
+                ..Default::default()
+            };
+            config
+                .server(&options)
+                .map(|settings| settings.uploads)
+                .map_err(|error| error.to_string())
         };
-        let expected = UploadSettings { part_bytes: 1 << 20, max_active_per_user: 3, retention_days: 7 };
+        let expected = UploadSettings {
+            part_bytes: 1 << 20,
+            max_active_per_user: 3,
+            retention_days: 7,
+        };
         assert_eq!(uploads("", None), Ok(expected));
-        let expected = UploadSettings { part_bytes: 5_242_880, retention_days: 2, ..expected };
+        let expected = UploadSettings {
+            part_bytes: 5_242_880,
+            retention_days: 2,
+            ..expected
+        };
         assert_eq!(uploads("5242880", Some(2)), Ok(expected));
         for chunk in ["1KiB", "2GiB", "big", "-1"] {
             let error = uploads(chunk, None).expect_err("the size is out of bounds");
             assert!(error.starts_with("--upload-chunk-size: "), "{error}");
         }
-        assert_eq!(uploads("", Some(0)), Err("--upload-days: expected 1 to 365".to_owned()));
+        assert_eq!(
+            uploads("", Some(0)),
+            Err("--upload-days: expected 1 to 365".to_owned())
+        );
     }
 
     #[test]
     fn non_loopback_addresses_default_to_tls() {
         let source = |options: &ServerOptions| {
-            Config::default().server(options).expect("the settings are valid").certificate
+            Config::default()
+                .server(options)
+                .expect("the settings are valid")
+                .certificate
         };
-        assert!(source(&ServerOptions::default()).is_none(), "loopback needs no TLS");
+        assert!(
+            source(&ServerOptions::default()).is_none(),
+            "loopback needs no TLS"
+        );
         let listen = parse_listen_address("0.0.0.0").expect("the port is optional");
         assert_eq!(listen.port(), DEFAULT_PORT);
-        let named =
-            ["localhost", "localhost:80"].map(|name| parse_listen_address(name).expect("localhost resolves"));
+        let named = ["localhost", "localhost:80"]
+            .map(|name| parse_listen_address(name).expect("localhost resolves"));
         assert!(named.iter().all(|address| address.ip().is_loopback()));
         assert_eq!(named.map(|address| address.port()), [DEFAULT_PORT, 80]);
         assert!(parse_listen_address("no host").is_err());
-        let all_interfaces = ServerOptions { listen: Some(listen), ..ServerOptions::default() };
-        assert!(matches!(source(&all_interfaces), Some(CertificateSource::SelfSigned)));
-        assert!(source(&ServerOptions { insecure_http: Some(true), ..all_interfaces }).is_none());
+        let all_interfaces = ServerOptions {
+            listen: Some(listen),
+            ..ServerOptions::default()
+        };
+        assert!(matches!(
+            source(&all_interfaces),
+            Some(CertificateSource::SelfSigned)
+        ));
+        assert!(
+            source(&ServerOptions {
+                insecure_http: Some(true),
+                ..all_interfaces
+            })
+            .is_none()
+        );
     }
 }

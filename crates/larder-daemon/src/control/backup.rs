@@ -54,12 +54,22 @@ pub struct BackupChangeResponse {
 ///
 /// # Errors
 /// `NotFound` if the drive has no backup, and errors from the store or the bucket.
-pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
+pub fn execute(
+    opened: &OpenDrive,
+    request: BackupRequest,
+    progress: &dyn Fn(TaskProgress),
+) -> Result<Value> {
     let (backup, drive_backup) = opened.backup().ok_or_else(|| {
-        Error::not_found("this drive has no backup")
-            .with_hint("start one with `larder up --backup DIRECTORY` or `--backup s3://BUCKET/PREFIX`")
+        Error::not_found("this drive has no backup").with_hint(
+            "start one with `larder up --backup DIRECTORY` or `--backup s3://BUCKET/PREFIX`",
+        )
     })?;
-    let report_step = |step: &str| progress(TaskProgress { step: step.into(), ..TaskProgress::default() });
+    let report_step = |step: &str| {
+        progress(TaskProgress {
+            step: step.into(),
+            ..TaskProgress::default()
+        })
+    };
     let unchanged = BackupChangeResponse::default();
     match request {
         BackupRequest::Status => encode(Ok(BackupResponse::read(opened))),
@@ -75,7 +85,9 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
         BackupRequest::Drill => encode(match drill(opened.settings(), drive_backup, progress) {
             // The drill ran out of disk space, so offload as much as possible and retry. Automatic offloading
             // keeps only a sixteenth of a small disk free, which is less than the drill needs.
-            Err(error) if error.kind().is_full() && backup.offload_all().is_ok_and(|bytes| bytes > 0) => {
+            Err(error)
+                if error.kind().is_full() && backup.offload_all().is_ok_and(|bytes| bytes > 0) =>
+            {
                 drill(opened.settings(), drive_backup, progress)
             }
             result => result,
@@ -85,13 +97,19 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
             encode(
                 backup
                     .offload_all()
-                    .map(|offloaded_bytes| BackupChangeResponse { offloaded_bytes, ..unchanged }),
+                    .map(|offloaded_bytes| BackupChangeResponse {
+                        offloaded_bytes,
+                        ..unchanged
+                    }),
             )
         }
         BackupRequest::Prune { force } => {
             report_step("Deleting");
             let deleted_objects = backup.delete_expired(force)?;
-            encode(Ok(BackupChangeResponse { deleted_objects, ..unchanged }))
+            encode(Ok(BackupChangeResponse {
+                deleted_objects,
+                ..unchanged
+            }))
         }
         BackupRequest::Stop { force, no_download } => {
             let loss = match (force, no_download) {
@@ -100,12 +118,19 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
                 (true, true) => AcceptedLoss::AllOffloaded,
             };
             let mut fetched_bytes = 0;
-            backup.detach_with(loss, &mut progress_counter("Fetching", &mut fetched_bytes, 0, progress))?;
+            backup.detach_with(
+                loss,
+                &mut progress_counter("Fetching", &mut fetched_bytes, 0, progress),
+            )?;
             opened.mark_backup_stopped();
             BackupRecord::remove(opened.data())?;
             let damaged_files = damaged_paths(opened, opened.maintenance.damaged_files()?);
             let fetched_bytes = if no_download { 0 } else { fetched_bytes };
-            encode(Ok(BackupChangeResponse { fetched_bytes, damaged_files, ..unchanged }))
+            encode(Ok(BackupChangeResponse {
+                fetched_bytes,
+                damaged_files,
+                ..unchanged
+            }))
         }
     }
 }
@@ -117,8 +142,17 @@ fn verify(
     progress: &dyn Fn(TaskProgress),
 ) -> Result<VerifyResponse> {
     let mut done = 0;
-    let throttle = &mut progress_counter("Verifying", &mut done, backup.status().current_bytes, progress);
-    let report = if is_quick { backup.verify_quickly(throttle) } else { backup.verify(throttle) }?;
+    let throttle = &mut progress_counter(
+        "Verifying",
+        &mut done,
+        backup.status().current_bytes,
+        progress,
+    );
+    let report = if is_quick {
+        backup.verify_quickly(throttle)
+    } else {
+        backup.verify(throttle)
+    }?;
     Ok(VerifyResponse {
         damaged_files: damaged_paths(opened, opened.maintenance.damaged_files()?),
         objects: report.objects,
@@ -138,7 +172,12 @@ fn progress_counter(
     move |bytes| {
         *done += bytes;
         let total = if total == 0 { 0 } else { total.max(*done) };
-        progress(TaskProgress { step: step.into(), done: *done, total, bytes: true });
+        progress(TaskProgress {
+            step: step.into(),
+            done: *done,
+            total,
+            bytes: true,
+        });
     }
 }
 
@@ -147,9 +186,16 @@ fn progress_counter(
 pub fn find_damage(store: &StoreSettings) -> Result<(Vec<String>, ScrubResponse)> {
     let opened = OpenDrive::open(store)?;
     let check = || {
-        let verified = opened.store.backup().map(|backup| backup.verify_quickly(&mut |_| ())).transpose()?;
+        let verified = opened
+            .store
+            .backup()
+            .map(|backup| backup.verify_quickly(&mut |_| ()))
+            .transpose()?;
         let scrubbed = opened.maintenance.scrub(None, &|_| (), &|_, _| ())?;
-        Ok((verified.unwrap_or_default().damaged, ScrubResponse::new(&opened, scrubbed)))
+        Ok((
+            verified.unwrap_or_default().damaged,
+            ScrubResponse::new(&opened, scrubbed),
+        ))
     };
     let damage = check();
     opened.close().and(damage)

@@ -61,7 +61,9 @@ pub fn execute(
             return round_trip(settings, stream, &request, progress);
         }
         match with_progress("Opening the drive", || OpenDrive::open_existing(settings)) {
-            Err(error) if error.kind() == ErrorKind::Conflict && tick().since(started) < BUSY_TIMEOUT => {
+            Err(error)
+                if error.kind() == ErrorKind::Conflict && tick().since(started) < BUSY_TIMEOUT =>
+            {
                 sleep_briefly()
             }
             opened => return RequestHandler::standalone(opened?).execute(request, progress),
@@ -78,7 +80,9 @@ pub fn open(settings: &StoreSettings) -> Result<OpenDrive> {
     let started = tick();
     loop {
         let opened = with_progress("Opening the drive", || OpenDrive::open(settings));
-        let is_busy = opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Conflict);
+        let is_busy = opened
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Conflict);
         if !is_busy || tick().since(started) >= BUSY_TIMEOUT || connect(settings)?.is_some() {
             return opened;
         }
@@ -121,22 +125,33 @@ fn send_through_mount(
     path: &[u8],
     request: &ControlRequest,
 ) -> Option<Result<Value>> {
-    let mount = mount_table::list().ok()?.into_iter().rfind(|mount| mount.source == settings.data)?;
+    let mount = mount_table::list()
+        .ok()?
+        .into_iter()
+        .rfind(|mount| mount.source == settings.data)?;
     let full_path = mount.dir.join(OsStr::from_bytes(path));
     // Use the path itself or its nearest existing ancestor. The user needs write permission there.
-    let nearest = full_path.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok())?;
+    let nearest = full_path
+        .ancestors()
+        .find(|ancestor| ancestor.symlink_metadata().is_ok())?;
     let mut bytes = vec![0; MAX_XATTR_BYTES];
-    let result = setxattr(nearest, COMMAND_XATTR, &request_line(request), XattrFlags::empty())
-        .and_then(|()| getxattr(nearest, COMMAND_XATTR, &mut bytes[..]));
+    let result = setxattr(
+        nearest,
+        COMMAND_XATTR,
+        &request_line(request),
+        XattrFlags::empty(),
+    )
+    .and_then(|()| getxattr(nearest, COMMAND_XATTR, &mut bytes[..]));
     Some(match result {
         Ok(length) => response(&bytes[..length], &|_| {}, &mut |_| true),
-        Err(Errno::ACCESS | Errno::PERM) => {
-            Err(Error::denied(format!("you do not have permission to change {}", nearest.display()))
-                .with_hint(SUDO_HINT))
-        }
-        Err(Errno::RANGE) => {
-            Err(Error::invalid("the list is too long to read through the mount").with_hint(SUDO_HINT))
-        }
+        Err(Errno::ACCESS | Errno::PERM) => Err(Error::denied(format!(
+            "you do not have permission to change {}",
+            nearest.display()
+        ))
+        .with_hint(SUDO_HINT)),
+        Err(Errno::RANGE) => Err(
+            Error::invalid("the list is too long to read through the mount").with_hint(SUDO_HINT),
+        ),
         Err(errno) => Err(Error::io(nearest.display().to_string(), errno.into())),
     })
 }
@@ -146,14 +161,21 @@ fn send_through_mount(
 /// # Errors
 /// `Unavailable` if the request is read-only and the process is suspended, and any error from the request
 /// itself.
-pub fn send_to_running(settings: &StoreSettings, request: &ControlRequest) -> Result<Option<Value>> {
-    let Some(stream) = connect(settings)? else { return Ok(None) };
+pub fn send_to_running(
+    settings: &StoreSettings,
+    request: &ControlRequest,
+) -> Result<Option<Value>> {
+    let Some(stream) = connect(settings)? else {
+        return Ok(None);
+    };
     let (passed_mount, request) = match handover::prepare(&stream, request)? {
         Handover::NotNeeded => return round_trip(settings, stream, request, &|_| {}).map(Some),
         Handover::BindMounted(mounted) => return encode(Ok(mounted)).map(Some),
         Handover::NewMount(passed_mount, request) => (passed_mount, request),
     };
-    let sent = passed_mount.send(stream.as_fd(), &request_line(&request)).map_err(connection_error);
+    let sent = passed_mount
+        .send(stream.as_fd(), &request_line(&request))
+        .map_err(connection_error);
     let result = sent.and_then(|()| response(stream, &|_| {}, &mut |_| true));
     if result.is_err() {
         passed_mount.abandon();
@@ -163,10 +185,16 @@ pub fn send_to_running(settings: &StoreSettings, request: &ControlRequest) -> Re
 
 /// Requests the drive's status using [`send_to_running`].
 pub fn status(settings: &StoreSettings) -> Result<Option<StatusResponse>> {
-    send_to_running(settings, &ControlRequest::Status { path: None, space: false })?
-        .as_ref()
-        .map(decode)
-        .transpose()
+    send_to_running(
+        settings,
+        &ControlRequest::Status {
+            path: None,
+            space: false,
+        },
+    )?
+    .as_ref()
+    .map(decode)
+    .transpose()
 }
 
 /// Returns true if a process has the drive open and is accepting commands.
@@ -181,14 +209,21 @@ pub fn subscribe(
     request: &ControlRequest,
     on_event: &mut dyn FnMut(&Value) -> bool,
 ) -> Result<Option<()>> {
-    let Some(mut stream) = connect(settings)? else { return Ok(None) };
-    stream.write_all(&request_line(request)).map_err(connection_error)?;
+    let Some(mut stream) = connect(settings)? else {
+        return Ok(None);
+    };
+    stream
+        .write_all(&request_line(request))
+        .map_err(connection_error)?;
     response(stream, &|_| {}, on_event).map(|_| Some(()))
 }
 
 /// Like [`send_to_running`], but waits for a process that is starting or shutting down, and retries if the
 /// process dies before responding. The request must be idempotent.
-pub fn request_with_retry(settings: &StoreSettings, request: &ControlRequest) -> Result<Option<Value>> {
+pub fn request_with_retry(
+    settings: &StoreSettings,
+    request: &ControlRequest,
+) -> Result<Option<Value>> {
     let started = tick();
     loop {
         let response = send_to_running(settings, request);
@@ -229,7 +264,8 @@ pub fn wait_for_exit(settings: &StoreSettings, exiting_pid: Option<u32>) -> Resu
         }
         if tick().since(started) >= MOUNT_TIMEOUT {
             let data = settings.data.display();
-            let message = format!("the drive is unmounted, but process {holder} still has {data} open");
+            let message =
+                format!("the drive is unmounted, but process {holder} still has {data} open");
             return Err(Error::unavailable(message)
                 .with_hint("wait for it to exit before you copy or delete the directory"));
         }
@@ -274,11 +310,25 @@ fn sleep_briefly() {
 fn connect(settings: &StoreSettings) -> Result<Option<UnixStream>> {
     match server::connect(&settings.data) {
         Ok(stream) => Ok(Some(stream)),
-        Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => Ok(None),
+        Err(e)
+            if matches!(
+                e.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+            ) =>
+        {
+            Ok(None)
+        }
         Err(e) => {
             let is_denied = e.kind() == io::ErrorKind::PermissionDenied;
-            let error = Error::io(format!("socket {}", socket_path(&settings.data).display()), e);
-            Err(if is_denied { error.with_hint(SUDO_HINT) } else { error })
+            let error = Error::io(
+                format!("socket {}", socket_path(&settings.data).display()),
+                e,
+            );
+            Err(if is_denied {
+                error.with_hint(SUDO_HINT)
+            } else {
+                error
+            })
         }
     }
 }
@@ -289,11 +339,15 @@ fn round_trip(
     request: &ControlRequest,
     progress: &dyn Fn(TaskProgress),
 ) -> Result<Value> {
-    stream.write_all(&request_line(request)).map_err(connection_error)?;
+    stream
+        .write_all(&request_line(request))
+        .map_err(connection_error)?;
     if !is_read_only(request) {
         return response(stream, progress, &mut |_| true);
     }
-    stream.set_read_timeout(Some(SUSPEND_CHECK_INTERVAL)).map_err(connection_error)?;
+    stream
+        .set_read_timeout(Some(SUSPEND_CHECK_INTERVAL))
+        .map_err(connection_error)?;
     response(CheckedStream { stream, settings }, progress, &mut |_| true)
 }
 
@@ -301,7 +355,10 @@ fn round_trip(
 /// any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
     use ControlRequest::{Metrics, Push, Status, Why, WhyFetched};
-    matches!(request, Status { .. } | Metrics | Push { .. } | Why { .. } | WhyFetched { .. })
+    matches!(
+        request,
+        Status { .. } | Metrics | Push { .. } | Why { .. } | WhyFetched { .. }
+    )
 }
 
 /// A connection whose reads fail instead of hanging if the other process is suspended by SIGSTOP. The stream
@@ -319,7 +376,9 @@ impl CheckedStream<'_> {
     /// file.
     fn check(&self) -> Result<()> {
         let holder = lock_holder(self.settings)?.and_then(|holder| holder.parse::<u32>().ok());
-        let Some(pid) = holder.filter(|pid| larder_fuse::is_stopped(*pid)) else { return Ok(()) };
+        let Some(pid) = holder.filter(|pid| larder_fuse::is_stopped(*pid)) else {
+            return Ok(());
+        };
         let data = self.settings.data.display();
         let message = format!("process {pid} has {data} open, but is stopped and not responding");
         Err(Error::unavailable(message).with_hint(format!("resume it with `kill -CONT {pid}`")))
@@ -330,7 +389,9 @@ impl Read for CheckedStream<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.stream.read(bytes) {
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => self.check().map_err(io::Error::other)?,
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                    self.check().map_err(io::Error::other)?
+                }
                 read => return read,
             }
         }
@@ -340,19 +401,23 @@ impl Read for CheckedStream<'_> {
 /// Converts an I/O error on the connection. An error from [`CheckedStream::check`] is passed through, and
 /// anything else is reported as a closed connection.
 fn connection_error(error: io::Error) -> Error {
-    error
-        .downcast()
-        .unwrap_or_else(|error| Error::unavailable("the server closed the connection").with_source(error))
+    error.downcast().unwrap_or_else(|error| {
+        Error::unavailable("the server closed the connection").with_source(error)
+    })
 }
 
 /// Returns true for a disconnect reported by [`connection_error`], as opposed to an error response from the
 /// server.
 fn is_disconnect(error: &Error) -> bool {
-    error.kind() == ErrorKind::Unavailable && error.source().is_some_and(|source| source.is::<io::Error>())
+    error.kind() == ErrorKind::Unavailable
+        && error
+            .source()
+            .is_some_and(|source| source.is::<io::Error>())
 }
 
 fn request_line(request: &ControlRequest) -> Vec<u8> {
-    let mut request_line = serde_json::to_vec(request).expect("strings and numbers serialize to JSON");
+    let mut request_line =
+        serde_json::to_vec(request).expect("strings and numbers serialize to JSON");
     request_line.push(b'\n');
     request_line
 }
@@ -364,14 +429,19 @@ fn response(
     on_event: &mut dyn FnMut(&Value) -> bool,
 ) -> Result<Value> {
     for reply_line in BufReader::new(stream).lines() {
-        let reply: ControlReply =
-            serde_json::from_str(&reply_line.map_err(connection_error)?).map_err(unknown_response)?;
+        let reply: ControlReply = serde_json::from_str(&reply_line.map_err(connection_error)?)
+            .map_err(unknown_response)?;
         match reply {
             ControlReply::Progress(step) => progress(step),
             ControlReply::Event(event) if on_event(&event) => {}
             ControlReply::Event(_) => return Ok(Value::Null),
             ControlReply::Done(value) => return Ok(value),
-            ControlReply::Failed { kind, code, message, mut hint } => {
+            ControlReply::Failed {
+                kind,
+                code,
+                message,
+                mut hint,
+            } => {
                 if code == Some(ErrorCode::UnknownCommand) {
                     hint = Some(RESTART_HINT.to_owned());
                 }
@@ -399,15 +469,22 @@ mod tests {
     #[test]
     fn retries_if_the_server_dies() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let options = GlobalOptions { data: Some(folder.path().to_path_buf()), ..GlobalOptions::default() };
-        let settings = Config::default().store(&options).expect("the settings are valid");
-        let listener = UnixListener::bind(socket_path(folder.path())).expect("the socket is created");
+        let options = GlobalOptions {
+            data: Some(folder.path().to_path_buf()),
+            ..GlobalOptions::default()
+        };
+        let settings = Config::default()
+            .store(&options)
+            .expect("the settings are valid");
+        let listener =
+            UnixListener::bind(socket_path(folder.path())).expect("the socket is created");
         let dying = std::thread::spawn(move || {
             let (stream, _) = listener.accept().expect("a client connects");
             drop(listener);
             drop(stream);
         });
-        let response = request_with_retry(&settings, &ControlRequest::Metrics).expect("no server is left");
+        let response =
+            request_with_retry(&settings, &ControlRequest::Metrics).expect("no server is left");
         assert!(response.is_none());
         dying.join().expect("the server ended");
     }
@@ -416,27 +493,47 @@ mod tests {
     fn unknown_command_suggests_a_restart() {
         let rejection =
             r#"{"failed":{"kind":"invalid","code":"unknown-command","message":"unknown variant"}}"#;
-        let error =
-            response(rejection.as_bytes(), &|_| {}, &mut |_| true).expect_err("the request is rejected");
+        let error = response(rejection.as_bytes(), &|_| {}, &mut |_| true)
+            .expect_err("the request is rejected");
         assert_eq!(error.hint(), Some(RESTART_HINT));
     }
 
     #[test]
     fn does_not_hang_on_a_suspended_process() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let options = GlobalOptions { data: Some(folder.path().to_path_buf()), ..GlobalOptions::default() };
-        let settings = Config::default().store(&options).expect("the settings are valid");
-        let _listener = UnixListener::bind(socket_path(folder.path())).expect("the socket is created");
-        let mut process = Command::new("sleep").arg("600").spawn().expect("the process starts");
+        let options = GlobalOptions {
+            data: Some(folder.path().to_path_buf()),
+            ..GlobalOptions::default()
+        };
+        let settings = Config::default()
+            .store(&options)
+            .expect("the settings are valid");
+        let _listener =
+            UnixListener::bind(socket_path(folder.path())).expect("the socket is created");
+        let mut process = Command::new("sleep")
+            .arg("600")
+            .spawn()
+            .expect("the process starts");
         let lock = File::create(folder.path().join("lock")).expect("the file is created");
         lock.lock().expect("the lock is free");
-        (&lock).write_all(process.id().to_string().as_bytes()).expect("the file is written");
+        (&lock)
+            .write_all(process.id().to_string().as_bytes())
+            .expect("the file is written");
         let stopped = kill_process(Pid::from_child(&process), Signal::STOP);
-        let response = stopped
-            .map(|()| send_to_running(&settings, &ControlRequest::Status { path: None, space: false }));
+        let response = stopped.map(|()| {
+            send_to_running(
+                &settings,
+                &ControlRequest::Status {
+                    path: None,
+                    space: false,
+                },
+            )
+        });
         process.kill().expect("the process is killed");
         process.wait().expect("the process has exited");
-        let error = response.expect("the process was stopped").expect_err("nothing answers");
+        let error = response
+            .expect("the process was stopped")
+            .expect_err("nothing answers");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
         assert!(error.to_string().contains("is stopped"), "{error}");
     }

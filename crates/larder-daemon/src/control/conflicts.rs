@@ -58,7 +58,10 @@ pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse
     // Fail on a mistyped path, which would otherwise misleadingly report no conflicts.
     opened.drive.resolve(path)?;
     let conflicts = larder_sync::conflict::conflicts_below(&opened.drive, path)?;
-    Ok(conflicts.iter().map(|paths| ConflictResponse::from_paths(paths, None)).collect())
+    Ok(conflicts
+        .iter()
+        .map(|paths| ConflictResponse::from_paths(paths, None))
+        .collect())
 }
 
 /// Resolves the conflict that `path` is one side of.
@@ -67,7 +70,8 @@ pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse
 /// `Invalid` if the drive is not a mirror, and errors from [`larder_sync::conflict::resolve_conflict`].
 pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictResponse> {
     require_session(opened)?;
-    let resolved = larder_sync::conflict::resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
+    let resolved =
+        larder_sync::conflict::resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
     Ok(ConflictResponse::from_paths(&resolved, Some(keep)))
 }
 

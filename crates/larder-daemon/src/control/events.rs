@@ -114,7 +114,8 @@ impl EventSubscription {
     fn next_batch(&self) -> Option<(VecDeque<(Frontend, CatalogChange)>, u64)> {
         let mut pending = self.pending.lock();
         let idle = |pending: &mut EventQueue| pending.changes.is_empty() && !pending.is_closed;
-        self.wakeup.wait_while_for(&mut pending, idle, POLL_INTERVAL);
+        self.wakeup
+            .wait_while_for(&mut pending, idle, POLL_INTERVAL);
         let missed = std::mem::take(&mut pending.missed);
         (!pending.is_closed).then(|| (std::mem::take(&mut pending.changes), missed))
     }
@@ -133,20 +134,26 @@ pub fn send_events(
 ) -> Result<()> {
     opened.drive.resolve(root)?;
     let subscriber = subscription.clone();
-    let enqueue =
-        move |event: &larder_drive::CommitEvent<'_>| subscriber.enqueue(event.frontend, event.changes);
-    let _subscription = opened.drive.subscribers().subscribe(Box::new(enqueue), None);
+    let enqueue = move |event: &larder_drive::CommitEvent<'_>| {
+        subscriber.enqueue(event.frontend, event.changes)
+    };
+    let _subscription = opened
+        .drive
+        .subscribers()
+        .subscribe(Box::new(enqueue), None);
     let mut reported = ReportedState::read(opened, root);
     // Only announce readiness after subscribing, so that the client misses no later change.
     if !send(DriveEvent::Ready) {
         return Ok(());
     }
     while let Some((changes, missed)) = subscription.next_batch() {
-        let changes = changes
-            .into_iter()
-            .filter_map(|(frontend, change)| change_to_event(&opened.drive, root, frontend, &change));
+        let changes = changes.into_iter().filter_map(|(frontend, change)| {
+            change_to_event(&opened.drive, root, frontend, &change)
+        });
         let missed_event = (missed > 0).then_some(DriveEvent::Missed { changes: missed });
-        let events = changes.chain(missed_event).chain(reported.poll(opened, root));
+        let events = changes
+            .chain(missed_event)
+            .chain(reported.poll(opened, root));
         for event in events {
             if !send(event) {
                 return Ok(());
@@ -170,7 +177,9 @@ fn change_to_event(
         Some(DrivePath::from(names))
     };
     let (make_event, node, path): (fn(NodeEvent) -> DriveEvent, _, _) = match change {
-        CatalogChange::Linked { parent, name, node } => (DriveEvent::Named, node, child_path(*parent, name)?),
+        CatalogChange::Linked { parent, name, node } => {
+            (DriveEvent::Named, node, child_path(*parent, name)?)
+        }
         CatalogChange::Unlinked { parent, name, node } => {
             (DriveEvent::Unnamed, node, child_path(*parent, name)?)
         }
@@ -183,8 +192,14 @@ fn change_to_event(
         Frontend::Dav => "webdav",
         Frontend::Api => "server",
     };
-    let event = NodeEvent { path: path.to_string(), node: node.0.to_string(), through: through.to_owned() };
-    path.names().starts_with(root.names()).then(|| make_event(event))
+    let event = NodeEvent {
+        path: path.to_string(),
+        node: node.0.to_string(),
+        through: through.to_owned(),
+    };
+    path.names()
+        .starts_with(root.names())
+        .then(|| make_event(event))
 }
 
 /// The transfer state that was last reported to the client.
@@ -201,24 +216,39 @@ impl ReportedState {
         let mut files = fetches::list_under(&opened.drive, root).unwrap_or_default();
         files.retain(|file| file.progress.state.is_finished());
         let fetches = files.into_iter().map(|file| (file.node, file)).collect();
-        Self { fetches, ..Self::default() }
+        Self {
+            fetches,
+            ..Self::default()
+        }
     }
 
     /// Returns events for the changes since the last call.
     fn poll(&mut self, opened: &OpenDrive, root: &DrivePath) -> Vec<DriveEvent> {
         let mut events = Vec::new();
-        let Some(session) = opened.remote_session() else { return events };
+        let Some(session) = opened.remote_session() else {
+            return events;
+        };
         if let Ok(files) = fetches::list_under(&opened.drive, root) {
             let files = files.into_iter().map(|file| (file.node, file)).collect();
             let updates = take_unreported(&mut self.fetches, files);
             events.extend(
-                updates
-                    .iter()
-                    .map(|file| DriveEvent::Fetch(Box::new(fetches::progress(&opened.drive, file)))),
+                updates.iter().map(|file| {
+                    DriveEvent::Fetch(Box::new(fetches::progress(&opened.drive, file)))
+                }),
             );
         }
-        if let Ok(PushStatus { entries, sent_bytes, stall_reason, .. }) = session.pusher.status() {
-            let push = Some(PushEvent { changes: entries, sent_bytes, error: stall_reason });
+        if let Ok(PushStatus {
+            entries,
+            sent_bytes,
+            stall_reason,
+            ..
+        }) = session.pusher.status()
+        {
+            let push = Some(PushEvent {
+                changes: entries,
+                sent_bytes,
+                error: stall_reason,
+            });
             if push != self.push {
                 events.extend(push.clone().map(DriveEvent::Push));
                 self.push = push;
@@ -259,13 +289,18 @@ mod tests {
     #[test]
     fn slow_subscriber_is_told_how_many_changes_it_missed() {
         let subscription = EventSubscription::default();
-        (0..MAX_QUEUED_CHANGES as u64 + 17)
-            .for_each(|id| subscription.enqueue(Frontend::Dav, &[CatalogChange::Content(NodeId(id))]));
+        (0..MAX_QUEUED_CHANGES as u64 + 17).for_each(|id| {
+            subscription.enqueue(Frontend::Dav, &[CatalogChange::Content(NodeId(id))])
+        });
         let (changes, missed) = subscription.next_batch().expect("the listener is open");
         assert_eq!((changes.len(), missed), (MAX_QUEUED_CHANGES, 17));
         subscription.enqueue(Frontend::Dav, &[CatalogChange::Content(NodeId(1))]);
         let (changes, missed) = subscription.next_batch().expect("the listener is open");
-        assert_eq!((changes.len(), missed), (1, 0), "later changes are delivered");
+        assert_eq!(
+            (changes.len(), missed),
+            (1, 0),
+            "later changes are delivered"
+        );
         subscription.close();
         assert!(subscription.next_batch().is_none());
     }
@@ -275,11 +310,16 @@ mod tests {
         let mut reported = HashMap::new();
         for state in ["queued", "done"] {
             let counts = [(); 4].map(|()| {
-                let current =
-                    (0..2 * MAX_FETCHES_PER_POLL as u64 + 1).map(|id| (NodeId(id), state)).collect();
+                let current = (0..2 * MAX_FETCHES_PER_POLL as u64 + 1)
+                    .map(|id| (NodeId(id), state))
+                    .collect();
                 take_unreported(&mut reported, current).len()
             });
-            assert_eq!(counts, [MAX_FETCHES_PER_POLL, MAX_FETCHES_PER_POLL, 1, 0], "{state}");
+            assert_eq!(
+                counts,
+                [MAX_FETCHES_PER_POLL, MAX_FETCHES_PER_POLL, 1, 0],
+                "{state}"
+            );
         }
         assert!(
             take_unreported(&mut reported, Vec::new()).is_empty() && reported.is_empty(),

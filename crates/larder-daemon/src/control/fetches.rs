@@ -79,22 +79,36 @@ pub struct RemainingFetches {
 impl RemainingFetches {
     fn from_files(files: &[FileFetch]) -> Self {
         let mut totals = Self::default();
-        for file in files.iter().map(|file| file.progress).filter(|file| !file.state.is_finished()) {
+        for file in files
+            .iter()
+            .map(|file| file.progress)
+            .filter(|file| !file.state.is_finished())
+        {
             totals.files += 1;
             totals.left_bytes += file.remaining_bytes();
             totals.speed_bytes_per_s += file.speed_bytes_per_s as u64;
         }
-        Self { left_s: totals.left_bytes.checked_div(totals.speed_bytes_per_s), ..totals }
+        Self {
+            left_s: totals.left_bytes.checked_div(totals.speed_bytes_per_s),
+            ..totals
+        }
     }
 }
 
-fn write_word<S: Serializer>(state: &TransferState, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+fn write_word<S: Serializer>(
+    state: &TransferState,
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
     serializer.serialize_str(state.as_str())
 }
 
-fn read_word<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<TransferState, D::Error> {
+fn read_word<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<TransferState, D::Error> {
     let name = String::deserialize(deserializer)?;
-    let known = TransferState::ALL.into_iter().find(|state| state.as_str() == name);
+    let known = TransferState::ALL
+        .into_iter()
+        .find(|state| state.as_str() == name);
     known.ok_or_else(|| D::Error::custom(format!("unknown fetch state: {name}")))
 }
 
@@ -170,11 +184,18 @@ pub struct FetchOptions {
 
 /// Starts fetching a file, or all files in a folder.
 pub fn fetch(drive: &Drive, path: &DrivePath, options: FetchOptions) -> Result<FetchResponse> {
-    let FetchOptions { priority, ttl, limit_bytes_per_s } = options;
+    let FetchOptions {
+        priority,
+        ttl,
+        limit_bytes_per_s,
+    } = options;
     let fetch = require_fetcher(drive, &path.to_string())?;
     let node = drive.resolve(path)?;
     let summary = fetch.request_files(node.id, Priority::new(priority)?, ttl, limit_bytes_per_s)?;
-    Ok(FetchResponse { path: path.to_string(), summary })
+    Ok(FetchResponse {
+        path: path.to_string(),
+        summary,
+    })
 }
 
 /// Pauses, resumes or cancels transfers.
@@ -184,8 +205,12 @@ pub fn order(
     scope: TransferScope<Vec<u8>>,
 ) -> Result<TransferCommandResponse> {
     let fetcher = require_fetcher(drive, "the drive")?;
-    let scope = scope.try_map(|path| drive.resolve(&DrivePath::parse(path)?).map(|node| node.id))?;
-    Ok(TransferCommandResponse { files: fetcher.command(order, scope)? as u64, data: None })
+    let scope =
+        scope.try_map(|path| drive.resolve(&DrivePath::parse(path)?).map(|node| node.id))?;
+    Ok(TransferCommandResponse {
+        files: fetcher.command(order, scope)? as u64,
+        data: None,
+    })
 }
 
 /// Returns the status of the fetches at or under `root`, or `None` if the drive is not a mirror.
@@ -193,7 +218,12 @@ pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
     let report = drive.fetcher()?.report(root);
     let more = report.files.len().saturating_sub(MAX_LISTED);
     Some(Transfers {
-        fetches: report.files.iter().take(MAX_LISTED).map(|file| progress(drive, file)).collect(),
+        fetches: report
+            .files
+            .iter()
+            .take(MAX_LISTED)
+            .map(|file| progress(drive, file))
+            .collect(),
         fetches_more: (more > 0).then_some(more),
         fetches_left: RemainingFetches::from_files(&report.files),
         paused: report.paused,
@@ -203,7 +233,9 @@ pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
 
 /// Returns the fetches at or under `root`.
 pub fn list_under(drive: &Drive, root: &DrivePath) -> Result<Vec<FileFetch>> {
-    let Some(fetcher) = drive.fetcher() else { return Ok(Vec::new()) };
+    let Some(fetcher) = drive.fetcher() else {
+        return Ok(Vec::new());
+    };
     Ok(fetcher.report(drive.resolve(root)?.id).files)
 }
 
@@ -242,7 +274,12 @@ pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>
 pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
     let path = drive.path_of(file.node);
     let path = path.map_or_else(|_| format!("node {}", file.node), |path| path.to_string());
-    let TransferProgress { state, done, total, speed_bytes_per_s } = file.progress;
+    let TransferProgress {
+        state,
+        done,
+        total,
+        speed_bytes_per_s,
+    } = file.progress;
     let speed_bytes_per_s = speed_bytes_per_s as u64;
     TransferResponse {
         older: FileProgress::new(&path, done.bytes, total.bytes, speed_bytes_per_s),

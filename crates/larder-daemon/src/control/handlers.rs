@@ -69,12 +69,18 @@ impl Stoppable for RequestHandler {
 impl RequestHandler {
     /// Creates a handler for a command that opened the drive itself.
     pub fn standalone(opened: OpenDrive) -> Self {
-        Self { opened: Arc::new(opened), daemon: None }
+        Self {
+            opened: Arc::new(opened),
+            daemon: None,
+        }
     }
 
     /// Creates a handler for a long-running process.
     pub fn for_daemon(opened: Arc<OpenDrive>, daemon: DaemonDeps) -> Self {
-        Self { opened, daemon: Some(daemon) }
+        Self {
+            opened,
+            daemon: Some(daemon),
+        }
     }
 
     /// Returns the mounts, or `None` if this is not a long-running process.
@@ -103,24 +109,40 @@ impl RequestHandler {
     }
 
     /// Executes `request` and returns its JSON response. Blocks until the request completes.
-    pub fn execute(&self, request: ControlRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
+    pub fn execute(
+        &self,
+        request: ControlRequest,
+        progress: &dyn Fn(TaskProgress),
+    ) -> Result<Value> {
         let drive = self.drive();
         let opened = &self.opened;
         match request {
             ControlRequest::Status { path: None, space } => encode(self.status(space)),
-            ControlRequest::Status { path: Some(path), .. } => {
-                encode(self.path_status(&DrivePath::parse(path)?))
-            }
+            ControlRequest::Status {
+                path: Some(path), ..
+            } => encode(self.path_status(&DrivePath::parse(path)?)),
             ControlRequest::Manifest { path, after, reads } => {
                 let after = after.map(DrivePath::parse).transpose()?;
                 encode(self.manifest(&DrivePath::parse(path)?, after.as_ref(), reads))
             }
             ControlRequest::Push { wait_ms } => encode(self.push(Duration::from_millis(wait_ms))),
-            ControlRequest::Fetch { path, priority, ttl_ms, limit_bytes_per_s } => {
+            ControlRequest::Fetch {
+                path,
+                priority,
+                ttl_ms,
+                limit_bytes_per_s,
+            } => {
                 let path = DrivePath::parse(path)?;
                 let ttl = ttl_ms.map(Duration::from_millis);
-                let response =
-                    fetches::fetch(drive, &path, FetchOptions { priority, ttl, limit_bytes_per_s })?;
+                let response = fetches::fetch(
+                    drive,
+                    &path,
+                    FetchOptions {
+                        priority,
+                        ttl,
+                        limit_bytes_per_s,
+                    },
+                )?;
                 if let Some(limiter) = self.limiter() {
                     limiter.accounts().refresh_rates();
                 }
@@ -129,31 +151,48 @@ impl RequestHandler {
             ControlRequest::Transfer { command, scope } => {
                 let result = fetches::order(drive, command, scope);
                 // The resumed transfers may include pushes to the server.
-                opened.remote_session().into_iter().for_each(|session| session.pusher.retry_now());
+                opened
+                    .remote_session()
+                    .into_iter()
+                    .for_each(|session| session.pusher.retry_now());
                 encode(result)
             }
             ControlRequest::Conflicts { path, keep: None } => {
                 encode(conflicts::list(opened, &DrivePath::parse(path)?))
             }
-            ControlRequest::Conflicts { path, keep: Some(keep) } => {
-                encode(conflicts::resolve(opened, &DrivePath::parse(path)?, keep))
-            }
+            ControlRequest::Conflicts {
+                path,
+                keep: Some(keep),
+            } => encode(conflicts::resolve(opened, &DrivePath::parse(path)?, keep)),
             ControlRequest::Events { .. } => Err(not_running_error("cannot stream events")),
-            ControlRequest::Rules { device, change } => encode(self.rules(device.as_deref(), change)),
+            ControlRequest::Rules { device, change } => {
+                encode(self.rules(device.as_deref(), change))
+            }
             ControlRequest::Pin { path } => encode(self.pin(path)),
             ControlRequest::Unpin { path } => encode(self.change_pin(path, RulesChange::Remove)),
-            ControlRequest::WhyFetched { path } => encode(fetches::causes(drive, &DrivePath::parse(path)?)),
-            ControlRequest::Why { path } => encode(residency::why(opened, &DrivePath::parse(path)?)),
-            ControlRequest::Free { path } => encode(residency::free(opened, &DrivePath::parse(path)?)),
+            ControlRequest::WhyFetched { path } => {
+                encode(fetches::causes(drive, &DrivePath::parse(path)?))
+            }
+            ControlRequest::Why { path } => {
+                encode(residency::why(opened, &DrivePath::parse(path)?))
+            }
+            ControlRequest::Free { path } => {
+                encode(residency::free(opened, &DrivePath::parse(path)?))
+            }
             ControlRequest::Metrics => encode(self.metrics()),
             ControlRequest::TestNotification => {
                 encode(self.test_notification().map(|()| self.notify_status()))
             }
             ControlRequest::TestThumbnails => encode(larder_thumbnails::self_test()),
-            ControlRequest::Limit { who, limits, link } => encode(self.update_limits(who, &limits, link)),
-            ControlRequest::Mount { source, dir, options, policy } => {
-                encode(self.mount(source, dir, &options, policy))
+            ControlRequest::Limit { who, limits, link } => {
+                encode(self.update_limits(who, &limits, link))
             }
+            ControlRequest::Mount {
+                source,
+                dir,
+                options,
+                policy,
+            } => encode(self.mount(source, dir, &options, policy)),
             ControlRequest::Remount { dir, options } => encode(self.remount(dir, &options)),
             ControlRequest::Umount { dir } => encode(self.unmount(dir)),
             ControlRequest::Backup { request } => backup::execute(opened, request, progress),
@@ -166,12 +205,15 @@ impl RequestHandler {
     fn maintain(&self, request: StoreRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
         let maintenance = &self.opened.maintenance;
         match request {
-            StoreRequest::Purge { path } => {
-                encode(store::purge(&self.opened, path.map(DrivePath::parse).transpose()?.as_ref()))
-            }
-            StoreRequest::Gc { accept_clock } => {
-                encode(self.opened.collect_garbage(accept_clock, progress).map(GcResponse::from))
-            }
+            StoreRequest::Purge { path } => encode(store::purge(
+                &self.opened,
+                path.map(DrivePath::parse).transpose()?.as_ref(),
+            )),
+            StoreRequest::Gc { accept_clock } => encode(
+                self.opened
+                    .collect_garbage(accept_clock, progress)
+                    .map(GcResponse::from),
+            ),
             StoreRequest::Scrub { rate } => {
                 let rate = store::parse_scrub_rate(rate.as_deref())?;
                 let report = self.opened.scrub(rate, progress)?;
@@ -185,7 +227,8 @@ impl RequestHandler {
                 encode(Ok(ScrubResponse::new(&self.opened, report)))
             }
             StoreRequest::Rebuild { accept_loss } => encode(
-                report_phases(progress, || maintenance.rebuild(accept_loss)).map(RebuildResponse::from),
+                report_phases(progress, || maintenance.rebuild(accept_loss))
+                    .map(RebuildResponse::from),
             ),
             StoreRequest::Stats => encode(store::stats(maintenance)),
         }
@@ -201,7 +244,11 @@ impl RequestHandler {
     }
 
     fn metrics(&self) -> Result<String> {
-        let metrics = &self.daemon.as_ref().ok_or_else(|| not_running_error("cannot read metrics"))?.metrics;
+        let metrics = &self
+            .daemon
+            .as_ref()
+            .ok_or_else(|| not_running_error("cannot read metrics"))?
+            .metrics;
         Ok(metrics.render(self.drive().quota().usage_for(Audience::Payer).ok()))
     }
 
@@ -216,11 +263,21 @@ impl RequestHandler {
         let node = self.drive().resolve(&DrivePath::parse(path)?)?.id;
         // Ignore errors, for example if there are too many files to count. The rule has taken effect
         // regardless.
-        let missing = self.drive().fetcher().and_then(|fetcher| fetcher.summary(node).ok());
-        Ok(RulesResponse { missing_bytes: missing.map(|missing| missing.missing_bytes), ..rules })
+        let missing = self
+            .drive()
+            .fetcher()
+            .and_then(|fetcher| fetcher.summary(node).ok());
+        Ok(RulesResponse {
+            missing_bytes: missing.map(|missing| missing.missing_bytes),
+            ..rules
+        })
     }
 
-    fn change_pin(&self, path: Vec<u8>, change: fn(String) -> RulesChange) -> Result<RulesResponse> {
+    fn change_pin(
+        &self,
+        path: Vec<u8>,
+        change: fn(String) -> RulesChange,
+    ) -> Result<RulesResponse> {
         let path = DrivePath::parse(path)?;
         self.drive().resolve(&path)?;
         let editor = RulesEditor::open(&self.opened, None)?;
@@ -234,28 +291,51 @@ impl RequestHandler {
         options: &[String],
         policy: MountPolicy,
     ) -> Result<MountPoint> {
-        let mounts =
-            self.mounts().ok_or_else(|| Error::unsupported("mounting requires a long-running process"))?;
+        let mounts = self
+            .mounts()
+            .ok_or_else(|| Error::unsupported("mounting requires a long-running process"))?;
         self.opened.set_mount_policy(policy);
-        mounts.add(&self.opened.drive, &source, &dir, &self.opened.mount_options(options))?;
+        mounts.add(
+            &self.opened.drive,
+            &source,
+            &dir,
+            &self.opened.mount_options(options),
+        )?;
         Ok(MountPoint { dir })
     }
 
     fn remount(&self, dir: PathBuf, options: &[String]) -> Result<MountPoint> {
-        self.opened.validate_mount_options(self.opened.data(), options)?;
-        let is_mounted = self.mounts().is_some_and(|mounts| mounts.is_mounted_at(&dir));
-        if is_mounted { Ok(MountPoint { dir }) } else { Err(not_mounted_error(&dir)) }
+        self.opened
+            .validate_mount_options(self.opened.data(), options)?;
+        let is_mounted = self
+            .mounts()
+            .is_some_and(|mounts| mounts.is_mounted_at(&dir));
+        if is_mounted {
+            Ok(MountPoint { dir })
+        } else {
+            Err(not_mounted_error(&dir))
+        }
     }
 
     fn unmount(&self, dir: PathBuf) -> Result<Unmounted> {
-        let was_removed = self.mounts().map_or(Ok(false), |mounts| mounts.remove(&dir))?;
+        let was_removed = self
+            .mounts()
+            .map_or(Ok(false), |mounts| mounts.remove(&dir))?;
         if !was_removed {
             return Err(not_mounted_error(&dir));
         }
         if !self.should_exit() {
-            return Ok(Unmounted { dir, exiting_pid: None, unsent: UnsentFiles::default() });
+            return Ok(Unmounted {
+                dir,
+                exiting_pid: None,
+                unsent: UnsentFiles::default(),
+            });
         }
-        Ok(Unmounted { dir, exiting_pid: Some(std::process::id()), unsent: self.push_before_exit()? })
+        Ok(Unmounted {
+            dir,
+            exiting_pid: Some(std::process::id()),
+            unsent: self.push_before_exit()?,
+        })
     }
 
     /// Pushes unsent changes to the server before this process exits, and returns the files that are still
@@ -263,13 +343,17 @@ impl RequestHandler {
     pub fn push_before_exit(&self) -> Result<UnsentFiles> {
         self.opened
             .remote_session()
-            .map_or(Ok(UnsentFiles::default()), |session| session.pusher.finish(FINAL_PUSH_TIMEOUT))
+            .map_or(Ok(UnsentFiles::default()), |session| {
+                session.pusher.finish(FINAL_PUSH_TIMEOUT)
+            })
     }
 
     /// Returns true if this process is exiting because its last mount is gone. After that, no mounts can be
     /// added.
     pub fn should_exit(&self) -> bool {
-        self.daemon.as_ref().is_some_and(|daemon| daemon.is_mount_only && daemon.mounts.shut_down_if_empty())
+        self.daemon
+            .as_ref()
+            .is_some_and(|daemon| daemon.is_mount_only && daemon.mounts.shut_down_if_empty())
     }
 }
 

@@ -31,7 +31,13 @@ pub enum Handover {
 /// # Errors
 /// `Invalid` for an unknown option, and errors from mounting.
 pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover> {
-    let ControlRequest::Mount { source, dir, options, policy } = request else {
+    let ControlRequest::Mount {
+        source,
+        dir,
+        options,
+        policy,
+    } = request
+    else {
         return Ok(Handover::NotNeeded);
     };
     let (server_pid, server_uid) =
@@ -40,14 +46,25 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
         return Ok(Handover::NotNeeded);
     }
     // Let the kernel check permissions, so that one user's process cannot decide what other users may do.
-    let options: Vec<String> = options.iter().cloned().chain(["default_permissions".into()]).collect();
+    let options: Vec<String> = options
+        .iter()
+        .cloned()
+        .chain(["default_permissions".into()])
+        .collect();
     let mut all_options = options.clone();
     if options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
         // A dead mount is being replaced. The given options belong to the drive's first mount point, so
         // add any restrictions that this mount point had of its own.
-        all_options.extend(mount_table::find_at(dir)?.iter().flat_map(MountEntry::remount_options));
+        all_options.extend(
+            mount_table::find_at(dir)?
+                .iter()
+                .flat_map(MountEntry::remount_options),
+        );
     }
-    let parsed = FuseOptions { allow_other: true, ..parse_options(source, &all_options)? };
+    let parsed = FuseOptions {
+        allow_other: true,
+        ..parse_options(source, &all_options)?
+    };
     if let Some(existing_mount) = mount_table::live(source)? {
         larder_fuse::bind_mount(&existing_mount.dir, dir, &parsed)?;
         return Ok(Handover::BindMounted(MountPoint { dir: dir.clone() }));
@@ -55,10 +72,24 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
     let mut all_options = options.clone();
     all_options.retain(|option| option != REPLACE_DEAD_OPTION);
     all_options.push(REPLACE_DEAD_OPTION.into());
-    let remount_args =
-        vec!["mount".into(), "-o".into(), OsString::from(all_options.join(",")), source.into()];
-    let (passed, dir) = PassedMount::mount(MountRequest { server_pid, dir, options: &parsed, remount_args })?;
-    let request = ControlRequest::Mount { source: source.clone(), dir, options, policy: *policy };
+    let remount_args = vec![
+        "mount".into(),
+        "-o".into(),
+        OsString::from(all_options.join(",")),
+        source.into(),
+    ];
+    let (passed, dir) = PassedMount::mount(MountRequest {
+        server_pid,
+        dir,
+        options: &parsed,
+        remount_args,
+    })?;
+    let request = ControlRequest::Mount {
+        source: source.clone(),
+        dir,
+        options,
+        policy: *policy,
+    };
     Ok(Handover::NewMount(passed, request))
 }
 
@@ -67,10 +98,24 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
 /// # Errors
 /// `Invalid` if `request` is not a mount request, or if the mount is writable but the drive is read-only
 /// here. Also errors from serving the mount.
-pub fn accept(handler: &RequestHandler, passed: PassedMount, request: ControlRequest) -> Result<MountPoint> {
-    let (ControlRequest::Mount { source, dir, options, policy }, Some(mounts)) = (request, handler.mounts())
+pub fn accept(
+    handler: &RequestHandler,
+    passed: PassedMount,
+    request: ControlRequest,
+) -> Result<MountPoint> {
+    let (
+        ControlRequest::Mount {
+            source,
+            dir,
+            options,
+            policy,
+        },
+        Some(mounts),
+    ) = (request, handler.mounts())
     else {
-        return Err(Error::invalid("a mount was passed with a request that does not accept one"));
+        return Err(Error::invalid(
+            "a mount was passed with a request that does not accept one",
+        ));
     };
     let opened = handler.opened();
     let fuse_options = opened.validate_mount_options(&source, &options)?;

@@ -6,7 +6,9 @@ use crate::remote::session::RemoteSession;
 use larder_core::{Error, Result};
 use larder_policy::{NetworkMode, Timetable};
 use larder_server::bandwidth::accounts::LimitTarget;
-use larder_server::bandwidth::limit_table::{self, LimitTable, LimitTexts, LimitUpdate, RateLimits};
+use larder_server::bandwidth::limit_table::{
+    self, LimitTable, LimitTexts, LimitUpdate, RateLimits,
+};
 use larder_server::bandwidth::limiter::Limiter;
 use larder_server::system::clock;
 use larder_services::{Caller, SERVER};
@@ -53,33 +55,48 @@ impl LimitsResponse {
         let describe = |limit: &Option<Timetable>| {
             let limit = limit.as_ref().unwrap_or(&off);
             let is_paused = limit.pause_minutes_left(now).is_some();
-            let rate =
-                if is_paused { "0".to_owned() } else { Timetable::always(limit.rate_at(now)).to_string() };
+            let rate = if is_paused {
+                "0".to_owned()
+            } else {
+                Timetable::always(limit.rate_at(now)).to_string()
+            };
             (limit.to_string(), rate)
         };
         let (down, down_now) = describe(&limits.down);
         let (up, up_now) = describe(&limits.up);
         let (total, total_now) = describe(&limits.total);
-        Self { down, down_now, up, up_now, total, total_now, ..Self::default() }
+        Self {
+            down,
+            down_now,
+            up,
+            up_now,
+            total,
+            total_now,
+            ..Self::default()
+        }
     }
 
     /// Returns the limits for `account`, or all limits if `account` is `None`.
     fn from_table(table: &LimitTable, account: Option<&LimitTarget>) -> Self {
         if let Some(account) = account {
-            return table
-                .per_account
-                .get(account)
-                .map_or_else(|| Self::from_limits(&RateLimits::default()), Self::from_limits);
+            return table.per_account.get(account).map_or_else(
+                || Self::from_limits(&RateLimits::default()),
+                Self::from_limits,
+            );
         }
         let mut response = Self::from_limits(&table.global);
         for (account, limits) in &table.per_account {
             match account {
-                LimitTarget::User(name) => {
-                    drop(response.users.insert(name.clone(), Self::from_limits(limits)))
-                }
-                LimitTarget::Device(id) => {
-                    drop(response.devices.insert(id.clone(), Self::from_limits(limits)))
-                }
+                LimitTarget::User(name) => drop(
+                    response
+                        .users
+                        .insert(name.clone(), Self::from_limits(limits)),
+                ),
+                LimitTarget::Device(id) => drop(
+                    response
+                        .devices
+                        .insert(id.clone(), Self::from_limits(limits)),
+                ),
                 LimitTarget::File(_) | LimitTarget::Fetch(_) => {}
             }
         }
@@ -91,7 +108,11 @@ impl RequestHandler {
     /// Returns the running limiter, if this process is a listening server or a mirror.
     pub fn limiter(&self) -> Option<&Arc<Limiter>> {
         let server_limiter = self.daemon().and_then(|daemon| daemon.limiter.as_ref());
-        server_limiter.or_else(|| self.opened().remote_session().map(|session| &session.limiter))
+        server_limiter.or_else(|| {
+            self.opened()
+                .remote_session()
+                .map(|session| &session.limiter)
+        })
     }
 
     /// Returns the running limiter, or else a temporary one that only saves changes.
@@ -108,7 +129,11 @@ impl RequestHandler {
         let session = self.opened().remote_session();
         let link = session.map(RemoteSession::network_mode);
         let server_error = session.and_then(RemoteSession::connection_error);
-        Ok(LimitsResponse { link, server_error, ..LimitsResponse::from_table(&table, account) })
+        Ok(LimitsResponse {
+            link,
+            server_error,
+            ..LimitsResponse::from_table(&table, account)
+        })
     }
 
     /// Updates limits, and returns the resulting limits for `account`, or all limits if `account` is `None`.
@@ -131,8 +156,16 @@ impl RequestHandler {
             limits.check_for_server()?;
         }
         let changes_upload_limit = limits.up.is_some();
-        let change = LimitUpdate { account: account.clone(), limits, network_mode };
-        self.limiter_or_temporary()?.change(self.drive(), change, self.audit_ops(account.as_ref())?)?;
+        let change = LimitUpdate {
+            account: account.clone(),
+            limits,
+            network_mode,
+        };
+        self.limiter_or_temporary()?.change(
+            self.drive(),
+            change,
+            self.audit_ops(account.as_ref())?,
+        )?;
         if let Some(session) = self.opened().remote_session() {
             if let Some(network_mode) = network_mode {
                 session.set_network_mode(self.drive(), network_mode);
@@ -154,15 +187,18 @@ impl RequestHandler {
             Some(LimitTarget::User(object) | LimitTarget::Device(object)) => object.as_str(),
             Some(LimitTarget::File(_) | LimitTarget::Fetch(_)) | None => SERVER,
         };
-        Ok(self.opened().services()?.audit().event_ops(&Caller::operator(""), "limits-changed", object))
+        Ok(self.opened().services()?.audit().event_ops(
+            &Caller::operator(""),
+            "limits-changed",
+            object,
+        ))
     }
 
     /// Rejects unknown users and devices. Otherwise the limit would apply to a user or device that is later
     /// created with the same name.
     fn check_account_exists(&self, account: &LimitTarget) -> Result<()> {
         if self.opened().remote_session().is_some() {
-            let message =
-                "user and device limits are set on the server: run `larder limit` there, without a mount";
+            let message = "user and device limits are set on the server: run `larder limit` there, without a mount";
             return Err(Error::invalid(message));
         }
         let services = self.opened().services()?;
@@ -190,5 +226,6 @@ impl RequestHandler {
 
 /// Returns the error for a user or a device that does not exist.
 fn not_found_error(kind: &str, name: &str) -> Error {
-    Error::not_found(format!("there is no {kind} {name}")).with_hint(format!("see `larder {kind} list`"))
+    Error::not_found(format!("there is no {kind} {name}"))
+        .with_hint(format!("see `larder {kind} list`"))
 }

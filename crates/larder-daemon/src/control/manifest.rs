@@ -80,9 +80,18 @@ impl RequestHandler {
     ) -> Result<ManifestResponse> {
         let drive = self.drive();
         let opened = self.opened();
-        let mount = self.mounts().and_then(|mounts| mounts.list().into_iter().next());
-        let synced_at = opened.remote_session().and_then(|session| session.synced_at());
-        let builder = LocalFileBuilder { opened, mount, synced_at, compute_hashes };
+        let mount = self
+            .mounts()
+            .and_then(|mounts| mounts.list().into_iter().next());
+        let synced_at = opened
+            .remote_session()
+            .and_then(|session| session.synced_at());
+        let builder = LocalFileBuilder {
+            opened,
+            mount,
+            synced_at,
+            compute_hashes,
+        };
         let mut response = ManifestResponse::default();
         let node = drive.resolve(root)?;
         if !node.is_folder() {
@@ -92,7 +101,9 @@ impl RequestHandler {
         let mut folders = rebuild_stack(drive, OpenFolder::new(node.id, root.clone()), after);
         let mut read_bytes = 0;
         while let Some((path, node)) = next_file(drive, &mut folders)? {
-            let Some(file) = builder.describe(&path, &node)? else { continue };
+            let Some(file) = builder.describe(&path, &node)? else {
+                continue;
+            };
             read_bytes += if compute_hashes { file.size } else { 0 };
             response.files.push(file);
             if response.files.len() >= MAX_FILES_PER_PAGE || read_bytes >= MAX_READ_BYTES {
@@ -109,7 +120,9 @@ impl LocalFileBuilder<'_> {
     /// Describes a file, or returns `None` if it is not fully available on this device.
     fn describe(&self, path: &DrivePath, node: &Node) -> Result<Option<LocalFile>> {
         let drive = &self.opened.drive;
-        let Some(manifest_root) = node.manifest_root() else { return Ok(None) };
+        let Some(manifest_root) = node.manifest_root() else {
+            return Ok(None);
+        };
         let synced_at = match drive.local_state(node)?.0 {
             LocalState::Available => self.synced_at,
             LocalState::Pending => None,
@@ -119,8 +132,14 @@ impl LocalFileBuilder<'_> {
             None if self.compute_hashes => Some(read_hash(drive, node)?),
             stored_hash => stored_hash.map(|hash| hash.to_string()),
         };
-        let names = path.names().iter().map(|name| OsStr::from_bytes(name.as_bytes()));
-        let local_path = self.mount.as_ref().map(|mount| mount.iter().chain(names).collect::<PathBuf>());
+        let names = path
+            .names()
+            .iter()
+            .map(|name| OsStr::from_bytes(name.as_bytes()));
+        let local_path = self
+            .mount
+            .as_ref()
+            .map(|mount| mount.iter().chain(names).collect::<PathBuf>());
         Ok(Some(LocalFile {
             path: path.to_string(),
             local_path: local_path.map(|local_path| local_path.display().to_string()),
@@ -133,20 +152,31 @@ impl LocalFileBuilder<'_> {
 
 impl OpenFolder {
     fn new(id: NodeId, path: DrivePath) -> Self {
-        Self { id, path, last_visited: None, entries: Vec::new().into_iter() }
+        Self {
+            id,
+            path,
+            last_visited: None,
+            entries: Vec::new().into_iter(),
+        }
     }
 }
 
 /// Rebuilds the traversal stack from `root` down to the folder containing `after`, with each folder
 /// positioned at the corresponding component of `after`.
 fn rebuild_stack(drive: &Drive, root: OpenFolder, after: Option<&DrivePath>) -> Vec<OpenFolder> {
-    let names = after.map(DrivePath::names).unwrap_or_default().iter().skip(root.path.names().len());
+    let names = after
+        .map(DrivePath::names)
+        .unwrap_or_default()
+        .iter()
+        .skip(root.path.names().len());
     let mut folders = Vec::new();
     let mut folder = root;
     for name in names {
         folder.last_visited = Some(name.clone());
         // Skip folders that have since been removed or replaced by a file.
-        let Some(child) = drive.lookup(folder.id, name).ok().filter(Node::is_folder) else { break };
+        let Some(child) = drive.lookup(folder.id, name).ok().filter(Node::is_folder) else {
+            break;
+        };
         let next = OpenFolder::new(child.id, folder.path.join(name.clone()));
         folders.push(std::mem::replace(&mut folder, next));
     }
@@ -158,12 +188,15 @@ fn rebuild_stack(drive: &Drive, root: OpenFolder, after: Option<&DrivePath>) -> 
 fn next_file(drive: &Drive, folders: &mut Vec<OpenFolder>) -> Result<Option<(DrivePath, Node)>> {
     while let Some(folder) = folders.last_mut() {
         if folder.entries.as_slice().is_empty() {
-            let entries = match drive.tree().list(folder.id, folder.last_visited.as_ref(), ENTRIES_PER_BATCH)
-            {
-                // The folder was removed concurrently.
-                Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-                entries => entries?,
-            };
+            let entries =
+                match drive
+                    .tree()
+                    .list(folder.id, folder.last_visited.as_ref(), ENTRIES_PER_BATCH)
+                {
+                    // The folder was removed concurrently.
+                    Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+                    entries => entries?,
+                };
             folder.entries = entries.into_iter();
         }
         let Some(DirEntry { name, node }) = folder.entries.next() else {

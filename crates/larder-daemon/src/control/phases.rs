@@ -17,18 +17,32 @@ pub(super) fn report_phases<T: Send>(
     let (stop, span) = (Stop::new(), tracing::Span::current());
     let (running, finished) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
-        let worker = std::thread::Builder::new().name("command".to_owned()).spawn_scoped(scope, || {
-            // Dropping the sender ends the loop below, even if `work` panics.
-            let _running = running;
-            span.in_scope(|| stop.scope(work))
-        });
+        let worker = std::thread::Builder::new()
+            .name("command".to_owned())
+            .spawn_scoped(scope, || {
+                // Dropping the sender ends the loop below, even if `work` panics.
+                let _running = running;
+                span.in_scope(|| stop.scope(work))
+            });
         let worker = worker.map_err(|error| Error::io("starting a thread", error))?;
         while finished.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            if let Progress { phase: Some(phase), done, total } = stop.progress() {
-                report(TaskProgress { step: phase.to_owned(), done, total, bytes: false });
+            if let Progress {
+                phase: Some(phase),
+                done,
+                total,
+            } = stop.progress()
+            {
+                report(TaskProgress {
+                    step: phase.to_owned(),
+                    done,
+                    total,
+                    bytes: false,
+                });
             }
         }
-        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        worker
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
@@ -46,7 +60,12 @@ mod tests {
             let next = || reports.recv_timeout(Duration::from_secs(60)).ok();
             Ok(std::iter::from_fn(next).find(|progress| progress.done > 0))
         });
-        let progress = reported.expect("the work succeeds").expect("the step is reported");
-        assert_eq!((progress.step.as_str(), progress.done, progress.total), ("applying", 1, 3));
+        let progress = reported
+            .expect("the work succeeds")
+            .expect("the step is reported");
+        assert_eq!(
+            (progress.step.as_str(), progress.done, progress.total),
+            ("applying", 1, 3)
+        );
     }
 }

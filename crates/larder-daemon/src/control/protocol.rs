@@ -321,7 +321,10 @@ pub fn encode(response: Result<impl Serialize>) -> Result<Value> {
 
 /// Parses the error kind in a [`ControlReply::Failed`]. Unknown names map to `Unavailable`.
 pub fn parse_error_kind(name: &str) -> ErrorKind {
-    ErrorKind::ALL.into_iter().find(|kind| kind.as_str() == name).unwrap_or(ErrorKind::Unavailable)
+    ErrorKind::ALL
+        .into_iter()
+        .find(|kind| kind.as_str() == name)
+        .unwrap_or(ErrorKind::Unavailable)
 }
 
 #[cfg(test)]
@@ -332,37 +335,68 @@ mod tests {
 
     #[test]
     fn unknown_error_kind_maps_to_unavailable() {
-        assert!(ErrorKind::ALL.into_iter().all(|kind| parse_error_kind(kind.as_str()) == kind));
-        assert_eq!(parse_error_kind("of-a-later-release"), ErrorKind::Unavailable);
+        assert!(
+            ErrorKind::ALL
+                .into_iter()
+                .all(|kind| parse_error_kind(kind.as_str()) == kind)
+        );
+        assert_eq!(
+            parse_error_kind("of-a-later-release"),
+            ErrorKind::Unavailable
+        );
     }
 
     #[test]
     fn nested_requests_are_flat_on_the_wire() {
         for (request, line) in [
-            (ControlRequest::Status { path: None, space: false }, r#"{"op":"status","path":null}"#),
+            (
+                ControlRequest::Status {
+                    path: None,
+                    space: false,
+                },
+                r#"{"op":"status","path":null}"#,
+            ),
             (StoreRequest::Stats.into(), r#"{"op":"stats"}"#),
         ] {
-            assert_eq!(serde_json::to_string(&request).expect("plain values always serialize"), line);
-            let parsed: ControlRequest = serde_json::from_str(line).expect("the text is valid JSON");
-            assert_eq!(serde_json::to_string(&parsed).expect("plain values always serialize"), line);
+            assert_eq!(
+                serde_json::to_string(&request).expect("plain values always serialize"),
+                line
+            );
+            let parsed: ControlRequest =
+                serde_json::from_str(line).expect("the text is valid JSON");
+            assert_eq!(
+                serde_json::to_string(&parsed).expect("plain values always serialize"),
+                line
+            );
         }
     }
 
     #[test]
     fn mount_points_need_not_be_utf8() {
         for (dir, line) in [
-            (&b"/mnt/caf\xc3\xa9"[..], "{\"op\":\"umount\",\"dir\":\"/mnt/caf\u{e9}\"}"),
+            (
+                &b"/mnt/caf\xc3\xa9"[..],
+                "{\"op\":\"umount\",\"dir\":\"/mnt/caf\u{e9}\"}",
+            ),
             (b"/\xe9", r#"{"op":"umount","dir":[47,233]}"#),
         ] {
             let dir = PathBuf::from(OsStr::from_bytes(dir));
             let request = ControlRequest::Umount { dir: dir.clone() };
-            assert_eq!(serde_json::to_string(&request).expect("any path becomes JSON"), line);
-            let parsed: ControlRequest = serde_json::from_str(line).expect("the text is valid JSON");
+            assert_eq!(
+                serde_json::to_string(&request).expect("any path becomes JSON"),
+                line
+            );
+            let parsed: ControlRequest =
+                serde_json::from_str(line).expect("the text is valid JSON");
             assert!(
                 matches!(parsed, ControlRequest::Umount { dir: parsed_dir } if parsed_dir == dir),
                 "{line}"
             );
-            let response = Unmounted { dir, exiting_pid: None, unsent: UnsentFiles::default() };
+            let response = Unmounted {
+                dir,
+                exiting_pid: None,
+                unsent: UnsentFiles::default(),
+            };
             assert!(
                 serde_json::to_value(&response).is_ok_and(|response| response["dir"].is_string()),
                 "{line}"

@@ -28,26 +28,46 @@ struct PublishedFolder(#[serde(with = "json_path")] PathBuf);
 pub fn data_directory(server: &str, remote_path: &str, dir: &Path) -> Option<PathBuf> {
     // Treat `team/footage/` and `team/footage` as the same path.
     let remote_path = remote_path.trim_end_matches('/');
-    let parts = [server.as_bytes(), remote_path.as_bytes(), dir.as_os_str().as_bytes()];
+    let parts = [
+        server.as_bytes(),
+        remote_path.as_bytes(),
+        dir.as_os_str().as_bytes(),
+    ];
     let id = ChunkId::from_body(&parts.join(&0));
-    Some(paths::published_data()?.join(format!("{}-{}", directory_name(server), hex::encode(&id.0[..8]))))
+    Some(paths::published_data()?.join(format!(
+        "{}-{}",
+        directory_name(server),
+        hex::encode(&id.0[..8])
+    )))
 }
 
 /// Records in the data directory which local folder it belongs to.
 pub fn record_folder(data: &Path, dir: &Path) -> Result<()> {
-    save_json(&Disk::new(data.to_owned(), None), PUBLICATION_FILE, &PublishedFolder(dir.to_owned()))
+    save_json(
+        &Disk::new(data.to_owned(), None),
+        PUBLICATION_FILE,
+        &PublishedFolder(dir.to_owned()),
+    )
 }
 
 /// Returns the data directory and local folder of every running publication.
 pub fn running() -> Vec<(PathBuf, PathBuf)> {
-    recorded().into_iter().filter(|(data, _)| server::connect(data).is_ok()).collect()
+    recorded()
+        .into_iter()
+        .filter(|(data, _)| server::connect(data).is_ok())
+        .collect()
 }
 
 /// Like [`running`], but includes the publications that have stopped.
 pub fn recorded() -> Vec<(PathBuf, PathBuf)> {
     let entries = paths::published_data().and_then(|folder| std::fs::read_dir(folder).ok());
     let read = |data: PathBuf| recorded_folder(&data).map(|dir| (data, dir));
-    entries.into_iter().flatten().flatten().filter_map(|entry| read(entry.path())).collect()
+    entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| read(entry.path()))
+        .collect()
 }
 
 /// Returns the local folder that is currently being published from the data directory `data`, if any.
@@ -80,7 +100,8 @@ mod tests {
         let data = tempfile::tempdir().expect("the temporary folder is created");
         let dir = Path::new(OsStr::from_bytes(b"/caf\xe9"));
         record_folder(data.path(), dir).expect("the folder is recorded");
-        let _socket = UnixListener::bind(server::socket_path(data.path())).expect("the socket is created");
+        let _socket =
+            UnixListener::bind(server::socket_path(data.path())).expect("the socket is created");
         assert_eq!(published_folder(data.path()).as_deref(), Some(dir));
     }
 }

@@ -59,13 +59,24 @@ pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
     let remote = opened.drive.placements().zip(opened.remote_session());
     let (placements, session) = remote.ok_or_else(|| not_remote_error(&path.to_string()))?;
     let device_rules = placements.current();
-    let PathResidency { decision, files, total_bytes, local_bytes } =
-        PathResidency::read(&opened.drive, session.unfiltered_catalog(), &device_rules, path)?;
+    let PathResidency {
+        decision,
+        files,
+        total_bytes,
+        local_bytes,
+    } = PathResidency::read(
+        &opened.drive,
+        session.unfiltered_catalog(),
+        &device_rules,
+        path,
+    )?;
     let is_pinned = decision.placement == Placement::Pinned;
     Ok(WhyResponse {
         path: path.to_string(),
         placement: placement_label(decision).to_owned(),
-        rule: decision.rule.map(|rule| device_rules.rules.rules()[rule].to_string()),
+        rule: decision
+            .rule
+            .map(|rule| device_rules.rules.rules()[rule].to_string()),
         rule_number: decision.rule.map(|rule| rule + 1),
         device: session.device.clone(),
         by: device_rules.record.by.clone(),
@@ -93,6 +104,11 @@ fn placement_label(decision: Decision) -> &'static str {
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `Denied` if the path is pinned, and store errors.
 pub fn free(opened: &OpenDrive, path: &DrivePath) -> Result<FreeResponse> {
-    let evictor = opened.evictor().ok_or_else(|| not_remote_error(&path.to_string()))?;
-    Ok(FreeResponse { path: path.to_string(), freed: evictor.free(path)? })
+    let evictor = opened
+        .evictor()
+        .ok_or_else(|| not_remote_error(&path.to_string()))?;
+    Ok(FreeResponse {
+        path: path.to_string(),
+        freed: evictor.free(path)?,
+    })
 }

@@ -16,7 +16,12 @@ use serde_json::Value;
 impl RequestHandler {
     /// Executes a REST call on behalf of `user`, and returns its JSON response. A slow call that has phases
     /// reports them to `progress`.
-    pub fn call(&self, call: &RestCall, user: String, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
+    pub fn call(
+        &self,
+        call: &RestCall,
+        user: String,
+        progress: &dyn Fn(TaskProgress),
+    ) -> Result<Value> {
         let services = self.opened().services()?;
         let response = report_phases(progress, || call.run(&services, Caller::operator(user)))?;
         if call.method != "GET" {
@@ -35,11 +40,14 @@ pub fn handle_mount_request(
     request: &[u8],
     may_read: &dyn Fn(&Node) -> bool,
 ) -> Vec<u8> {
-    let response = parse_request(request).and_then(|request| match request {
-        ControlRequest::RestOnDrive { call } => {
-            call.run_on_drive(drive, actor::server(), Some(MountUser { node, may_read }))
-        }
-        _ => Err(Error::denied("only the drive's owner can do that").with_hint("run this with `sudo`")),
-    });
-    serde_json::to_vec(&ControlReply::from_result(response)).expect("strings and numbers serialize to JSON")
+    let response =
+        parse_request(request).and_then(|request| match request {
+            ControlRequest::RestOnDrive { call } => {
+                call.run_on_drive(drive, actor::server(), Some(MountUser { node, may_read }))
+            }
+            _ => Err(Error::denied("only the drive's owner can do that")
+                .with_hint("run this with `sudo`")),
+        });
+    serde_json::to_vec(&ControlReply::from_result(response))
+        .expect("strings and numbers serialize to JSON")
 }

@@ -70,7 +70,10 @@ impl<'a> RulesEditor<'a> {
                 ));
             }
         };
-        Ok(Self { drive: &opened.drive, location })
+        Ok(Self {
+            drive: &opened.drive,
+            location,
+        })
     }
 
     fn read(&self) -> Result<RulesRecord> {
@@ -83,19 +86,39 @@ impl<'a> RulesEditor<'a> {
     fn write(&self, expected_version: u64, text: String) -> Result<RulesRecord> {
         match &self.location {
             RulesLocation::Local(device) => {
-                let update = WireRulesUpdate { text, version: expected_version };
-                rules::set(self.drive, device, update, &RuleAuthor { user: OPERATOR, device: "" })
+                let update = WireRulesUpdate {
+                    text,
+                    version: expected_version,
+                };
+                rules::set(
+                    self.drive,
+                    device,
+                    update,
+                    &RuleAuthor {
+                        user: OPERATOR,
+                        device: "",
+                    },
+                )
             }
-            RulesLocation::Remote(session, None) => session.set_rules(self.drive, expected_version, &text),
-            RulesLocation::Remote(session, id) => session.origin().set_rules(*id, expected_version, &text),
+            RulesLocation::Remote(session, None) => {
+                session.set_rules(self.drive, expected_version, &text)
+            }
+            RulesLocation::Remote(session, id) => {
+                session.origin().set_rules(*id, expected_version, &text)
+            }
         }
     }
 
     /// Returns the rules. This device's own rules are also available offline.
     pub fn current(&self) -> Result<RulesResponse> {
-        let local =
-            self.drive.placements().filter(|_| matches!(self.location, RulesLocation::Remote(_, None)));
-        Ok(to_response(&local.map_or_else(|| self.read(), |local| Ok(local.current().record.clone()))?))
+        let local = self
+            .drive
+            .placements()
+            .filter(|_| matches!(self.location, RulesLocation::Remote(_, None)));
+        Ok(to_response(&local.map_or_else(
+            || self.read(),
+            |local| Ok(local.current().record.clone()),
+        )?))
     }
 
     /// Updates the rules on the server.
@@ -110,7 +133,8 @@ impl<'a> RulesEditor<'a> {
             match self.try_change(change) {
                 Err(error) if error.kind() == ErrorKind::Conflict => {}
                 Err(error) if error.kind() == ErrorKind::Unavailable => {
-                    let message = "cannot reach the server, which stores the rules: nothing was changed";
+                    let message =
+                        "cannot reach the server, which stores the rules: nothing was changed";
                     return Err(Error::unavailable(message).with_source(error));
                 }
                 result => return result,
@@ -150,11 +174,21 @@ fn to_response(record: &RulesRecord) -> RulesResponse {
     let is_rule = |line: &&str| !line.is_empty() && !line.starts_with('#');
     RulesResponse {
         version: record.version,
-        rules: record.text.lines().map(str::trim).filter(is_rule).map(str::to_owned).collect(),
+        rules: record
+            .text
+            .lines()
+            .map(str::trim)
+            .filter(is_rule)
+            .map(str::to_owned)
+            .collect(),
         text: record.text.clone(),
         by: record.by.clone(),
         on: record.on.clone(),
-        changed: record.changed.parse().ok().map(|ns| crate::time::rfc3339(Timestamp(ns))),
+        changed: record
+            .changed
+            .parse()
+            .ok()
+            .map(|ns| crate::time::rfc3339(Timestamp(ns))),
         missing_bytes: None,
     }
 }

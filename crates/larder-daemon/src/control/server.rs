@@ -78,19 +78,33 @@ pub fn connect(data: &Path) -> std::io::Result<std::os::unix::net::UnixStream> {
 
 /// Calls `use_path` with a socket path that is short enough for the kernel. A mirror's data directory is
 /// named after its server and project, so the real path can be too long.
-fn with_short_path<T>(data: &Path, use_path: impl FnOnce(&Path) -> std::io::Result<T>) -> std::io::Result<T> {
+fn with_short_path<T>(
+    data: &Path,
+    use_path: impl FnOnce(&Path) -> std::io::Result<T>,
+) -> std::io::Result<T> {
     let path = socket_path(data);
     if path.as_os_str().len() <= MAX_SOCKET_PATH_BYTES {
         return use_path(&path);
     }
-    let folder = rustix::fs::open(data, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let folder = rustix::fs::open(
+        data,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     // This symlink resolves to the directory for as long as `folder` stays open.
-    use_path(&socket_path(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd()))))
+    use_path(&socket_path(Path::new(&format!(
+        "/proc/self/fd/{}",
+        folder.as_raw_fd()
+    ))))
 }
 
 /// Serves commands until `stop` is set, and then finishes the commands that clients have already sent. That
 /// can take a long time, so the caller should apply a timeout.
-pub async fn run(listener: UnixListener, handler: Arc<RequestHandler>, mut stop: watch::Receiver<bool>) {
+pub async fn run(
+    listener: UnixListener,
+    handler: Arc<RequestHandler>,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut commands = JoinSet::new();
     let state = CommandState {
         handler: handler.clone(),
@@ -115,7 +129,10 @@ pub async fn run(listener: UnixListener, handler: Arc<RequestHandler>, mut stop:
         let _ = std::fs::remove_file(socket_path(handler.opened().data()));
     }
     let waiting: Vec<std::os::unix::net::UnixStream> = accept::close(listener);
-    for stream in waiting.into_iter().filter_map(|stream| UnixStream::from_std(stream).ok()) {
+    for stream in waiting
+        .into_iter()
+        .filter_map(|stream| UnixStream::from_std(stream).ok())
+    {
         commands.spawn(serve(stream, state.clone()));
     }
     while commands.join_next().await.is_some() {}
@@ -147,9 +164,11 @@ impl CommandState {
         match request {
             _ if self.gate.is_none() || bypasses_lease_gate(&request) => Ok(request),
             ControlRequest::Mount { .. } => Err(instance_lock::mounts_unsupported_error()),
-            ControlRequest::Backup { request: BackupRequest::Stop { .. } } => {
-                Err(Error::invalid("cannot stop the backup of a drive in a cluster"))
-            }
+            ControlRequest::Backup {
+                request: BackupRequest::Stop { .. },
+            } => Err(Error::invalid(
+                "cannot stop the backup of a drive in a cluster",
+            )),
             _ => self.wait_for_lease().await.map(|()| request),
         }
     }
@@ -161,7 +180,11 @@ fn bypasses_lease_gate(request: &ControlRequest) -> bool {
     use ControlRequest::{Backup, Metrics, Status};
     matches!(
         request,
-        Status { path: None, .. } | Metrics | Backup { request: BackupRequest::Status | BackupRequest::Run }
+        Status { path: None, .. }
+            | Metrics
+            | Backup {
+                request: BackupRequest::Status | BackupRequest::Run
+            }
     )
 }
 
@@ -176,16 +199,23 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     let peer = stream.peer_cred()?;
     let user = peer.uid();
     let pid = peer.pid();
-    let (line, passed_mount) = tokio::time::timeout(REQUEST_TIMEOUT, read_request(&stream)).await??;
+    let (line, passed_mount) =
+        tokio::time::timeout(REQUEST_TIMEOUT, read_request(&stream)).await??;
     let (reader, mut writer) = stream.into_split();
     let is_root = user == 0;
     if !(is_root || user == rustix::process::geteuid().as_raw() && passed_mount.is_none()) {
         let error = Error::denied(format!("user {user} is not allowed to run this command"));
-        return writer.write_all(&encode_reply(&ControlReply::from_result(Err(error)))).await;
+        return writer
+            .write_all(&encode_reply(&ControlReply::from_result(Err(error))))
+            .await;
     }
     let request = match async { state.admit(protocol::parse_request(&line)?).await }.await {
         Ok(request) => request,
-        Err(error) => return writer.write_all(&encode_reply(&ControlReply::from_result(Err(error)))).await,
+        Err(error) => {
+            return writer
+                .write_all(&encode_reply(&ControlReply::from_result(Err(error))))
+                .await;
+        }
     };
     let span = tracing::debug_span!(
         "command",
@@ -195,7 +225,9 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
         pid
     );
     if let ControlRequest::Events { path } = request {
-        let outcome = send_events(reader, &mut writer, state, path).instrument(span).await;
+        let outcome = send_events(reader, &mut writer, state, path)
+            .instrument(span)
+            .await;
         let final_reply = encode_reply(&ControlReply::from_result(outcome.map(|()| Value::Null)));
         return tokio::time::timeout(FINAL_REPLY_TIMEOUT, writer.write_all(&final_reply)).await?;
     }
@@ -206,21 +238,35 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     let job = tokio::task::spawn_blocking(move || {
         // A full queue means that the client is not reading. Drop the update and let the job continue.
         job_span.in_scope(|| match passed_mount {
-            Some(passed_mount) => protocol::encode(handover::accept(&handler, passed_mount, request)),
+            Some(passed_mount) => {
+                protocol::encode(handover::accept(&handler, passed_mount, request))
+            }
             None => handler.execute(request, &|step: TaskProgress| drop(sender.try_send(step))),
         })
     });
     while let Some(step) = progress.recv().await {
-        if writer.write_all(&encode_reply(&ControlReply::Progress(step))).await.is_err() {
+        if writer
+            .write_all(&encode_reply(&ControlReply::Progress(step)))
+            .await
+            .is_err()
+        {
             progress.close();
         }
     }
-    let outcome = job.await.unwrap_or_else(|_| Err(Error::internal("the command crashed in the server")));
-    let outcome = if needs_lease { state.wait_for_lease().await.and(outcome) } else { outcome };
+    let outcome = job
+        .await
+        .unwrap_or_else(|_| Err(Error::internal("the command crashed in the server")));
+    let outcome = if needs_lease {
+        state.wait_for_lease().await.and(outcome)
+    } else {
+        outcome
+    };
     if let Err(error) = &outcome {
         span.in_scope(|| tracing::debug!(%error, "command failed"));
     }
-    writer.write_all(&encode_reply(&ControlReply::from_result(outcome))).await
+    writer
+        .write_all(&encode_reply(&ControlReply::from_result(outcome)))
+        .await
 }
 
 /// The fields of a request that are safe to log. Other fields may contain a password.
@@ -232,12 +278,17 @@ struct LoggedFields<'a> {
 
 impl LoggedFields<'_> {
     fn path(&self) -> Option<String> {
-        self.path.as_ref().map(|path| String::from_utf8_lossy(path).into_owned())
+        self.path
+            .as_ref()
+            .map(|path| String::from_utf8_lossy(path).into_owned())
     }
 }
 
 fn loggable_fields(line: &[u8]) -> LoggedFields<'_> {
-    serde_json::from_slice(line).unwrap_or(LoggedFields { op: "unknown", path: None })
+    serde_json::from_slice(line).unwrap_or(LoggedFields {
+        op: "unknown",
+        path: None,
+    })
 }
 
 /// Reads the client's single request line, along with the mount that root may pass with it.
@@ -267,9 +318,16 @@ async fn send_events(
     path: Vec<u8>,
 ) -> Result<()> {
     let root = DrivePath::parse(path)?;
-    let too_many_subscribers =
-        |_| Error::unavailable(format!("too many event subscribers (maximum {MAX_SUBSCRIBERS})"));
-    let _permit = state.subscriber_permits.clone().try_acquire_owned().map_err(too_many_subscribers)?;
+    let too_many_subscribers = |_| {
+        Error::unavailable(format!(
+            "too many event subscribers (maximum {MAX_SUBSCRIBERS})"
+        ))
+    };
+    let _permit = state
+        .subscriber_permits
+        .clone()
+        .try_acquire_owned()
+        .map_err(too_many_subscribers)?;
     let subscription = Arc::new(EventSubscription::default());
     let (sender, mut events) = mpsc::channel(EVENT_QUEUE_LEN);
     let job_subscription = subscription.clone();
@@ -283,7 +341,11 @@ async fn send_events(
         while let Some(event) = events.recv().await
             && lease_state.wait_for_lease().await.is_ok()
         {
-            if writer.write_all(&encode_reply(&ControlReply::Event(json!(event)))).await.is_err() {
+            if writer
+                .write_all(&encode_reply(&ControlReply::Event(json!(event))))
+                .await
+                .is_err()
+            {
                 break;
             }
         }
@@ -297,7 +359,8 @@ async fn send_events(
     }
     subscription.close();
     drop(events);
-    job.await.unwrap_or_else(|_| Err(Error::internal("the event stream crashed in the server")))
+    job.await
+        .unwrap_or_else(|_| Err(Error::internal("the event stream crashed in the server")))
 }
 
 fn encode_reply(reply: &ControlReply) -> Vec<u8> {
@@ -315,8 +378,10 @@ mod tests {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let data = folder.path().join("x".repeat(200));
         std::fs::create_dir(&data).expect("the data directory is created");
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("the runtime starts");
         let _entered = runtime.enter();
         let missing = connect(&data).expect_err("nothing listens");
         assert_eq!(missing.kind(), ErrorKind::NotFound);

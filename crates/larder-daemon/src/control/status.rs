@@ -11,7 +11,9 @@ use crate::clock::tick;
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
 use larder_client::PeersStatus;
-use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp};
+use larder_core::{
+    DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp,
+};
 use larder_drive::{Audience, LocalState};
 use larder_policy::transfer::percent_of;
 use larder_rest_api::describe_space;
@@ -272,7 +274,9 @@ impl RequestHandler {
         let usage = self.drive().quota().usage_for(Audience::Payer)?;
         let daemon = self.daemon();
         let tls = daemon.and_then(|daemon| daemon.tls.as_ref());
-        let certificate_expires = tls.and_then(|tls| tls.validity()).map(|validity| validity.end);
+        let certificate_expires = tls
+            .and_then(|tls| tls.validity())
+            .map(|validity| validity.end);
         Ok(StatusResponse {
             running: daemon.is_some(),
             pid: daemon.map(|_| std::process::id()),
@@ -280,8 +284,12 @@ impl RequestHandler {
             local_url: daemon.and_then(|daemon| Some(daemon.address?.local_url())),
             public_url: daemon.and_then(|daemon| daemon.public_url.clone()),
             fingerprint: tls.map(|tls| tls.fingerprint()),
-            certificate_expires: certificate_expires.filter(|end| *end < Timestamp(i64::MAX)).map(rfc3339),
-            mounts: daemon.map(|daemon| daemon.mounts.list()).unwrap_or_default(),
+            certificate_expires: certificate_expires
+                .filter(|end| *end < Timestamp(i64::MAX))
+                .map(rfc3339),
+            mounts: daemon
+                .map(|daemon| daemon.mounts.list())
+                .unwrap_or_default(),
             hidden: daemon.and_then(|daemon| daemon.mounts.hidden()),
             data: self.opened().data().to_owned(),
             used_bytes: usage.used_bytes,
@@ -289,15 +297,27 @@ impl RequestHandler {
             available_bytes: usage.available_bytes,
             nodes: usage.nodes,
             space: if with_space { self.space() } else { None },
-            server: self.opened().remote_session().map(|session| ServerResponse {
-                url: session.server().to_owned(),
-                synced: session.synced_at().map(rfc3339),
-            }),
+            server: self
+                .opened()
+                .remote_session()
+                .map(|session| ServerResponse {
+                    url: session.server().to_owned(),
+                    synced: session.synced_at().map(rfc3339),
+                }),
             unsent: self.unsent()?,
-            write_error: self.opened().remote_session().and_then(RemoteSession::id_grant_error),
-            published: self.opened().remote_session().and_then(RemoteSession::published),
+            write_error: self
+                .opened()
+                .remote_session()
+                .and_then(RemoteSession::id_grant_error),
+            published: self
+                .opened()
+                .remote_session()
+                .and_then(RemoteSession::published),
             shown: self.opened().shown_folders.status(),
-            peers: self.opened().remote_session().and_then(RemoteSession::peers),
+            peers: self
+                .opened()
+                .remote_session()
+                .and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
             backup: BackupResponse::read(self.opened()),
@@ -309,7 +329,10 @@ impl RequestHandler {
 
     pub(super) fn notify_status(&self) -> Option<NotifyStatus> {
         let notifier = self.notifier()?;
-        Some(NotifyStatus { target: notifier.target().to_string(), error: notifier.last_error() })
+        Some(NotifyStatus {
+            target: notifier.target().to_string(),
+            error: notifier.last_error(),
+        })
     }
 
     fn space(&self) -> Option<SpaceUsage> {
@@ -326,12 +349,20 @@ impl RequestHandler {
             Ok(path) => format!("{path}: {reason}"),
             Err(_) => reason,
         };
-        let lines: Vec<String> = self.drive().unsaved().list().into_iter().map(line).collect();
+        let lines: Vec<String> = self
+            .drive()
+            .unsaved()
+            .list()
+            .into_iter()
+            .map(line)
+            .collect();
         (!lines.is_empty()).then_some(lines)
     }
 
     fn unsent(&self) -> Result<Option<UnsentChanges>> {
-        let Some(session) = self.opened().remote_session() else { return Ok(None) };
+        let Some(session) = self.opened().remote_session() else {
+            return Ok(None);
+        };
         let status = session.pusher.status()?;
         Ok(Some(UnsentChanges {
             changes: status.entries,
@@ -362,7 +393,10 @@ impl RequestHandler {
             let started = tick();
             while session.pusher.flush(FLUSH_TIMEOUT)? && self.daemon().is_none() {
                 if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
-                    let message = format!("{} not sent yet", changes_are(session.pusher.status()?.entries));
+                    let message = format!(
+                        "{} not sent yet",
+                        changes_are(session.pusher.status()?.entries)
+                    );
                     let hint = "mount the project again, or run `larder push --wait`";
                     return Err(Error::unavailable(message).with_hint(hint));
                 }
@@ -370,13 +404,22 @@ impl RequestHandler {
         } else if !session.pusher.wait(wait)? {
             let status = session.pusher.status()?;
             if let Some(files) = self.not_stored() {
-                let message = format!("not stored on this device, and not sent: {}", files.join("; "));
+                let message = format!(
+                    "not stored on this device, and not sent: {}",
+                    files.join("; ")
+                );
                 return Err(Error::new(ErrorKind::NoSpace, message));
             }
             let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
-            return Err(Error::unavailable(format!("{} not sent: {reason}", changes_are(status.entries))));
+            return Err(Error::unavailable(format!(
+                "{} not sent: {reason}",
+                changes_are(status.entries)
+            )));
         }
-        Ok(PushResponse { unsent: self.unsent()?.unwrap_or_default(), not_stored: self.not_stored() })
+        Ok(PushResponse {
+            unsent: self.unsent()?.unwrap_or_default(),
+            not_stored: self.not_stored(),
+        })
     }
 
     /// Returns the status of a path.
@@ -419,7 +462,11 @@ impl RequestHandler {
             versions: if path.is_root() {
                 1
             } else {
-                drive.history().versions(path)?.last().map_or(0, |last| last.number)
+                drive
+                    .history()
+                    .versions(path)?
+                    .last()
+                    .map_or(0, |last| last.number)
             },
             locks: locks.collect(),
             transfers: fetches::transfers(drive, node.id),
@@ -431,14 +478,27 @@ impl RequestHandler {
     /// such a file.
     fn unsaved_path_status(&self, path: &DrivePath, not_found: Error) -> Result<PathStatus> {
         let unsaved = self.drive().unsaved().list().into_iter();
-        let mut found = unsaved
-            .filter(|(id, _)| self.drive().path_of(*id).is_ok_and(|unsaved_path| unsaved_path == *path));
-        let Some((_, reason)) = found.next() else { return Err(not_found) };
-        Ok(PathStatus::Unsaved { path: path.to_string(), state: NOT_STORED.to_owned(), reason })
+        let mut found = unsaved.filter(|(id, _)| {
+            self.drive()
+                .path_of(*id)
+                .is_ok_and(|unsaved_path| unsaved_path == *path)
+        });
+        let Some((_, reason)) = found.next() else {
+            return Err(not_found);
+        };
+        Ok(PathStatus::Unsaved {
+            path: path.to_string(),
+            state: NOT_STORED.to_owned(),
+            reason,
+        })
     }
 }
 
 /// Formats a count as the start of a sentence, such as "3 changes are".
 fn changes_are(count: u64) -> String {
-    if count == 1 { "1 change is".to_owned() } else { format!("{count} changes are") }
+    if count == 1 {
+        "1 change is".to_owned()
+    } else {
+        format!("{count} changes are")
+    }
 }

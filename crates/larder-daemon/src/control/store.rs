@@ -122,7 +122,13 @@ pub struct StatsResponse {
 }
 
 impl From<GcReport> for GcResponse {
-    fn from(GcReport { purged, garbage, freed_bytes }: GcReport) -> Self {
+    fn from(
+        GcReport {
+            purged,
+            garbage,
+            freed_bytes,
+        }: GcReport,
+    ) -> Self {
         Self {
             purged_versions: purged.count,
             clock_ahead_s: purged.clock_ahead.map(|ahead| ahead.as_secs()),
@@ -141,7 +147,13 @@ impl From<GcReport> for GcResponse {
 impl ScrubResponse {
     /// Builds the response from the report of a scrub of `opened`.
     pub fn new(opened: &OpenDrive, scrubbed: ScrubReport) -> Self {
-        let ScrubReport { stats, healed_chunks, damaged_chunks, damaged, recounted } = scrubbed;
+        let ScrubReport {
+            stats,
+            healed_chunks,
+            damaged_chunks,
+            damaged,
+            recounted,
+        } = scrubbed;
         let damaged = damaged_paths(opened, damaged);
         Self {
             chunks: stats.chunks,
@@ -176,15 +188,26 @@ impl ScrubResponse {
             return Some(Error::corrupt(message).with_hint("see Larder's log for details"));
         }
         (self.unreadable_chunks > 0).then(|| {
-            Error::unavailable("some data could not be checked").with_hint("see Larder's log for details")
+            Error::unavailable("some data could not be checked")
+                .with_hint("see Larder's log for details")
         })
     }
 }
 
 impl From<RebuildReport> for RebuildResponse {
-    fn from(RebuildReport { chunks, elapsed, recounted }: RebuildReport) -> Self {
+    fn from(
+        RebuildReport {
+            chunks,
+            elapsed,
+            recounted,
+        }: RebuildReport,
+    ) -> Self {
         let took_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-        Self { chunks, took_ms, recounted: usage_correction(recounted) }
+        Self {
+            chunks,
+            took_ms,
+            recounted: usage_correction(recounted),
+        }
     }
 }
 
@@ -195,7 +218,9 @@ pub fn damaged_paths(opened: &OpenDrive, damaged: Vec<DamagedFile>) -> Vec<Strin
         if project == ProjectNumber::HOME {
             return path;
         }
-        let name = project_names.entry(project).or_insert_with(|| project_name(opened, project));
+        let name = project_names
+            .entry(project)
+            .or_insert_with(|| project_name(opened, project));
         format!("{name}:{path}")
     };
     damaged.into_iter().map(path).collect()
@@ -213,7 +238,10 @@ pub(super) fn project_name(opened: &OpenDrive, project: ProjectNumber) -> String
 
 fn usage_correction(recounted: Correction) -> Option<UsageCorrection> {
     let (before, after) = recounted?;
-    Some(UsageCorrection { used_bytes_before: before.allocated_bytes, used_bytes: after.allocated_bytes })
+    Some(UsageCorrection {
+        used_bytes_before: before.allocated_bytes,
+        used_bytes: after.allocated_bytes,
+    })
 }
 
 /// Parses a scrub's rate limit, which is either a rate or `off`. `None` selects the default.
@@ -234,8 +262,14 @@ pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
         let message = "this is a mount of a server's project";
         return Err(Error::invalid(message).with_hint("run this on the server"));
     }
-    let Some(path) = path else { return opened.services()?.drives().purge_deleted(&actor::server()) };
-    match opened.drive.history().purge_deleted_in(&actor::server(), path)? {
+    let Some(path) = path else {
+        return opened.services()?.drives().purge_deleted(&actor::server());
+    };
+    match opened
+        .drive
+        .history()
+        .purge_deleted_in(&actor::server(), path)?
+    {
         0 => Err(Error::not_found(format!("nothing was deleted at {path}"))
             .with_hint("list deleted files with `larder deleted FOLDER`")),
         count => Ok(count),
@@ -267,17 +301,52 @@ mod tests {
 
     #[test]
     fn a_scrub_succeeds_only_if_all_data_is_intact() {
-        let intact =
-            ScrubResponse { chunks: 7, damaged_chunks: 1, rewritten_entries: 2, ..ScrubResponse::default() };
-        assert!(intact.problem().is_none(), "no file uses the chunk, and the records are repaired");
+        let intact = ScrubResponse {
+            chunks: 7,
+            damaged_chunks: 1,
+            rewritten_entries: 2,
+            ..ScrubResponse::default()
+        };
+        assert!(
+            intact.problem().is_none(),
+            "no file uses the chunk, and the records are repaired"
+        );
         let missing_segments = Some("a segment is missing".to_owned());
         for (response, kind) in [
-            (ScrubResponse { damaged: vec!["/a".into()], ..ScrubResponse::default() }, ErrorKind::Corrupt),
-            (ScrubResponse { lost: 1, ..ScrubResponse::default() }, ErrorKind::Corrupt),
-            (ScrubResponse { missing_segments, ..ScrubResponse::default() }, ErrorKind::Corrupt),
-            (ScrubResponse { unreadable_chunks: 1, ..ScrubResponse::default() }, ErrorKind::Unavailable),
+            (
+                ScrubResponse {
+                    damaged: vec!["/a".into()],
+                    ..ScrubResponse::default()
+                },
+                ErrorKind::Corrupt,
+            ),
+            (
+                ScrubResponse {
+                    lost: 1,
+                    ..ScrubResponse::default()
+                },
+                ErrorKind::Corrupt,
+            ),
+            (
+                ScrubResponse {
+                    missing_segments,
+                    ..ScrubResponse::default()
+                },
+                ErrorKind::Corrupt,
+            ),
+            (
+                ScrubResponse {
+                    unreadable_chunks: 1,
+                    ..ScrubResponse::default()
+                },
+                ErrorKind::Unavailable,
+            ),
         ] {
-            assert_eq!(response.problem().map(|error| error.kind()), Some(kind), "{response:?}");
+            assert_eq!(
+                response.problem().map(|error| error.kind()),
+                Some(kind),
+                "{response:?}"
+            );
         }
     }
 }

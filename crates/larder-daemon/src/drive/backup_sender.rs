@@ -45,9 +45,17 @@ impl BackupSender {
             let run = move |stop: &Stop| stop.scope(|| fetch_back(&store, stop));
             fetcher = Some(Worker::spawn("larder-restore", &Arc::default(), run)?);
         }
-        let state =
-            Arc::new(SenderState { store, stop: Stop::new(), finishing: Stop::new(), done: Stop::new() });
-        Ok(Self { worker: Worker::spawn("larder-backup", &state, SenderState::run)?, state, fetcher })
+        let state = Arc::new(SenderState {
+            store,
+            stop: Stop::new(),
+            finishing: Stop::new(),
+            done: Stop::new(),
+        });
+        Ok(Self {
+            worker: Worker::spawn("larder-backup", &state, SenderState::run)?,
+            state,
+            fetcher,
+        })
     }
 
     /// Uploads the remaining changes for up to `FINAL_UPLOAD_TIMEOUT`, and logs a warning if any are left.
@@ -109,7 +117,9 @@ impl SenderState {
     }
 
     fn run(&self) {
-        let Some(backup) = self.store.backup() else { return };
+        let Some(backup) = self.store.backup() else {
+            return;
+        };
         self.stop.scope(|| {
             self.run_until_finishing(backup);
             if !self.stop.is_set()

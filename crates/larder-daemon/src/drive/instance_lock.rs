@@ -28,14 +28,21 @@ impl InstanceLock {
     pub fn acquire(data: &Path, boot_id: &str) -> Result<Self> {
         let path = data.join(INSTANCE_LOCK_FILE);
         let io_error = |e| Error::io(path.display().to_string(), e);
-        let file = File::options().create(true).truncate(false).write(true).open(&path).map_err(io_error)?;
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path)
+            .map_err(io_error)?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => {
                 Error::conflict(format!("Larder is already running in {}", data.display()))
             }
             TryLockError::Error(e) => io_error(e),
         })?;
-        File::open(data).and_then(|folder| folder.sync_all()).map_err(io_error)?;
+        File::open(data)
+            .and_then(|folder| folder.sync_all())
+            .map_err(io_error)?;
         let metadata = file.metadata().map_err(io_error)?;
         // The name is unique: a copy of the directory has a different inode, and another machine has a
         // different boot ID.
@@ -65,7 +72,10 @@ impl InstanceLock {
 pub fn state(data: &Path) -> Option<String> {
     let text = std::fs::read_to_string(data.join(INSTANCE_LOCK_FILE)).ok()?;
     let (pid, state) = text.lines().next()?.split_once(' ')?;
-    Path::new("/proc").join(pid).exists().then(|| state.to_owned())
+    Path::new("/proc")
+        .join(pid)
+        .exists()
+        .then(|| state.to_owned())
 }
 
 /// Checks that `data` is not part of a cluster, and can therefore be opened without becoming the primary.
@@ -88,5 +98,7 @@ pub fn check_standalone(data: &Path) -> Result<()> {
 /// Returns the error for an attempt to mount on a cluster server. Mounts are not supported there, because the
 /// kernel would keep serving cached data after a failover.
 pub fn mounts_unsupported_error() -> Error {
-    Error::invalid("a server in a cluster cannot mount the drive itself: use `larder mount ADDRESS`")
+    Error::invalid(
+        "a server in a cluster cannot mount the drive itself: use `larder mount ADDRESS`",
+    )
 }

@@ -33,14 +33,28 @@ impl MountEntry {
     /// set those two on every mount created by root, so the table does not show whether they were requested.
     pub fn remount_options(&self) -> Vec<String> {
         let has_option = |name: &&str| self.options.iter().any(|option| option == name);
-        let preserved =
-            ["ro", "rw", "nosuid", "nodev", "noexec", "sync", "allow_other", "default_permissions"];
-        preserved.into_iter().filter(has_option).map(str::to_owned).collect()
+        let preserved = [
+            "ro",
+            "rw",
+            "nosuid",
+            "nodev",
+            "noexec",
+            "sync",
+            "allow_other",
+            "default_permissions",
+        ];
+        preserved
+            .into_iter()
+            .filter(has_option)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns the user who made the mount.
     pub fn user(&self) -> Option<u32> {
-        self.options.iter().find_map(|option| option.strip_prefix("user_id=")?.parse().ok())
+        self.options
+            .iter()
+            .find_map(|option| option.strip_prefix("user_id=")?.parse().ok())
     }
 
     /// Returns true if the current user made the mount.
@@ -59,16 +73,23 @@ impl MountEntry {
     pub fn write_permission_hint(&self) -> Option<String> {
         let dir = self.dir.clone();
         let (sender, response) = mpsc::channel();
-        let probe = move || drop(sender.send((access(&dir, Access::WRITE_OK), std::fs::metadata(&dir))));
+        let probe =
+            move || drop(sender.send((access(&dir, Access::WRITE_OK), std::fs::metadata(&dir))));
         // If the mount's process is suspended, this thread hangs instead of the caller.
-        std::thread::Builder::new().name("larder-access".into()).spawn(probe).ok()?;
+        std::thread::Builder::new()
+            .name("larder-access".into())
+            .spawn(probe)
+            .ok()?;
         // Other users' private mounts cannot even be entered, and get no advice.
-        let (Err(Errno::ACCESS), Ok(metadata)) = response.recv_timeout(RESPONSE_TIMEOUT).ok()? else {
+        let (Err(Errno::ACCESS), Ok(metadata)) = response.recv_timeout(RESPONSE_TIMEOUT).ok()?
+        else {
             return None;
         };
         let dir = self.dir.display();
         let hint = if metadata.permissions().mode() & 0o020 != 0 {
-            format!("join its group with `sudo adduser $USER $(stat -c %G {dir})`, then log in again")
+            format!(
+                "join its group with `sudo adduser $USER $(stat -c %G {dir})`, then log in again"
+            )
         } else {
             format!("check its owner and mode with `ls -ld {dir}`")
         };
@@ -90,7 +111,8 @@ pub fn list() -> Result<Vec<MountEntry>> {
 
 /// Returns all users' Larder mounts, oldest first. Their sources must not be trusted.
 pub fn all() -> Result<Vec<MountEntry>> {
-    let table = std::fs::read("/proc/self/mounts").map_err(|e| Error::io("/proc/self/mounts", e))?;
+    let table =
+        std::fs::read("/proc/self/mounts").map_err(|e| Error::io("/proc/self/mounts", e))?;
     Ok(parse(&table))
 }
 
@@ -118,7 +140,9 @@ pub fn live(data: &Path) -> Result<Option<MountEntry>> {
     let canonical = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
     let data = canonical(data);
     let is_dead = |dir: &Path| larder_fuse::is_abandoned(dir).unwrap_or(false);
-    Ok(list()?.into_iter().find(|mount| canonical(&mount.source) == data && !is_dead(&mount.dir)))
+    Ok(list()?
+        .into_iter()
+        .find(|mount| canonical(&mount.source) == data && !is_dead(&mount.dir)))
 }
 
 /// Returns the newest mount at `dir`, regardless of the user who made it. `dir` may contain symlinks.
@@ -146,7 +170,10 @@ pub fn parse(table: &[u8]) -> Vec<MountEntry> {
             options,
         })
     };
-    table.split(|byte| *byte == b'\n').filter_map(mount).collect()
+    table
+        .split(|byte| *byte == b'\n')
+        .filter_map(mount)
+        .collect()
 }
 
 #[cfg(test)]
@@ -161,16 +188,26 @@ mod tests {
     #[test]
     fn parses_larder_mounts_with_escaped_paths() {
         let mounts = parse(TABLE);
-        assert_eq!((&mounts[0].source, &mounts[0].dir), (&"/my data".into(), &"/mnt/a\\b".into()));
+        assert_eq!(
+            (&mounts[0].source, &mounts[0].dir),
+            (&"/my data".into(), &"/mnt/a\\b".into())
+        );
         assert_eq!(mounts.len(), 3);
     }
 
     #[test]
     fn remount_never_gets_suid_or_dev() {
-        let table = b"/data /mnt fuse.larder ro,nosuid,nodev,noexec,relatime,user_id=0,allow_other 0 0\n\
+        let table =
+            b"/data /mnt fuse.larder ro,nosuid,nodev,noexec,relatime,user_id=0,allow_other 0 0\n\
                       /data /open fuse.larder rw,noatime,user_id=0 0 0\n";
-        let options: Vec<Vec<String>> = parse(table).iter().map(MountEntry::remount_options).collect();
-        let expected = [&["ro", "nosuid", "nodev", "noexec", "allow_other"][..], &["rw"]];
+        let options: Vec<Vec<String>> = parse(table)
+            .iter()
+            .map(MountEntry::remount_options)
+            .collect();
+        let expected = [
+            &["ro", "nosuid", "nodev", "noexec", "allow_other"][..],
+            &["rw"],
+        ];
         assert_eq!(options, expected);
     }
 

@@ -52,8 +52,16 @@ const IGNORED_OPTIONS: [&str; 24] = [
     "nolazytime",
 ];
 /// Prefixes of ignored options that take a value. mount(8) passes the ID options when it remounts.
-const IGNORED_PREFIXES: [&str; 8] =
-    ["x-", "X-", "comment=", "user=", "user_id=", "group_id=", "uhelper=", "helper="];
+const IGNORED_PREFIXES: [&str; 8] = [
+    "x-",
+    "X-",
+    "comment=",
+    "user=",
+    "user_id=",
+    "group_id=",
+    "uhelper=",
+    "helper=",
+];
 
 /// The mount of this process's drive, which can have any number of mount points. Dropping it unmounts them
 /// all.
@@ -83,7 +91,9 @@ struct MountState {
 impl MountState {
     /// Returns the mount points.
     fn mount_points(&self) -> Result<Vec<PathBuf>> {
-        self.mount.as_ref().map_or(Ok(Vec::new()), FuseMount::mount_points)
+        self.mount
+            .as_ref()
+            .map_or(Ok(Vec::new()), FuseMount::mount_points)
     }
 }
 
@@ -100,7 +110,11 @@ impl Drop for UnmountGuard<'_> {
 impl Mounts {
     /// Creates an empty set of mounts. `command_handler` handles the commands that users send through them.
     pub fn new(command_handler: FolderCommand, thumbnails: Option<DesktopThumbnails>) -> Self {
-        Self { command_handler: Some(command_handler), thumbnails, ..Self::default() }
+        Self {
+            command_handler: Some(command_handler),
+            thumbnails,
+            ..Self::default()
+        }
     }
 
     /// Returns the request counters, accumulated over all current and past mounts.
@@ -115,24 +129,46 @@ impl Mounts {
     /// - `Unsupported` if FUSE is not available.
     /// - `Conflict` if the process is shutting down.
     /// - Errors from mount(2), or from [`larder_fuse::bind_mount`] if the drive is already mounted.
-    pub fn add(&self, drive: &Arc<Drive>, source: &Path, dir: &Path, options: &[String]) -> Result<()> {
+    pub fn add(
+        &self,
+        drive: &Arc<Drive>,
+        source: &Path,
+        dir: &Path,
+        options: &[String],
+    ) -> Result<()> {
         self.add_parsed(drive, dir, parse_options(source, options)?)
     }
 
-    fn add_parsed(&self, drive: &Arc<Drive>, dir: &Path, options: larder_fuse::FuseOptions) -> Result<()> {
+    fn add_parsed(
+        &self,
+        drive: &Arc<Drive>,
+        dir: &Path,
+        options: larder_fuse::FuseOptions,
+    ) -> Result<()> {
         let mut state = self.state.lock();
         if let Some(existing_mount_point) = self.first_mount_point(&mut state)? {
             return larder_fuse::bind_mount(&existing_mount_point, dir, &options);
         }
-        state.mount = Some(larder_fuse::spawn(drive, dir, &self.with_hooks(dir, options))?);
+        state.mount = Some(larder_fuse::spawn(
+            drive,
+            dir,
+            &self.with_hooks(dir, options),
+        )?);
         Ok(())
     }
 
-    fn with_hooks(&self, dir: &Path, options: larder_fuse::FuseOptions) -> larder_fuse::FuseOptions {
+    fn with_hooks(
+        &self,
+        dir: &Path,
+        options: larder_fuse::FuseOptions,
+    ) -> larder_fuse::FuseOptions {
         larder_fuse::FuseOptions {
             requests: self.request_metrics.clone(),
             command: self.command_handler,
-            thumbnails: self.thumbnails.as_ref().map(|thumbnails| thumbnails.at(dir)),
+            thumbnails: self
+                .thumbnails
+                .as_ref()
+                .map(|thumbnails| thumbnails.at(dir)),
             ..options
         }
     }
@@ -150,7 +186,8 @@ impl Mounts {
                 drop(guard);
             });
         }
-        self.unmounted.wait_while(state, |state| state.is_unmounting);
+        self.unmounted
+            .wait_while(state, |state| state.is_unmounting);
         if state.is_shutting_down {
             let message = "the process that has the drive open is shutting down";
             return Err(Error::conflict(message).with_hint("try again in a moment"));
@@ -173,13 +210,18 @@ impl Mounts {
     ) -> Result<()> {
         let mut state = self.state.lock();
         if let Some(existing_mount_point) = self.first_mount_point(&mut state)? {
-            let message = format!("the drive is already mounted at {}", existing_mount_point.display());
+            let message = format!(
+                "the drive is already mounted at {}",
+                existing_mount_point.display()
+            );
             let is_passed = state.mount.as_ref().is_some_and(FuseMount::is_passed);
             return Err(if is_passed {
                 Error::conflict(message)
             } else {
-                Error::exists(message)
-                    .with_hint(format!("run `larder umount {}` first", existing_mount_point.display()))
+                Error::exists(message).with_hint(format!(
+                    "run `larder umount {}` first",
+                    existing_mount_point.display()
+                ))
             });
         }
         let options = self.with_hooks(&dir, options);
@@ -221,7 +263,9 @@ impl Mounts {
     pub fn shut_down_if_empty(&self) -> bool {
         let mut state = self.state.lock();
         // The drive may have been unmounted externally.
-        state.mount.take_if(|mount| mount.wait(Some(Duration::ZERO)));
+        state
+            .mount
+            .take_if(|mount| mount.wait(Some(Duration::ZERO)));
         state.is_shutting_down |= state.mount.is_none() && !state.is_unmounting;
         state.is_shutting_down
     }
@@ -240,20 +284,27 @@ impl Mounts {
         let mut state = self.state.lock();
         if state.is_unmounting {
             // Another caller is already unmounting it, and will receive the result.
-            self.unmounted.wait_while(&mut state, |state| state.is_unmounting);
+            self.unmounted
+                .wait_while(&mut state, |state| state.is_unmounting);
             return Ok(true);
         }
         if state.mount_points()? != [dir] {
             return Ok(false);
         }
-        let Some((_guard, mount)) = self.begin_unmount(&mut state) else { return Ok(false) };
+        let Some((_guard, mount)) = self.begin_unmount(&mut state) else {
+            return Ok(false);
+        };
         drop(state);
         mount.unmount().map(|()| true)
     }
 
     /// Commits everything that was written through the mount so far.
     pub fn save(&self) -> Result<()> {
-        self.state.lock().mount.as_ref().map_or(Ok(()), FuseMount::save)
+        self.state
+            .lock()
+            .mount
+            .as_ref()
+            .map_or(Ok(()), FuseMount::save)
     }
 
     /// Unmounts the drive and stops accepting mounts. Returns once all writes are committed.
@@ -266,7 +317,8 @@ impl Mounts {
             Some(mount.unmount())
         });
         // A command may still be unmounting it.
-        self.unmounted.wait_while(&mut state, |state| state.is_unmounting);
+        self.unmounted
+            .wait_while(&mut state, |state| state.is_unmounting);
         outcome.unwrap_or(Ok(()))
     }
 }
@@ -275,9 +327,8 @@ impl Mounts {
 pub fn create_mount_point(dir: &Path) -> Result<()> {
     // Do not stat the directory first: that could block on another mount's process, or on this mount.
     match std::fs::create_dir(dir) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            std::fs::create_dir_all(dir).map_err(|e| Error::io(format!("mount point {}", dir.display()), e))
-        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => std::fs::create_dir_all(dir)
+            .map_err(|e| Error::io(format!("mount point {}", dir.display()), e)),
         // Leave other errors to the mount call, which can report them more precisely.
         _ => Ok(()),
     }
@@ -297,7 +348,10 @@ pub fn warn_about_dead_mounts(data: &Path) {
 pub fn remount_dead_mounts(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
     for mount in mount_table::abandoned(data) {
         let options = parse_options(&mount.source, &mount.remount_options());
-        let options = options.map(|options| larder_fuse::FuseOptions { replace_dead: true, ..options });
+        let options = options.map(|options| larder_fuse::FuseOptions {
+            replace_dead: true,
+            ..options
+        });
         match options.and_then(|options| mounts.add_parsed(drive, &mount.dir, options)) {
             Ok(()) => tracing::info!(dir = %mount.dir.display(), "remounted after a crash"),
             Err(error) => tracing::warn!(%error, "cannot remount after a crash"),
@@ -320,7 +374,11 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
         default_permissions: ProjectUrl::read(source)?.is_none(),
         ..Default::default()
     };
-    for option in options.iter().map(|option| option.trim()).filter(|option| !option.is_empty()) {
+    for option in options
+        .iter()
+        .map(|option| option.trim())
+        .filter(|option| !option.is_empty())
+    {
         match option {
             "allow_other" => parsed.allow_other = true,
             "default_permissions" => parsed.default_permissions = true,
@@ -337,7 +395,10 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
             "nonempty" => parsed.nonempty = true,
             REPLACE_DEAD_OPTION => parsed.replace_dead = true,
             other if IGNORED_OPTIONS.contains(&other) => {}
-            other if IGNORED_PREFIXES.iter().any(|start| other.starts_with(start)) => {}
+            other
+                if IGNORED_PREFIXES
+                    .iter()
+                    .any(|start| other.starts_with(start)) => {}
             other => return Err(Error::invalid(format!("unknown mount option {other}"))),
         }
     }
@@ -367,17 +428,28 @@ mod tests {
         let defaults = parse("defaults,allow_other").expect("the options are valid");
         assert!(!defaults.suid && !defaults.dev && defaults.allow_other);
         for (suid, dev) in [("suid", "dev"), ("allow_suid", "allow_dev")] {
-            assert!(parse(suid).expect("suid is valid").suid && parse(dev).expect("dev is valid").dev);
+            assert!(
+                parse(suid).expect("suid is valid").suid && parse(dev).expect("dev is valid").dev
+            );
         }
     }
 
     #[test]
     fn accepts_fstab_options() {
-        let all = [&IGNORED_OPTIONS[..], &["x-systemd.automount", "comment=x", "user=anna"]].concat();
+        let all = [
+            &IGNORED_OPTIONS[..],
+            &["x-systemd.automount", "comment=x", "user=anna"],
+        ]
+        .concat();
         let shown = |options: &str| format!("{:?}", parse(options).expect("the options are valid"));
         assert_eq!(shown(&all.join(",")), shown(""), "all are ignored");
         for unknown in ["sideways", "allow_root", "remount", "dirsync"] {
-            assert!(parse(unknown).expect_err(unknown).to_string().contains(unknown));
+            assert!(
+                parse(unknown)
+                    .expect_err(unknown)
+                    .to_string()
+                    .contains(unknown)
+            );
         }
     }
 }

@@ -78,16 +78,24 @@ impl OpenDrive {
         if primary_lease(settings).is_none() {
             instance_lock::check_standalone(data)?;
         }
-        let backup =
-            settings.backup.clone().map_or_else(|| DriveBackup::load(data), |backup| Ok(Some(backup)))?;
-        let mut settings = StoreSettings { backup, ..settings.clone() };
+        let backup = settings
+            .backup
+            .clone()
+            .map_or_else(|| DriveBackup::load(data), |backup| Ok(Some(backup)))?;
+        let mut settings = StoreSettings {
+            backup,
+            ..settings.clone()
+        };
         let project_url = ProjectUrl::read(data)?;
         if project_url.as_ref().is_some_and(ProjectUrl::is_past) {
             // Pins and peers are meant for the present. A mount of the past fetches only what is read.
             settings.fetch_pinned = false;
             settings.peer_port = None;
         }
-        let cache_limit = project_url.is_some().then(|| cache_limit_bytes(&settings)).transpose()?;
+        let cache_limit = project_url
+            .is_some()
+            .then(|| cache_limit_bytes(&settings))
+            .transpose()?;
         let mut log_settings = cache_limit.map_or_else(Default::default, evictor::log_settings);
         let max_cache_bytes = u64::from(crate::memory::cache_mib()) << 20;
         log_settings.index_cache_bytes = log_settings.index_cache_bytes.min(max_cache_bytes);
@@ -104,9 +112,18 @@ impl OpenDrive {
     ) -> Result<Self> {
         let clock = Clock::system();
         let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
-        let projects = Arc::new(Projects::open(catalog.clone(), store.clone(), store.leases().clone())?);
+        let projects = Arc::new(Projects::open(
+            catalog.clone(),
+            store.clone(),
+            store.leases().clone(),
+        )?);
         let chunks = projects.chunks(ProjectNumber::HOME);
-        let deps = DriveDeps { chunks, catalog: catalog.clone(), clock, random: crate::random::fill };
+        let deps = DriveDeps {
+            chunks,
+            catalog: catalog.clone(),
+            clock,
+            random: crate::random::fill,
+        };
         let drive_settings = DriveSettings {
             history_ns: settings.history_ns,
             chunk_cache_bytes: settings.cache_bytes,
@@ -122,15 +139,27 @@ impl OpenDrive {
             lock: Arc::default(),
         };
         let (maintenance, sync, evictor) = match mirror {
-            None => (new_maintenance(&Drive::open(deps, drive_settings)?), None, None),
+            None => (
+                new_maintenance(&Drive::open(deps, drive_settings)?),
+                None,
+                None,
+            ),
             Some((project_url, cache_limit)) => {
                 let capacity = Arc::new(Capacity::new(cache_limit));
                 let deps = DriveDeps {
-                    chunks: Arc::new(CapacityStore::for_local_writes(store.clone(), capacity.clone())),
+                    chunks: Arc::new(CapacityStore::for_local_writes(
+                        store.clone(),
+                        capacity.clone(),
+                    )),
                     ..deps
                 };
-                let fetch_store = Arc::new(CapacityStore::for_fetches(store.clone(), capacity.clone()));
-                let deps = MirrorDeps { local_catalog: catalog.clone(), drive: deps, fetch_store };
+                let fetch_store =
+                    Arc::new(CapacityStore::for_fetches(store.clone(), capacity.clone()));
+                let deps = MirrorDeps {
+                    local_catalog: catalog.clone(),
+                    drive: deps,
+                    fetch_store,
+                };
                 let mirror_settings = MirrorSettings {
                     drive: drive_settings,
                     fetch: settings.fetching,
@@ -151,7 +180,9 @@ impl OpenDrive {
         if let Err(error) = drive.retention().record_time() {
             tracing::debug!(%error, "failed to record the start time");
         }
-        if let Some((backup, DriveBackup { deps, .. })) = store.backup().zip(settings.backup.as_ref()) {
+        if let Some((backup, DriveBackup { deps, .. })) =
+            store.backup().zip(settings.backup.as_ref())
+        {
             backup.set_trusted_clock(trusted_clock(&drive, deps.settings.retention_ns));
         }
         let services = Mutex::default();
@@ -180,8 +211,10 @@ impl OpenDrive {
         instance_lock::check_standalone(&settings.data)?;
         if !contains_drive(&settings.data) {
             check_service_disk(&settings.data)?;
-            let message =
-                format!("no drive found in {}: create one with `larder up`", settings.data.display());
+            let message = format!(
+                "no drive found in {}: create one with `larder up`",
+                settings.data.display()
+            );
             let error = Error::not_found(message);
             // The service may have a drive, but only root can look inside its directory.
             let has_service = Path::new(SERVICE_DATA).exists();
@@ -205,7 +238,9 @@ impl OpenDrive {
         let lock = std::fs::metadata(self.settings.data.join("lock"));
         let created = lock.and_then(|lock| lock.created()).ok();
         let created = created.and_then(|created| created.duration_since(UNIX_EPOCH).ok());
-        created.map(|created| format!("{:x}", created.as_nanos())).unwrap_or_default()
+        created
+            .map(|created| format!("{:x}", created.as_nanos()))
+            .unwrap_or_default()
     }
 
     /// Returns the server's user and project services, opening them on first use.
@@ -223,7 +258,8 @@ impl OpenDrive {
     /// The same as for [`OpenDrive::services`].
     pub fn services_with(&self, settings: ServicesSettings) -> Result<Arc<Services>> {
         if self.sync.is_some() {
-            let message = "this drive mirrors a server's project: manage users and devices on that server";
+            let message =
+                "this drive mirrors a server's project: manage users and devices on that server";
             return Err(Error::unsupported(message));
         }
         let mut services = self.services.lock();
@@ -247,7 +283,9 @@ impl OpenDrive {
     /// Stores the records that a server keeps in memory to let an idle disk sleep: known time, and the last
     /// uses of tokens and sessions. Failures are only logged.
     pub fn store_deferred_records(&self) {
-        let Some(services) = self.services.lock().clone() else { return };
+        let Some(services) = self.services.lock().clone() else {
+            return;
+        };
         services.callers().store_uses();
         if let Err(error) = self.drive.retention().record_time() {
             tracing::debug!(%error, "failed to record the time");
@@ -256,7 +294,11 @@ impl OpenDrive {
 
     /// Purges expired history from all projects, and then collects garbage with
     /// [`Maintenance::collect_garbage`]. Also deletes the thumbnails of purged and replaced content.
-    pub fn collect_garbage(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
+    pub fn collect_garbage(
+        &self,
+        accept_clock: bool,
+        progress: &dyn Fn(TaskProgress),
+    ) -> Result<GcReport> {
         let collected = self.purge_and_collect(accept_clock, progress)?;
         if let Err(error) = self.remove_stale_thumbnails() {
             tracing::warn!(%error, "failed to remove thumbnails");
@@ -273,12 +315,22 @@ impl OpenDrive {
         }
         let report = || {
             let has_projects = self.maintenance.projects.has_other_projects()?;
-            let services = if has_projects { Some(self.services()?) } else { None };
+            let services = if has_projects {
+                Some(self.services()?)
+            } else {
+                None
+            };
             let maintenance = self.maintenance.clone();
-            self.space_meter.report(self.store.log_bytes()?, self.store.has_offloaded(), move || {
-                let deleted = services.map(|services| services.drives().deleted_projects()).transpose()?;
-                maintenance.measure_space(&deleted.unwrap_or_default())
-            })
+            self.space_meter.report(
+                self.store.log_bytes()?,
+                self.store.has_offloaded(),
+                move || {
+                    let deleted = services
+                        .map(|services| services.drives().deleted_projects())
+                        .transpose()?;
+                    maintenance.measure_space(&deleted.unwrap_or_default())
+                },
+            )
         };
         // The rest of a status matters most when something is broken, so do not fail it.
         report().unwrap_or_else(|error| {
@@ -300,14 +352,23 @@ impl OpenDrive {
         let drives = self.services()?.drives().by_id_offset()?;
         // When in doubt, delete, because a thumbnail can be generated again.
         larder_thumbnails::remove_stale(&folder, &|key| {
-            let Some(drive) = drives.get(&key.project) else { return false };
-            let Ok(file) = drive.catalog().node(key.node) else { return false };
-            file.manifest_root().is_some_and(|root| root.digest() == key.digest)
+            let Some(drive) = drives.get(&key.project) else {
+                return false;
+            };
+            let Ok(file) = drive.catalog().node(key.node) else {
+                return false;
+            };
+            file.manifest_root()
+                .is_some_and(|root| root.digest() == key.digest)
                 && is_purged(drive.catalog(), &file).is_ok_and(|is_purged| !is_purged)
         })
     }
 
-    fn purge_and_collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
+    fn purge_and_collect(
+        &self,
+        accept_clock: bool,
+        progress: &dyn Fn(TaskProgress),
+    ) -> Result<GcReport> {
         // A server needs its services even if it has only `home`, because they apply its retention period.
         if self.sync.is_some() {
             return self.maintenance.collect_garbage(accept_clock, progress);
@@ -318,10 +379,14 @@ impl OpenDrive {
         // Do not purge if the log is incomplete: an unreadable record may have restored data that now looks
         // deleted.
         self.store.check_complete()?;
-        let purged = self.services()?.drives().maintain_projects().unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to purge history");
-            0
-        });
+        let purged = self
+            .services()?
+            .drives()
+            .maintain_projects()
+            .unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to purge history");
+                0
+            });
         let mut collected = self.maintenance.collect_garbage(accept_clock, progress)?;
         collected.purged.count += purged;
         Ok(collected)
@@ -329,10 +394,16 @@ impl OpenDrive {
 
     /// Verifies all stored data with [`Maintenance::scrub`]. A running server asks its devices for intact
     /// copies of damaged chunks.
-    pub fn scrub(&self, rate: Option<Rate>, progress: &dyn Fn(TaskProgress)) -> Result<ScrubReport> {
+    pub fn scrub(
+        &self,
+        rate: Option<Rate>,
+        progress: &dyn Fn(TaskProgress),
+    ) -> Result<ScrubReport> {
         let services = self.services.lock().clone();
         self.maintenance.scrub(rate, progress, &|project, id| {
-            services.iter().for_each(|services| services.drives().heal(project, id));
+            services
+                .iter()
+                .for_each(|services| services.drives().heal(project, id));
         })
     }
 
@@ -360,13 +431,17 @@ impl OpenDrive {
     /// Returns a gate that only lets responses through while this server holds the primary's lease. `None`
     /// outside a cluster.
     pub fn lease_gate(&self) -> Option<Arc<LeaseGate>> {
-        let lease = PrimaryStore { store: self.store.clone(), primary_lease: self.primary_lease()?.clone() };
+        let lease = PrimaryStore {
+            store: self.store.clone(),
+            primary_lease: self.primary_lease()?.clone(),
+        };
         Some(Arc::new(LeaseGate::new(Arc::new(lease))))
     }
 
     /// Returns true if the drive is only a point-in-time view of its backup.
     pub fn is_point_in_time_view(&self) -> bool {
-        self.backup().is_some_and(|(_, backup)| backup.record.view.is_some())
+        self.backup()
+            .is_some_and(|(_, backup)| backup.record.view.is_some())
     }
 
     /// Starts the thread that keeps the backup up to date, if the drive has a backup.
@@ -387,7 +462,11 @@ impl OpenDrive {
     /// device to write.
     pub fn mount_options(&self, options: &[String]) -> Vec<String> {
         let read_only = self.sync.as_ref().is_some_and(|sync| !sync.is_writable());
-        options.iter().cloned().chain(read_only.then(|| "ro".into())).collect()
+        options
+            .iter()
+            .cloned()
+            .chain(read_only.then(|| "ro".into()))
+            .collect()
     }
 
     /// Parses and validates the options for a mount of `source` that root creates or changes.
@@ -402,7 +481,9 @@ impl OpenDrive {
     ) -> Result<larder_fuse::FuseOptions> {
         let parsed = parse_options(source, options)?;
         if !parsed.read_only && parse_options(source, &self.mount_options(options))?.read_only {
-            return Err(Error::invalid("this drive is read-only here: mount it with -o ro"));
+            return Err(Error::invalid(
+                "this drive is read-only here: mount it with -o ro",
+            ));
         }
         Ok(parsed)
     }
@@ -440,7 +521,9 @@ impl OpenDrive {
     /// Starts exchanging chunks with peers, if the drive is a mirror and the settings allow it. Must be
     /// called on a tokio runtime, and after [`OpenDrive::publish`].
     pub fn start_peer_exchange(&self) -> Result<()> {
-        let Some((sync, port)) = self.sync.as_ref().zip(self.settings.peer_port) else { return Ok(()) };
+        let Some((sync, port)) = self.sync.as_ref().zip(self.settings.peer_port) else {
+            return Ok(());
+        };
         sync.start_peer_exchange(&self.maintenance, self.data(), port)
     }
 
@@ -479,9 +562,10 @@ impl OpenDrive {
         let backup_sender = self.backup_sender.lock().take();
         // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail, and must not
         // be kept waiting.
-        if let Some(backup_sender) =
-            backup_sender.filter(|_| self.backup().is_some_and(|(_, backup)| backup.primary_lease.is_none()))
-        {
+        if let Some(backup_sender) = backup_sender.filter(|_| {
+            self.backup()
+                .is_some_and(|(_, backup)| backup.primary_lease.is_none())
+        }) {
             backup_sender.finish();
         }
         self.store.close()
@@ -494,7 +578,9 @@ fn primary_lease(settings: &StoreSettings) -> Option<&Arc<PrimaryLease>> {
 
 /// Returns the size limit of a mirror's log.
 fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
-    settings.cache_size_bytes.map_or_else(|| evictor::default_limit_bytes(&settings.data), Ok)
+    settings
+        .cache_size_bytes
+        .map_or_else(|| evictor::default_limit_bytes(&settings.data), Ok)
 }
 
 /// Creates a data directory, or checks that this process may use an existing one.
@@ -513,13 +599,28 @@ pub fn prepare_directory(data: &Path) -> Result<()> {
 /// # Errors
 /// `Invalid` for a bad key file.
 pub fn log_deps(settings: &StoreSettings) -> Result<log::LogDeps> {
-    let key = settings.encryption_key.as_ref().map(|file| read_key(file, "--encryption-key")).transpose()?;
-    let boot_id = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_string();
-    Ok(log::LogDeps { boot_id, random: crate::random::fill, key, trace: None })
+    let key = settings
+        .encryption_key
+        .as_ref()
+        .map(|file| read_key(file, "--encryption-key"))
+        .transpose()?;
+    let boot_id = std::fs::read_to_string(BOOT_ID_PATH)
+        .unwrap_or_default()
+        .trim()
+        .to_string();
+    Ok(log::LogDeps {
+        boot_id,
+        random: crate::random::fill,
+        key,
+        trace: None,
+    })
 }
 
 /// Returns the clock by which restore points expire after `retention_ns`. It is the clock of the history.
-fn trusted_clock(drive: &Arc<Drive>, retention_ns: i64) -> impl Fn() -> TrustedTime + Send + Sync + use<> {
+fn trusted_clock(
+    drive: &Arc<Drive>,
+    retention_ns: i64,
+) -> impl Fn() -> TrustedTime + Send + Sync + use<> {
     // The drive owns the store, which owns this clock.
     let drive = Arc::downgrade(drive);
     move || match drive.upgrade() {
@@ -527,7 +628,10 @@ fn trusted_clock(drive: &Arc<Drive>, retention_ns: i64) -> impl Fn() -> TrustedT
             earliest: drive.retention().accepted_now_for(retention_ns),
             latest: drive.retention().known_now().max(drive.now()),
         },
-        None => TrustedTime { earliest: Timestamp(0), latest: Clock::system().now() },
+        None => TrustedTime {
+            earliest: Timestamp(0),
+            latest: Clock::system().now(),
+        },
     }
 }
 

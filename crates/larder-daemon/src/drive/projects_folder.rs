@@ -35,7 +35,10 @@ impl ProjectsFolder {
     /// - I/O errors, including those from mount(2).
     pub fn claim(dir: &Path, url: &str, may_hide: bool) -> Result<Self> {
         let path = larder_fuse::resolve_mount_point(dir)?;
-        let folder = Self { path, server_url: url.trim_end_matches('/').to_owned() };
+        let folder = Self {
+            path,
+            server_url: url.trim_end_matches('/').to_owned(),
+        };
         if folder.is_taken()? {
             let message = format!("{} is already a mount point", dir.display());
             return Err(Error::exists(message).with_hint("unmount it, or choose another folder"));
@@ -60,7 +63,8 @@ impl ProjectsFolder {
         // mounts inside it, so it is never looked into.
         let has_mounts = !self.mounts()?.is_empty();
         Ok(has_mounts
-            && Self::find(&self.path).is_some_and(|existing| existing.server_url != self.server_url))
+            && Self::find(&self.path)
+                .is_some_and(|existing| existing.server_url != self.server_url))
     }
 
     /// Returns the folder at `dir`, if projects are mounted there.
@@ -68,9 +72,10 @@ impl ProjectsFolder {
         let path = dir.canonicalize().ok()?;
         let marker_path = path.join(MARKER_FILE);
         // Only the user who mounted the projects can read the marker file.
-        marker_path
-            .exists()
-            .then(|| Self { path, server_url: std::fs::read_to_string(marker_path).unwrap_or_default() })
+        marker_path.exists().then(|| Self {
+            path,
+            server_url: std::fs::read_to_string(marker_path).unwrap_or_default(),
+        })
     }
 
     fn marker_path(&self) -> PathBuf {
@@ -108,7 +113,11 @@ impl ProjectsFolder {
             }
             _ => {}
         }
-        if larder_fuse::is_cover(&self.path) { larder_fuse::unmount(&self.path) } else { Ok(()) }
+        if larder_fuse::is_cover(&self.path) {
+            larder_fuse::unmount(&self.path)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -125,13 +134,20 @@ mod tests {
     fn folder_stays_claimed_until_cleared() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         assert!(ProjectsFolder::find(dir.path()).is_none());
-        let folder = ProjectsFolder::claim(dir.path(), "https://host", false).expect("the folder is empty");
+        let folder =
+            ProjectsFolder::claim(dir.path(), "https://host", false).expect("the folder is empty");
         let found = ProjectsFolder::find(dir.path()).expect("the marker file exists");
         assert!(folder.is_claimed() && found.mounts().expect("the mount table is read").is_empty());
-        let other = ProjectsFolder::claim(dir.path(), "https://other/", false).expect("nothing is mounted");
+        let other =
+            ProjectsFolder::claim(dir.path(), "https://other/", false).expect("nothing is mounted");
         assert!(other.is_claimed() && !folder.is_claimed());
         found.clear().expect("the folder is empty again");
         assert!(!other.is_claimed() && !larder_fuse::is_cover(&folder.path));
-        assert_eq!(std::fs::read_dir(dir.path()).expect("the folder is listed").count(), 0);
+        assert_eq!(
+            std::fs::read_dir(dir.path())
+                .expect("the folder is listed")
+                .count(),
+            0
+        );
     }
 }

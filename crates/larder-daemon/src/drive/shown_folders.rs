@@ -20,20 +20,34 @@ impl ShownFolders {
     /// Starts scanning the folders of the `show` setting in the background, and deletes the projects of folders
     /// that are no longer in it. Returns a line for the user about each folder. A failure does not keep the
     /// server from starting, because it may be due to a full disk.
-    pub fn start(&self, services: &Services, store: &StoreSettings, server: &ServerSettings) -> Vec<String> {
+    pub fn start(
+        &self,
+        services: &Services,
+        store: &StoreSettings,
+        server: &ServerSettings,
+    ) -> Vec<String> {
         let mut lines = Vec::new();
         match services.hide_other_folders(&server.show) {
             Ok(hidden) => {
                 let hint = "pass --show again within 30 days to keep its members and links";
-                lines
-                    .extend(hidden.iter().map(|dir| format!("{} is no longer shown: {hint}", dir.display())));
+                lines.extend(
+                    hidden
+                        .iter()
+                        .map(|dir| format!("{} is no longer shown: {hint}", dir.display())),
+                );
             }
-            Err(error) => tracing::error!(%error, "cannot remove the folders that are no longer shown"),
+            Err(error) => {
+                tracing::error!(%error, "cannot remove the folders that are no longer shown")
+            }
         }
         for dir in &server.show {
             let state = match self.show(services, dir, excluded_paths(dir, store, server)) {
-                Ok(name) if dir.is_dir() => format!("is the project `{name}` (read-only, not backed up)"),
-                Ok(name) => format!("is missing, and will be the project `{name}` once it is there"),
+                Ok(name) if dir.is_dir() => {
+                    format!("is the project `{name}` (read-only, not backed up)")
+                }
+                Ok(name) => {
+                    format!("is missing, and will be the project `{name}` once it is there")
+                }
                 Err(error) => format!("cannot be shown: {error}"),
             };
             lines.push(format!("{} {state}", dir.display()));
@@ -43,19 +57,31 @@ impl ShownFolders {
 
     /// Starts the publisher of a folder, and returns the name of its project.
     fn show(&self, services: &Services, dir: &Path, excluded: Vec<PathBuf>) -> Result<String> {
-        let ShownProject { number, name, drive } = services.show_folder(dir)?;
+        let ShownProject {
+            number,
+            name,
+            drive,
+        } = services.show_folder(dir)?;
         // Do not report deletions as losses, because the notification would suggest an undo that cannot work.
-        let actor = Actor { is_restoring: true, ..actor::server() };
-        let publication = Publication::start_in_place(drive, actor, dir.to_owned(), excluded, |source| {
-            services.hosts().attach_folder(number, source);
-        })?;
+        let actor = Actor {
+            is_restoring: true,
+            ..actor::server()
+        };
+        let publication =
+            Publication::start_in_place(drive, actor, dir.to_owned(), excluded, |source| {
+                services.hosts().attach_folder(number, source);
+            })?;
         self.0.lock().insert(dir.to_owned(), publication);
         Ok(name)
     }
 
     /// Returns the state of each folder.
     pub fn status(&self) -> BTreeMap<PathBuf, PublishStatus> {
-        self.0.lock().iter().map(|(dir, publication)| (dir.clone(), publication.status())).collect()
+        self.0
+            .lock()
+            .iter()
+            .map(|(dir, publication)| (dir.clone(), publication.status()))
+            .collect()
     }
 
     /// Returns true if the disk of any folder is missing.
@@ -78,10 +104,16 @@ impl ShownFolders {
 pub fn check(dirs: &[PathBuf], store: &StoreSettings, mount_point: Option<PathBuf>) -> Result<()> {
     for dir in dirs {
         let mounts = mount_table::all()?.into_iter().map(|mount| mount.dir);
-        let mut own =
-            own_folders(store).into_iter().chain(mount_point.as_deref().map(resolved)).chain(mounts);
+        let mut own = own_folders(store)
+            .into_iter()
+            .chain(mount_point.as_deref().map(resolved))
+            .chain(mounts);
         if let Some(folder) = own.find(|folder| resolved(dir).starts_with(folder)) {
-            let message = format!("cannot show {}: Larder itself uses {}", dir.display(), folder.display());
+            let message = format!(
+                "cannot show {}: Larder itself uses {}",
+                dir.display(),
+                folder.display()
+            );
             return Err(Error::invalid(message));
         }
     }
@@ -95,7 +127,11 @@ fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) ->
     private.extend(store.encryption_key.as_deref().map(resolved));
     private.extend_from_slice(&server.secret_files);
     let mut excluded = paths::private_folders(&dir, None);
-    excluded.extend(private.iter().map(|path| path.strip_prefix(&dir).unwrap_or(path).to_owned()));
+    excluded.extend(
+        private
+            .iter()
+            .map(|path| path.strip_prefix(&dir).unwrap_or(path).to_owned()),
+    );
     excluded.push("lost+found".into());
     excluded
 }
@@ -104,7 +140,12 @@ fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) ->
 fn own_folders(store: &StoreSettings) -> Vec<PathBuf> {
     let mut folders = vec![resolved(&store.data)];
     // The URL of a bucket is harmless here, because it is not an absolute path.
-    folders.extend(store.backup.as_ref().map(|backup| resolved(Path::new(&backup.record.url))));
+    folders.extend(
+        store
+            .backup
+            .as_ref()
+            .map(|backup| resolved(Path::new(&backup.record.url))),
+    );
     folders
 }
 

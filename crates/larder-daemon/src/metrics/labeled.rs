@@ -11,7 +11,9 @@ pub struct Labeled<M, const N: usize>(pub Vec<([(&'static str, &'static str); N]
 
 impl<M: EncodeMetric + TypedMetric, const N: usize> EncodeMetric for Labeled<M, N> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(labels, value)| value.encode(encoder.encode_family(labels)?))
+        self.0
+            .iter()
+            .try_for_each(|(labels, value)| value.encode(encoder.encode_family(labels)?))
     }
 
     fn metric_type(&self) -> MetricType {

@@ -50,7 +50,11 @@ pub struct HttpMetrics {
 impl HttpMetrics {
     /// Creates the sources from the server's request counters, bandwidth limits and rooms.
     pub fn new(counts: &Arc<HttpCounters>, limits: &Arc<LimitPair>, rooms: &Arc<Rooms>) -> Self {
-        Self { counts: counts.clone(), limits: limits.clone(), rooms: rooms.clone() }
+        Self {
+            counts: counts.clone(),
+            limits: limits.clone(),
+            rooms: rooms.clone(),
+        }
     }
 }
 
@@ -60,7 +64,11 @@ impl Metrics {
         let mut registry = Registry::with_prefix("larder");
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         let build = Labeled(vec![(version, ConstGauge::new(1_u64))]);
-        registry.register("build_info", "Version of Larder; the value is always 1", build);
+        registry.register(
+            "build_info",
+            "Version of Larder; the value is always 1",
+            build,
+        );
         register_http(&mut registry, self.http.as_ref());
         if self.http.is_some() {
             let help = "Entries of large folders that are kept sorted by size and time";
@@ -74,14 +82,24 @@ impl Metrics {
         if let Some(validity) = self.tls.as_ref().and_then(|tls| tls.validity()) {
             let help = "Expiry time of the server's certificate, as a Unix timestamp";
             let end_s = u64::try_from(validity.end.secs()).unwrap_or(0);
-            gauge(&mut registry, "certificate_expiry_timestamp_seconds", help, end_s);
+            gauge(
+                &mut registry,
+                "certificate_expiry_timestamp_seconds",
+                help,
+                end_s,
+            );
         }
         register_mounts(&mut registry, &self.mounts);
         self.register_store(&mut registry, usage);
         if let Some((backup, _)) = self.opened.backup() {
             register_backup(&mut registry, &backup.status());
             if let Some(free_bytes) = disk_free_bytes(self.opened.data()) {
-                gauge(&mut registry, "backup_disk_free_bytes", "Free space on the local disk", free_bytes);
+                gauge(
+                    &mut registry,
+                    "backup_disk_free_bytes",
+                    "Free space on the local disk",
+                    free_bytes,
+                );
             }
         }
         if let Some(primary_lease) = self.opened.primary_lease() {
@@ -99,14 +117,39 @@ impl Metrics {
         if let Some(usage) = usage {
             let help = "Total size of all files, including deleted ones if there is no quota";
             gauge(registry, "used_bytes", help, usage.used_bytes);
-            gauge(registry, "available_bytes", "Free space for files", usage.available_bytes);
-            gauge(registry, "nodes", "Files, folders and links, including deleted ones", usage.nodes);
+            gauge(
+                registry,
+                "available_bytes",
+                "Free space for files",
+                usage.available_bytes,
+            );
+            gauge(
+                registry,
+                "nodes",
+                "Files, folders and links, including deleted ones",
+                usage.nodes,
+            );
         }
         let cache = self.opened.drive.contents().cache_counts();
-        counter(registry, "chunk_cache_hits", "Chunks that were read from memory", cache.hits);
-        counter(registry, "chunk_cache_misses", "Chunks that were not in memory", cache.misses);
+        counter(
+            registry,
+            "chunk_cache_hits",
+            "Chunks that were read from memory",
+            cache.hits,
+        );
+        counter(
+            registry,
+            "chunk_cache_misses",
+            "Chunks that were not in memory",
+            cache.misses,
+        );
         let syncs = self.opened.store.sync_stats();
-        counter(registry, "store_syncs", "Syncs of the log to disk", syncs.count);
+        counter(
+            registry,
+            "store_syncs",
+            "Syncs of the log to disk",
+            syncs.count,
+        );
         let help = "Writers that waited for a sync, which several can share";
         counter(registry, "store_sync_waiters", help, syncs.waiters);
     }
@@ -114,20 +157,60 @@ impl Metrics {
     fn register_sync(&self, registry: &mut Registry, session: &RemoteSession) {
         // Reading the outbox only fails on a disk error.
         if let Ok(status) = session.pusher.status() {
-            gauge(registry, "outbox_entries", "Changes not yet sent to the server", status.entries);
+            gauge(
+                registry,
+                "outbox_entries",
+                "Changes not yet sent to the server",
+                status.entries,
+            );
             let oldest_s = status.oldest_age.unwrap_or_default().as_secs();
-            gauge(registry, "outbox_oldest_seconds", "Age of the oldest unsent change", oldest_s);
-            counter(registry, "pushed_bytes", "Bytes of content sent to the server", status.sent_bytes);
+            gauge(
+                registry,
+                "outbox_oldest_seconds",
+                "Age of the oldest unsent change",
+                oldest_s,
+            );
+            counter(
+                registry,
+                "pushed_bytes",
+                "Bytes of content sent to the server",
+                status.sent_bytes,
+            );
         }
         if let Some(fetches) = self.opened.drive.fetcher().map(|fetcher| fetcher.counts()) {
             let help = "Chunks that are queued or being fetched from the server";
-            gauge(registry, "fetch_queue_chunks", help, fetches.queued_chunks as u64);
-            counter(registry, "fetched_bytes", "Bytes of content received", fetches.received_bytes);
+            gauge(
+                registry,
+                "fetch_queue_chunks",
+                help,
+                fetches.queued_chunks as u64,
+            );
+            counter(
+                registry,
+                "fetched_bytes",
+                "Bytes of content received",
+                fetches.received_bytes,
+            );
             let prefetch = fetches.prefetch;
-            counter(registry, "prefetch_bytes", "Bytes of files prefetched", prefetch.received_bytes);
-            counter(registry, "prefetch_used_bytes", "Prefetched bytes that were read", prefetch.used_bytes);
+            counter(
+                registry,
+                "prefetch_bytes",
+                "Bytes of files prefetched",
+                prefetch.received_bytes,
+            );
+            counter(
+                registry,
+                "prefetch_used_bytes",
+                "Prefetched bytes that were read",
+                prefetch.used_bytes,
+            );
             let help = "Prefetched bytes that were dropped unread";
-            counter(registry, "prefetch_wasted_bytes", help, prefetch.wasted_bytes);
+            counter(
+                registry,
+                "prefetch_wasted_bytes",
+                help,
+                prefetch.wasted_bytes,
+            );
         }
         let help = "Lost connections to the server";
         counter(registry, "server_disconnects", help, session.disconnects());
@@ -140,28 +223,76 @@ fn register_backup(registry: &mut Registry, status: &BackupStatus) {
     let is_damaged = status.has_lost_chunks || !status.lost_objects.is_empty();
     let lag_s = u64::try_from(status.lag_ns / 1_000_000_000).unwrap_or(0);
     for (name, help, value) in [
-        ("backup_complete", "1 if the drive can be restored from its backup", status.is_complete.into()),
-        ("backup_failing", "1 if the last backup attempt failed", status.error.is_some().into()),
-        ("backup_damaged", "1 if the backup has lost data", is_damaged.into()),
-        ("backup_replaced", "1 if another server has taken over the drive", is_replaced.into()),
-        ("backup_lag_seconds", "Age of the oldest change that is not backed up yet", lag_s),
-        ("backup_unsent_bytes", "Bytes that are not backed up yet", status.unsent_bytes),
+        (
+            "backup_complete",
+            "1 if the drive can be restored from its backup",
+            status.is_complete.into(),
+        ),
+        (
+            "backup_failing",
+            "1 if the last backup attempt failed",
+            status.error.is_some().into(),
+        ),
+        (
+            "backup_damaged",
+            "1 if the backup has lost data",
+            is_damaged.into(),
+        ),
+        (
+            "backup_replaced",
+            "1 if another server has taken over the drive",
+            is_replaced.into(),
+        ),
+        (
+            "backup_lag_seconds",
+            "Age of the oldest change that is not backed up yet",
+            lag_s,
+        ),
+        (
+            "backup_unsent_bytes",
+            "Bytes that are not backed up yet",
+            status.unsent_bytes,
+        ),
         (
             "backup_stored_bytes",
             "Bytes in the bucket, including older restore points",
             status.current_bytes + status.retained_bytes,
         ),
-        ("backup_local_bytes", "Size of the log on the local disk", status.local_bytes),
+        (
+            "backup_local_bytes",
+            "Size of the log on the local disk",
+            status.local_bytes,
+        ),
     ] {
         gauge(registry, name, help, value);
     }
     let traffic = &status.traffic;
     for (name, help, value) in [
-        ("backup_failures", "Failed requests to the bucket", traffic.failures),
-        ("backup_sent_bytes", "Bytes sent to the bucket", traffic.sent_bytes),
-        ("backup_received_bytes", "Bytes received from the bucket", traffic.received_bytes),
-        ("backup_offloaded_bytes", "Bytes freed on the local disk by offloading", status.offloaded_bytes),
-        ("backup_fetched_chunks", "Offloaded chunks that were read", status.fetched_chunks),
+        (
+            "backup_failures",
+            "Failed requests to the bucket",
+            traffic.failures,
+        ),
+        (
+            "backup_sent_bytes",
+            "Bytes sent to the bucket",
+            traffic.sent_bytes,
+        ),
+        (
+            "backup_received_bytes",
+            "Bytes received from the bucket",
+            traffic.received_bytes,
+        ),
+        (
+            "backup_offloaded_bytes",
+            "Bytes freed on the local disk by offloading",
+            status.offloaded_bytes,
+        ),
+        (
+            "backup_fetched_chunks",
+            "Offloaded chunks that were read",
+            status.fetched_chunks,
+        ),
         (
             "backup_repaired_chunks",
             "Damaged chunks that were repaired from the backup",
@@ -170,9 +301,17 @@ fn register_backup(registry: &mut Registry, status: &BackupStatus) {
     ] {
         counter(registry, name, help, value);
     }
-    let requests = [("PUT", traffic.puts), ("GET", traffic.gets), ("DELETE", traffic.deletes)];
+    let requests = [
+        ("PUT", traffic.puts),
+        ("GET", traffic.gets),
+        ("DELETE", traffic.deletes),
+    ];
     let requests = requests.map(|(method, count)| ([("method", method)], ConstCounter::new(count)));
-    registry.register("backup_requests", "Requests to the bucket", Labeled(requests.into()));
+    registry.register(
+        "backup_requests",
+        "Requests to the bucket",
+        Labeled(requests.into()),
+    );
 }
 
 fn register_primary(registry: &mut Registry, primary_lease: &PrimaryLease) {
@@ -183,17 +322,37 @@ fn register_primary(registry: &mut Registry, primary_lease: &PrimaryLease) {
         primary_lease.epoch().into(),
     );
     let help = "Time remaining on the primary's lease";
-    gauge(registry, "primary_lease_seconds", help, primary_lease.remaining().as_secs());
+    gauge(
+        registry,
+        "primary_lease_seconds",
+        help,
+        primary_lease.remaining().as_secs(),
+    );
     let status = primary_lease.status();
-    counter(registry, "tail_rows", "WAL tail rows written to the database", status.rows);
-    counter(registry, "tail_bytes", "WAL tail bytes written to the database", status.bytes);
+    counter(
+        registry,
+        "tail_rows",
+        "WAL tail rows written to the database",
+        status.rows,
+    );
+    counter(
+        registry,
+        "tail_bytes",
+        "WAL tail bytes written to the database",
+        status.bytes,
+    );
     counter(
         registry,
         "tail_wait_milliseconds",
         "Time spent writing the WAL tail to the database",
         status.wait_time.as_millis() as u64,
     );
-    counter(registry, "database_failures", "Failed database statements", status.failures);
+    counter(
+        registry,
+        "database_failures",
+        "Failed database statements",
+        status.failures,
+    );
 }
 
 fn register_calls(registry: &mut Registry, session: &RemoteSession) {
@@ -213,18 +372,45 @@ fn register_calls(registry: &mut Registry, session: &RemoteSession) {
 
 fn register_rooms(registry: &mut Registry, counts: RoomCounts) {
     gauge(registry, "rooms", "Open rooms", counts.rooms);
-    gauge(registry, "room_participants", "Participants connected to a room", counts.participants);
-    gauge(registry, "room_transfers", "Room transfers that count toward the limits", counts.transfers);
+    gauge(
+        registry,
+        "room_participants",
+        "Participants connected to a room",
+        counts.participants,
+    );
+    gauge(
+        registry,
+        "room_transfers",
+        "Room transfers that count toward the limits",
+        counts.transfers,
+    );
     let help = "Bytes relayed to receivers in rooms";
     counter(registry, "room_relayed_bytes", help, counts.relayed_bytes);
 }
 
 fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
-    let Some(HttpMetrics { counts, limits, rooms }) = http else { return };
+    let Some(HttpMetrics {
+        counts,
+        limits,
+        rooms,
+    }) = http
+    else {
+        return;
+    };
     register_rooms(registry, rooms.counts());
     let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
-    counter(registry, "received_bytes", "Bytes received from clients", load(&counts.received_bytes));
-    counter(registry, "sent_bytes", "Bytes sent to clients", load(&counts.sent_bytes));
+    counter(
+        registry,
+        "received_bytes",
+        "Bytes received from clients",
+        load(&counts.received_bytes),
+    );
+    counter(
+        registry,
+        "sent_bytes",
+        "Bytes sent to clients",
+        load(&counts.sent_bytes),
+    );
     counter(
         registry,
         "connections_refused",
@@ -232,13 +418,33 @@ fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
         load(&counts.rejected_connections),
     );
     let help = "Requests with missing or invalid credentials";
-    counter(registry, "unauthorized", help, load(&counts.unauthorized_requests));
+    counter(
+        registry,
+        "unauthorized",
+        help,
+        load(&counts.unauthorized_requests),
+    );
     let help = "File requests delayed by the per-user rate limit";
-    counter(registry, "requests_delayed", help, load(&counts.delayed_requests));
-    gauge(registry, "connections", "Open connections", load(&counts.connections));
+    counter(
+        registry,
+        "requests_delayed",
+        help,
+        load(&counts.delayed_requests),
+    );
+    gauge(
+        registry,
+        "connections",
+        "Open connections",
+        load(&counts.connections),
+    );
     let limit = |rate: Option<Rate>| rate.map_or(0, |rate| rate.bytes_per_s());
     let help = "Download limit in bytes per second, or 0 if there is none";
-    gauge(registry, "limit_down_bytes", help, limit(limits.down.limit()));
+    gauge(
+        registry,
+        "limit_down_bytes",
+        help,
+        limit(limits.down.limit()),
+    );
     let help = "Upload limit in bytes per second, or 0 if there is none";
     gauge(registry, "limit_up_bytes", help, limit(limits.up.limit()));
     let mut requests = Vec::new();
@@ -246,32 +452,47 @@ fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
     for (method, stats) in counts.methods() {
         durations.push(([("method", method)], Durations(stats.durations.counts())));
         let classes = stats.classes().filter(|(_, count)| *count > 0);
-        requests.extend(
-            classes.map(|(class, count)| ([("method", method), ("status", class)], ConstCounter::new(count))),
-        );
+        requests.extend(classes.map(|(class, count)| {
+            (
+                [("method", method), ("status", class)],
+                ConstCounter::new(count),
+            )
+        }));
     }
     durations.retain(|(_, durations)| durations.0.total() > 0);
-    registry.register("requests", "HTTP requests by method and status class", Labeled(requests));
+    registry.register(
+        "requests",
+        "HTTP requests by method and status class",
+        Labeled(requests),
+    );
     let help = "Time until the response headers";
     registry.register("request_duration_seconds", help, Labeled(durations));
 }
 
 fn register_mounts(registry: &mut Registry, mounts: &RequestMetrics) {
     let help = "Kernel requests waiting for a response";
-    gauge(registry, "mount_requests_in_flight", help, mounts.in_flight());
+    gauge(
+        registry,
+        "mount_requests_in_flight",
+        help,
+        mounts.in_flight(),
+    );
     let mut durations = Vec::new();
     let mut errors = Vec::new();
     for (op, stats) in mounts.operations() {
         durations.push(([("op", op)], Durations(stats.durations.counts())));
         for (kind, count) in [("rejected", &stats.rejected), ("failed", &stats.failed)] {
             let count = count.load(Ordering::Relaxed);
-            errors.extend((count > 0).then(|| ([("op", op), ("kind", kind)], ConstCounter::new(count))));
+            errors.extend(
+                (count > 0).then(|| ([("op", op), ("kind", kind)], ConstCounter::new(count))),
+            );
         }
     }
     durations.retain(|(_, durations)| durations.0.total() > 0);
     let help = "Time taken to respond to a kernel request";
     registry.register("mount_request_duration_seconds", help, Labeled(durations));
-    let help = "Kernel requests that were rejected with an ordinary error, or failed because of a fault";
+    let help =
+        "Kernel requests that were rejected with an ordinary error, or failed because of a fault";
     registry.register("mount_errors", help, Labeled(errors));
 }
 
@@ -282,5 +503,9 @@ fn counter(registry: &mut Registry, name: &str, help: &str, value: u64) {
 fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {
     // The library rejects values above `i64::MAX`. The total size of all files can exceed that, because files
     // can reference the same chunks any number of times.
-    registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
+    registry.register(
+        name,
+        help,
+        ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)),
+    );
 }

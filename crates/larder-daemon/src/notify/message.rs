@@ -33,30 +33,54 @@ pub(super) struct BurstProject {
 impl Message {
     fn new(subject: &str, body: String) -> Self {
         let host: String = host_name().chars().filter(char::is_ascii_graphic).collect();
-        Self { title: format!("Larder on {host}: {subject}"), body }
+        Self {
+            title: format!("Larder on {host}: {subject}"),
+            body,
+        }
     }
 
     pub(super) fn test() -> Self {
-        Self::new("test message", "Notifications from this server reach you.\n".to_owned())
+        Self::new(
+            "test message",
+            "Notifications from this server reach you.\n".to_owned(),
+        )
     }
 
     /// Announces that a warning began or ended at about `at`. `larder` is the prefix for commands.
-    pub(super) fn warning(warning: HealthWarning, change: Transition, at: Timestamp, larder: &str) -> Self {
+    pub(super) fn warning(
+        warning: HealthWarning,
+        change: Transition,
+        at: Timestamp,
+        larder: &str,
+    ) -> Self {
         let (problem, advice) = describe(warning, larder);
         let code = serde_json::json!(warning);
-        let details = format!("Warning: {}\nTime: {}\n", code.as_str().unwrap_or_default(), rfc3339(at));
+        let details = format!(
+            "Warning: {}\nTime: {}\n",
+            code.as_str().unwrap_or_default(),
+            rfc3339(at)
+        );
         match change {
             Transition::Began => Self::new(problem, format!("{advice}\n\n{details}")),
-            Transition::Ended => {
-                Self::new(&format!("resolved: {problem}"), format!("This warning has ended.\n\n{details}"))
-            }
+            Transition::Ended => Self::new(
+                &format!("resolved: {problem}"),
+                format!("This warning has ended.\n\n{details}"),
+            ),
         }
     }
 
     /// Reports a burst that began at `since`, with the command that takes it back.
-    pub(super) fn burst(project: &BurstProject, author: &Author, since: Timestamp, larder: &str) -> Self {
+    pub(super) fn burst(
+        project: &BurstProject,
+        author: &Author,
+        since: Timestamp,
+        larder: &str,
+    ) -> Self {
         let since = rfc3339(since);
-        let mut who = format!("User {}", display(author.user.as_deref().unwrap_or("unknown")));
+        let mut who = format!(
+            "User {}",
+            display(author.user.as_deref().unwrap_or("unknown"))
+        );
         if let Some(device) = &author.device {
             who += &format!(" on device \"{}\"", display(device));
         }
@@ -68,7 +92,10 @@ impl Message {
             display(&project.name)
         );
         if !project.is_writable {
-            body += &format!("  {larder} project member add {} {ADMIN} --role editor\n", project.id);
+            body += &format!(
+                "  {larder} project member add {} {ADMIN} --role editor\n",
+                project.id
+            );
         }
         body += &format!("  {larder} undo {}", project.id);
         // An empty device name selects the changes that were made without a device.
@@ -79,7 +106,10 @@ impl Message {
                 body += &format!(" --{flag}={}", shell_quote(name));
             }
         }
-        Self::new("many old files were replaced or deleted", format!("{body} --since {since}\n"))
+        Self::new(
+            "many old files were replaced or deleted",
+            format!("{body} --since {since}\n"),
+        )
     }
 }
 
@@ -87,8 +117,13 @@ impl Message {
 fn describe(warning: HealthWarning, larder: &str) -> (&'static str, String) {
     let run = |command: &str| format!("For details, run `{larder} {command}`.");
     match warning {
-        HealthWarning::Replaced => ("another server has taken over the backup", run("backup status")),
-        HealthWarning::RestorePointView => ("this server shows a restore point", run("backup status")),
+        HealthWarning::Replaced => (
+            "another server has taken over the backup",
+            run("backup status"),
+        ),
+        HealthWarning::RestorePointView => {
+            ("this server shows a restore point", run("backup status"))
+        }
         HealthWarning::MissingSegments => ("segments of the log are missing", run("doctor")),
         HealthWarning::DamagedFiles => ("files are damaged", run("admin scrub")),
         HealthWarning::BackupDamaged => ("the backup is damaged", run("backup verify --quick")),
@@ -113,12 +148,18 @@ fn display(name: &str) -> String {
 
 /// Quotes `word` so that a shell passes it on unchanged.
 pub fn shell_quote(word: &str) -> String {
-    let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-@/".contains(character);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "._-@/".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
     // Backslashes go outside the quotes too, because fish interprets them inside.
-    format!("'{}'", word.replace('\\', "\0").replace('\'', r"'\''").replace('\0', r"'\\'"))
+    format!(
+        "'{}'",
+        word.replace('\\', "\0")
+            .replace('\'', r"'\''")
+            .replace('\0', r"'\\'")
+    )
 }
 
 #[cfg(test)]
@@ -126,8 +167,15 @@ mod tests {
     use super::*;
 
     fn burst(device: &str) -> Message {
-        let project = BurstProject { id: "1f".into(), name: "a\n.\nb".into(), is_writable: false };
-        let author = Author { user: Some("-ben".into()), device: Some(device.into()) };
+        let project = BurstProject {
+            id: "1f".into(),
+            name: "a\n.\nb".into(),
+            is_writable: false,
+        };
+        let author = Author {
+            user: Some("-ben".into()),
+            device: Some(device.into()),
+        };
         Message::burst(&project, &author, Timestamp(5), "printf '%s\\n'")
     }
 
@@ -137,8 +185,12 @@ mod tests {
             let message = burst(device);
             assert_eq!(message.title, burst("other").title);
             let command = message.body.lines().last().expect("the body is not empty");
-            let shell = std::process::Command::new("sh").args(["-c", command]).output().expect("sh runs");
-            let expected = format!("undo\n1f\n--by=-ben\n--device={device}\n--since\n1970-01-01T00:00:00Z\n");
+            let shell = std::process::Command::new("sh")
+                .args(["-c", command])
+                .output()
+                .expect("sh runs");
+            let expected =
+                format!("undo\n1f\n--by=-ben\n--device={device}\n--since\n1970-01-01T00:00:00Z\n");
             assert_eq!(String::from_utf8_lossy(&shell.stdout), expected);
         }
     }
@@ -147,6 +199,9 @@ mod tests {
     fn names_cannot_add_lines() {
         let body = burst("a\n.\r\u{85}b").body;
         assert_eq!(body.matches(char::is_control).count(), 6, "{body}");
-        assert!(body.contains(" project member add 1f admin ") && !body.contains("--device"), "{body}");
+        assert!(
+            body.contains(" project member add 1f admin ") && !body.contains("--device"),
+            "{body}"
+        );
     }
 }

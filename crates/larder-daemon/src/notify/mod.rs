@@ -48,7 +48,13 @@ impl Notifier {
     pub fn new(target: NotifyTarget) -> Arc<Self> {
         let (queue, queued) = mpsc::channel(MAX_QUEUED);
         let (queued, last_error) = (queued.into(), Mutex::default());
-        Arc::new(Self { target, queue, queued, last_error, runtime: Handle::current() })
+        Arc::new(Self {
+            target,
+            queue,
+            queued,
+            last_error,
+            runtime: Handle::current(),
+        })
     }
 
     /// Returns where messages go.
@@ -76,7 +82,10 @@ impl Notifier {
             let mut retry = Retry::new(MAX_RETRY_DELAY);
             while self.attempt(&message).await.is_err() {
                 if Instant::now() >= deadline {
-                    tracing::error!(title = message.title, "notification dropped after too many retries");
+                    tracing::error!(
+                        title = message.title,
+                        "notification dropped after too many retries"
+                    );
                     break;
                 }
                 tokio::time::sleep(retry.next_delay(random::jitter())).await;
@@ -86,8 +95,16 @@ impl Notifier {
 
     fn enqueue(&self, message: Message) {
         // The log keeps the message in case it is never delivered.
-        tracing::warn!(title = message.title, body = message.body, "sending notification");
-        if self.queue.try_send((message, Instant::now() + MAX_MESSAGE_AGE)).is_err() {
+        tracing::warn!(
+            title = message.title,
+            body = message.body,
+            "sending notification"
+        );
+        if self
+            .queue
+            .try_send((message, Instant::now() + MAX_MESSAGE_AGE))
+            .is_err()
+        {
             tracing::error!("notification dropped because too many are waiting");
         }
     }
@@ -115,14 +132,24 @@ mod tests {
         // The command fails the first three times.
         let command = format!("head -1 >> {0}; [ $(wc -l < {0}) -gt 3 ]", log.display());
         let notifier = Notifier::new(NotifyTarget::Command(command));
-        let message = |title: &str| Message { title: title.to_owned(), body: String::new() };
-        notifier.queue.try_send((message("expired"), Instant::now())).expect("the queue has room");
+        let message = |title: &str| Message {
+            title: title.to_owned(),
+            body: String::new(),
+        };
+        notifier
+            .queue
+            .try_send((message("expired"), Instant::now()))
+            .expect("the queue has room");
         notifier.enqueue(message("retried"));
         notifier.enqueue(message("last"));
         tokio::spawn(notifier.clone().deliver());
 
         let deadline = Instant::now() + Duration::from_secs(120);
-        let attempts = || std::fs::read_to_string(&log).unwrap_or_default().replace("Subject: ", "");
+        let attempts = || {
+            std::fs::read_to_string(&log)
+                .unwrap_or_default()
+                .replace("Subject: ", "")
+        };
         while !attempts().contains("last") && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -40,21 +40,29 @@ impl NotifyTarget {
     pub fn parse(text: &str) -> Result<Option<Self>> {
         let text = text.trim();
         if text.contains(char::is_control) {
-            return Err(Error::invalid("expected a URL or a command on a single line"));
+            return Err(Error::invalid(
+                "expected a URL or a command on a single line",
+            ));
         }
-        let Some(first_word) = text.split_whitespace().next() else { return Ok(None) };
+        let Some(first_word) = text.split_whitespace().next() else {
+            return Ok(None);
+        };
         if !first_word.contains("://") {
             return Ok(Some(Self::Command(text.to_owned())));
         }
         let expected = "expected a URL such as https://USER:PASSWORD@HOST/PATH, with special characters \
                         percent-encoded";
-        parse_url(text).map(Some).ok_or_else(|| Error::invalid(expected))
+        parse_url(text)
+            .map(Some)
+            .ok_or_else(|| Error::invalid(expected))
     }
 
     /// Makes one attempt to deliver `message`, which may take up to `timeout`.
     pub(super) async fn send(&self, message: &Message, timeout: Duration) -> Result<()> {
         match self {
-            Self::Url { uri, authorization } => post(uri, authorization.clone(), message, timeout).await,
+            Self::Url { uri, authorization } => {
+                post(uri, authorization.clone(), message, timeout).await
+            }
             Self::Command(command) => run(command, message, timeout).await,
         }
     }
@@ -76,7 +84,9 @@ impl fmt::Debug for NotifyTarget {
 }
 
 fn parse_url(text: &str) -> Option<NotifyTarget> {
-    let (scheme, rest) = text.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
+    let (scheme, rest) = text
+        .split_once("://")
+        .filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
     let (user_info, location) = rest.rsplit_once('@').unwrap_or(("", rest));
     // It is unclear whether such an `@` ends a password or belongs to the path, and a wrong guess would send a
     // secret to the wrong host.
@@ -90,7 +100,9 @@ fn parse_url(text: &str) -> Option<NotifyTarget> {
         let separator = if user_info.contains(':') { "" } else { ":" };
         let credentials = format!("{user_info}{separator}");
         let encoded = BASE64_STANDARD.encode(percent::decoded(credentials.as_bytes()).ok()?);
-        authorization.insert(HeaderValue::try_from(format!("Basic {encoded}")).ok()?).set_sensitive(true);
+        authorization
+            .insert(HeaderValue::try_from(format!("Basic {encoded}")).ok()?)
+            .set_sensitive(true);
     }
     Some(NotifyTarget::Url { uri, authorization })
 }
@@ -109,7 +121,8 @@ async fn post(
         request = request.header(header::AUTHORIZATION, authorization);
     }
     let request = request.body(Bytes::from(message.body.clone()));
-    let request = request.map_err(|error| Error::internal("invalid notification").with_source(error))?;
+    let request =
+        request.map_err(|error| Error::internal("invalid notification").with_source(error))?;
     // Messages are rare, so each gets a new client, which trusts the system's current certificates.
     let url = uri.to_string();
     let client = tokio::task::spawn_blocking(move || HttpClient::confined(&url, Vec::new())).await;
@@ -119,7 +132,10 @@ async fn post(
         return Ok(());
     }
     // Leave out the body of the response, because an error page may repeat the URL.
-    Err(Error::unavailable(format!("{} responded with {status}", uri.host().unwrap_or_default())))
+    Err(Error::unavailable(format!(
+        "{} responded with {status}",
+        uri.host().unwrap_or_default()
+    )))
 }
 
 /// A running command. Dropping it kills the command, along with the processes that it has started.
@@ -140,21 +156,31 @@ impl Drop for RunningCommand {
 /// Runs `command` with `message` as an email on its standard input. The shell sees only the operator's text,
 /// and the command's standard error goes to the server's log.
 async fn run(command: &str, message: &Message, timeout: Duration) -> Result<()> {
-    let failed =
-        |error: std::io::Error| Error::unavailable("cannot run the notify command").with_source(error);
+    let failed = |error: std::io::Error| {
+        Error::unavailable("cannot run the notify command").with_source(error)
+    };
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", command]).stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0);
+    shell
+        .args(["-c", command])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .process_group(0);
     let mut running = RunningCommand(shell.spawn().map_err(failed)?);
     if let Some(mut input) = running.0.stdin.take() {
         // This does not block, because a message is smaller than the smallest pipe buffer. It fails if the
         // command does not read its input, and then the exit status decides.
-        let _ = input.write_all(format!("Subject: {}\n\n{}", message.title, message.body).as_bytes());
+        let _ =
+            input.write_all(format!("Subject: {}\n\n{}", message.title, message.body).as_bytes());
     }
     let deadline = tokio::time::Instant::now() + timeout;
     while tokio::time::Instant::now() < deadline {
         match running.0.try_wait().map_err(failed)? {
             Some(status) if status.success() => return Ok(()),
-            Some(status) => return Err(Error::unavailable(format!("the notify command failed ({status})"))),
+            Some(status) => {
+                return Err(Error::unavailable(format!(
+                    "the notify command failed ({status})"
+                )));
+            }
             None => tokio::time::sleep(EXIT_POLL_INTERVAL).await,
         }
     }
@@ -166,38 +192,67 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> NotifyTarget {
-        NotifyTarget::parse(text).expect("the setting is valid").expect("the setting is not empty")
+        NotifyTarget::parse(text)
+            .expect("the setting is valid")
+            .expect("the setting is not empty")
     }
 
     #[test]
     fn credentials_move_from_the_url_to_a_header() {
-        for (user_info, expected) in
-            [("", None), ("ann:a%2Fb@", Some("Basic YW5uOmEvYg==")), (":tk@", Some("Basic OnRr"))]
-        {
+        for (user_info, expected) in [
+            ("", None),
+            ("ann:a%2Fb@", Some("Basic YW5uOmEvYg==")),
+            (":tk@", Some("Basic OnRr")),
+        ] {
             let target = parse(&format!("https://{user_info}ntfy.example:8443/topic?x=1"));
-            let NotifyTarget::Url { uri, authorization } = target else { panic!("expected a URL") };
+            let NotifyTarget::Url { uri, authorization } = target else {
+                panic!("expected a URL")
+            };
             assert_eq!(uri, "https://ntfy.example:8443/topic?x=1");
             assert_eq!(authorization, expected.map(HeaderValue::from_static));
         }
-        assert!(NotifyTarget::parse(" ").expect("an empty setting is valid").is_none());
+        assert!(
+            NotifyTarget::parse(" ")
+                .expect("an empty setting is valid")
+                .is_none()
+        );
     }
 
     #[tokio::test]
     async fn secrets_are_never_shown() {
-        for text in ["ntfy://secret", "https://a:1/secret@host", "https://:secret@", "secret\nline"] {
+        for text in [
+            "ntfy://secret",
+            "https://a:1/secret@host",
+            "https://:secret@",
+            "secret\nline",
+        ] {
             let error = NotifyTarget::parse(text).expect_err("the setting is invalid");
             assert!(!format!("{error} {error:?}").contains("secret"), "{error}");
         }
-        for text in ["http://secret:secret@127.0.0.1:1/secret?secret", "false https://secret"] {
+        for text in [
+            "http://secret:secret@127.0.0.1:1/secret?secret",
+            "false https://secret",
+        ] {
             let target = parse(text);
-            let error = target.send(&Message::test(), Duration::from_secs(60)).await.expect_err("it fails");
-            assert!(!format!("{target} {target:?} {error} {error:?}").contains("secret"), "{error:?}");
+            let error = target
+                .send(&Message::test(), Duration::from_secs(60))
+                .await
+                .expect_err("it fails");
+            assert!(
+                !format!("{target} {target:?} {error} {error:?}").contains("secret"),
+                "{error:?}"
+            );
         }
     }
 
     #[tokio::test]
     async fn a_command_that_hangs_is_killed() {
-        let sent = parse("sleep 100; true").send(&Message::test(), Duration::from_millis(50)).await;
-        assert_eq!(sent.expect_err("the command hangs").to_string(), "the notify command timed out");
+        let sent = parse("sleep 100; true")
+            .send(&Message::test(), Duration::from_millis(50))
+            .await;
+        assert_eq!(
+            sent.expect_err("the command hangs").to_string(),
+            "the notify command timed out"
+        );
     }
 }

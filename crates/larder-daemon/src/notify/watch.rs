@@ -38,15 +38,28 @@ pub(crate) fn start(
 ) -> Vec<JoinHandle<()>> {
     let (sender, bursts) = mpsc::channel(MAX_QUEUED);
     let detector = Mutex::new(BurstDetector::default());
-    services.drives().observe_losses(Arc::new(move |project, Losses { author, at, files }| {
-        let since = detector.lock().record((project, author.clone()), &files, at, tick());
-        if since.is_some_and(|since| sender.try_send((project, author, since)).is_err()) {
-            tracing::error!("notification dropped because too many are waiting");
-        }
-    }));
+    services
+        .drives()
+        .observe_losses(Arc::new(move |project, Losses { author, at, files }| {
+            let since = detector
+                .lock()
+                .record((project, author.clone()), &files, at, tick());
+            if since.is_some_and(|since| sender.try_send((project, author, since)).is_err()) {
+                tracing::error!("notification dropped because too many are waiting");
+            }
+        }));
     vec![
-        tokio::spawn(announce_bursts(notifier.clone(), services, bursts, command_prefix.to_owned())),
-        tokio::spawn(announce_warnings(notifier.clone(), warnings, command_prefix.to_owned())),
+        tokio::spawn(announce_bursts(
+            notifier.clone(),
+            services,
+            bursts,
+            command_prefix.to_owned(),
+        )),
+        tokio::spawn(announce_warnings(
+            notifier.clone(),
+            warnings,
+            command_prefix.to_owned(),
+        )),
         tokio::spawn(notifier.clone().deliver()),
     ]
 }
@@ -61,7 +74,9 @@ async fn announce_bursts(
         let services = services.clone();
         let project = tokio::task::spawn_blocking(move || find_project(&services, number)).await;
         match project.unwrap_or_else(|_| Err(Error::internal("reading the project failed"))) {
-            Ok(project) => notifier.enqueue(Message::burst(&project, &author, since, &command_prefix)),
+            Ok(project) => {
+                notifier.enqueue(Message::burst(&project, &author, since, &command_prefix))
+            }
             Err(error) => tracing::error!(%error, ?author, "cannot report the loss of many files"),
         }
     }
@@ -69,8 +84,15 @@ async fn announce_bursts(
 
 fn find_project(services: &Services, number: ProjectNumber) -> Result<BurstProject> {
     let project = services.records().project(number)?.record;
-    let access = services.access().check(&Caller::operator(ADMIN), &project.id, ProjectAction::Write);
-    Ok(BurstProject { id: project.id, name: project.name, is_writable: access.is_ok() })
+    let access =
+        services
+            .access()
+            .check(&Caller::operator(ADMIN), &project.id, ProjectAction::Write);
+    Ok(BurstProject {
+        id: project.id,
+        name: project.name,
+        is_writable: access.is_ok(),
+    })
 }
 
 async fn announce_warnings(notifier: Arc<Notifier>, source: WarningSource, command_prefix: String) {
@@ -79,7 +101,9 @@ async fn announce_warnings(notifier: Arc<Notifier>, source: WarningSource, comma
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let source = source.clone();
-        let Ok(warnings) = tokio::task::spawn_blocking(move || source()).await else { continue };
+        let Ok(warnings) = tokio::task::spawn_blocking(move || source()).await else {
+            continue;
+        };
         let was_failing = std::mem::replace(&mut is_failing, warnings.is_err());
         match warnings {
             Ok(warnings) => {
@@ -92,7 +116,9 @@ async fn announce_warnings(notifier: Arc<Notifier>, source: WarningSource, comma
                     ));
                 }
             }
-            Err(error) if !was_failing => tracing::error!(%error, "cannot check the server's health"),
+            Err(error) if !was_failing => {
+                tracing::error!(%error, "cannot check the server's health")
+            }
             Err(_) => {}
         }
     }
@@ -121,8 +147,11 @@ impl WarningStates {
         }
         let mut changes = Vec::new();
         for (warning, debouncer) in &mut self.0 {
-            changes
-                .extend(debouncer.observe(current.contains(warning), now).map(|change| (*warning, change)));
+            changes.extend(
+                debouncer
+                    .observe(current.contains(warning), now)
+                    .map(|change| (*warning, change)),
+            );
         }
         changes
     }
@@ -138,12 +167,23 @@ mod tests {
         let minute = |minute: u64| Tick(0).after(Duration::from_secs(60 * minute));
         let mut states = WarningStates::default();
         let all = [DamagedFiles, BackupLate, NotifyFailing];
-        assert_eq!(states.update(&all, minute(0)), [(DamagedFiles, Transition::Began)]);
-        assert_eq!(states.update(&all, minute(1)), [(BackupLate, Transition::Began)]);
+        assert_eq!(
+            states.update(&all, minute(0)),
+            [(DamagedFiles, Transition::Began)]
+        );
+        assert_eq!(
+            states.update(&all, minute(1)),
+            [(BackupLate, Transition::Began)]
+        );
         assert_eq!(states.update(&[DamagedFiles], minute(2)), []);
-        assert_eq!(states.update(&[DamagedFiles], minute(7)), [(BackupLate, Transition::Ended)]);
+        assert_eq!(
+            states.update(&[DamagedFiles], minute(7)),
+            [(BackupLate, Transition::Ended)]
+        );
 
         let ended = Message::warning(BackupLate, Transition::Ended, Timestamp(0), "larder");
-        assert!(ended.title.contains(": resolved: ") && ended.body.contains("\nWarning: backup_late\n"));
+        assert!(
+            ended.title.contains(": resolved: ") && ended.body.contains("\nWarning: backup_late\n")
+        );
     }
 }

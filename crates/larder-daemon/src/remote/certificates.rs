@@ -11,20 +11,26 @@ use rustls::pki_types::pem::PemObject;
 /// # Errors
 /// `Invalid` if the text is neither.
 pub fn parse_trust_anchors(text: Option<&str>) -> Result<Vec<TrustAnchor>> {
-    let Some(pem) = text else { return Ok(Vec::new()) };
+    let Some(pem) = text else {
+        return Ok(Vec::new());
+    };
     if let Some(digits) = pem.strip_prefix(FINGERPRINT_PREFIX) {
         // OpenSSL writes colons between the bytes.
         let hash = hex::decode(&digits.replace(':', "")).and_then(|bytes| bytes.try_into().ok());
-        return Ok(vec![TrustAnchor::Fingerprint(
-            hash.ok_or_else(|| Error::invalid("--fingerprint: expected 64 hexadecimal digits"))?,
-        )]);
+        return Ok(vec![TrustAnchor::Fingerprint(hash.ok_or_else(|| {
+            Error::invalid("--fingerprint: expected 64 hexadecimal digits")
+        })?)]);
     }
-    let invalid =
-        |e| Error::invalid("--ca: the file contains no PEM certificates").with_source(format!("{e}"));
-    let certificates: Vec<_> =
-        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(invalid)?;
+    let invalid = |e| {
+        Error::invalid("--ca: the file contains no PEM certificates").with_source(format!("{e}"))
+    };
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(invalid)?;
     if certificates.is_empty() {
-        Err(Error::invalid("--ca: the file contains no PEM certificates"))
+        Err(Error::invalid(
+            "--ca: the file contains no PEM certificates",
+        ))
     } else {
         Ok(certificates
             .into_iter()
@@ -39,7 +45,8 @@ mod tests {
 
     #[test]
     fn fingerprint_may_contain_colons() {
-        let hash = |digits: &str| parse_trust_anchors(Some(&format!("{FINGERPRINT_PREFIX}{digits}")));
+        let hash =
+            |digits: &str| parse_trust_anchors(Some(&format!("{FINGERPRINT_PREFIX}{digits}")));
         let expected = [TrustAnchor::Fingerprint([0xab; 32])];
         for digits in ["ab".repeat(32), ["AB"; 32].join(":")] {
             assert_eq!(hash(&digits).expect("the fingerprint is valid"), expected);

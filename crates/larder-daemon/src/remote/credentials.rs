@@ -42,8 +42,9 @@ pub struct RegisteredServer {
 impl RegisteredServer {
     /// Returns the path of the file that stores the login for the server at `url`.
     pub fn path(url: &str) -> Result<PathBuf> {
-        let folder = logins_directory()
-            .ok_or_else(|| Error::invalid("cannot save the token: this user has no home directory"))?;
+        let folder = logins_directory().ok_or_else(|| {
+            Error::invalid("cannot save the token: this user has no home directory")
+        })?;
         Ok(folder.join(format!("{}.json", login_file_stem(url))))
     }
 
@@ -66,7 +67,9 @@ impl RegisteredServer {
         let corrupt = || Error::corrupt(path.display().to_string());
         let server: Self = serde_json::from_slice(&bytes).map_err(|e| corrupt().with_source(e))?;
         if server.url != url {
-            return Err(corrupt().with_source(format!("it belongs to {}, not to {url}", server.url)));
+            return Err(
+                corrupt().with_source(format!("it belongs to {}, not to {url}", server.url))
+            );
         }
         if !server.insecure_http && is_insecure(url) {
             return Err(insecure_error(url));
@@ -86,7 +89,10 @@ impl RegisteredServer {
 
     fn save(&self, path: &Path) -> Result<()> {
         let folder = path.parent().expect("a joined path has a parent");
-        let name = path.file_name().and_then(|name| name.to_str()).expect("the file name is UTF-8");
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .expect("the file name is UTF-8");
         std::fs::create_dir_all(folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
         save_json(&Disk::new(folder.to_owned(), None), name, self)
     }
@@ -113,14 +119,20 @@ impl RegisteredServer {
     /// # Errors
     /// `Denied` if the token is rejected, and network errors.
     pub fn check(&self) -> Result<()> {
-        self.connection()?.json::<Value>(http::Method::GET, "/api/projects", Vec::new()).map(|_| ())
+        self.connection()?
+            .json::<Value>(http::Method::GET, "/api/projects", Vec::new())
+            .map(|_| ())
     }
 
     /// Returns the local directories that are needed to run the server's schedules on this machine.
     pub fn folders(&self) -> Result<DeviceFolders> {
         let config_dir =
             config_directory().ok_or_else(|| Error::invalid("this user has no home directory"))?;
-        Ok(DeviceFolders { server: self.url.clone(), config_dir, home: home() })
+        Ok(DeviceFolders {
+            server: self.url.clone(),
+            config_dir,
+            home: home(),
+        })
     }
 
     /// Logs out of any saved password session, and deletes the saved login.
@@ -133,8 +145,15 @@ impl RegisteredServer {
     /// Returns the URLs of all servers that this machine is registered with, most recent login first.
     pub fn registered_urls() -> Vec<String> {
         let folder = logins_directory().and_then(|folder| std::fs::read_dir(folder).ok());
-        let files = folder.into_iter().flatten().flatten().map(|entry| entry.path());
-        let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "json"));
+        let files = folder
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        let files = files.filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "json")
+        });
         // Skip damaged files, which are reported when their server is used. Each login replaces its server's
         // file, so the modification time is the time of the login.
         let read = |path: PathBuf| {
@@ -151,7 +170,11 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection_with(&self, credentials: &Credentials<'_>) -> Result<ApiClient> {
-        ApiClient::new(&self.url, credentials, parse_trust_anchors(self.ca.as_deref())?)
+        ApiClient::new(
+            &self.url,
+            credentials,
+            parse_trust_anchors(self.ca.as_deref())?,
+        )
     }
 
     /// Returns a client for `project` that authenticates as this device.
@@ -159,7 +182,10 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn origin(&self, project: &str, limiter: Arc<dyn RateLimiter>) -> Result<HttpOrigin> {
-        Ok(HttpOrigin::new(self.connection()?.with_rate_limiter(limiter), project))
+        Ok(HttpOrigin::new(
+            self.connection()?.with_rate_limiter(limiter),
+            project,
+        ))
     }
 
     /// Returns a client that authenticates as this device. If the user logs in again, the client picks up the
@@ -194,12 +220,16 @@ pub fn with_code(connection: ApiClient, code: Option<&str>) -> ApiClient {
 /// `Invalid` for any other URL.
 pub fn parse_server_url(url: &str) -> Result<String> {
     let invalid = |_| Error::invalid(format!("invalid URL {url:?}: expected https://host:4918"));
-    url.parse::<PublicUrl>().map(|url| url.to_string()).map_err(invalid)
+    url.parse::<PublicUrl>()
+        .map(|url| url.to_string())
+        .map_err(invalid)
 }
 
 /// Returns true if requests to `url` leave this machine unencrypted.
 pub fn is_insecure(url: &str) -> bool {
-    let Some(address) = url.strip_prefix("http://") else { return false };
+    let Some(address) = url.strip_prefix("http://") else {
+        return false;
+    };
     let authority = address.split('/').next().unwrap_or_default();
     let authority: Option<http::uri::Authority> = authority.parse().ok();
     !authority.is_some_and(|authority| is_this_machine(authority.host()))
@@ -229,9 +259,13 @@ fn login_file_stem(url: &str) -> String {
 
 /// Returns a readable directory name for a server's URL. Different URLs can map to the same name.
 pub fn directory_name(url: &str) -> String {
-    let is_safe = |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-');
+    let is_safe =
+        |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-');
     let address = url.split_once("://").map_or(url, |(_, address)| address);
-    address.chars().map(|character| if is_safe(character) { character } else { '_' }).collect()
+    address
+        .chars()
+        .map(|character| if is_safe(character) { character } else { '_' })
+        .collect()
 }
 
 #[cfg(test)]
@@ -240,13 +274,20 @@ mod tests {
 
     #[test]
     fn server_url_has_a_host_and_an_optional_base_path() {
-        for (url, server) in
-            [("https://host:1/", "https://host:1"), ("https://host/drive/", "https://host/drive")]
-        {
+        for (url, server) in [
+            ("https://host:1/", "https://host:1"),
+            ("https://host/drive/", "https://host/drive"),
+        ] {
             assert_eq!(parse_server_url(url).expect(url), server);
         }
-        for bad in ["host", "ftp://host", "https://user@host", "https://host/a//b", "https://", "http://h?x"]
-        {
+        for bad in [
+            "host",
+            "ftp://host",
+            "https://user@host",
+            "https://host/a//b",
+            "https://",
+            "http://h?x",
+        ] {
             assert!(parse_server_url(bad).is_err(), "{bad}");
         }
         assert_eq!(directory_name("https://[::1]:80"), "___1__80");
@@ -266,19 +307,34 @@ mod tests {
 
     #[test]
     fn each_server_gets_its_own_login_file() {
-        let urls =
-            ["http://h:1", "https://h:1", "https://h_1", "https://h_3A1", "https://h", "https://[::1]:1"];
-        let names: std::collections::BTreeSet<String> = urls.iter().map(|url| login_file_stem(url)).collect();
+        let urls = [
+            "http://h:1",
+            "https://h:1",
+            "https://h_1",
+            "https://h_3A1",
+            "https://h",
+            "https://[::1]:1",
+        ];
+        let names: std::collections::BTreeSet<String> =
+            urls.iter().map(|url| login_file_stem(url)).collect();
         assert_eq!(names.len(), urls.len(), "{names:?}");
-        assert_eq!(login_file_stem("https://[::1]:80"), "https-_5B_3A_3A1_5D_3A80");
+        assert_eq!(
+            login_file_stem("https://[::1]:80"),
+            "https-_5B_3A_3A1_5D_3A80"
+        );
         assert!(names.iter().all(|name| !name.contains('/')));
 
         let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
         let path = temp_dir.path().join("h.json");
         server("https://h").save(&path).expect("the token is saved");
-        assert_eq!(RegisteredServer::read(&path, "https://h").expect("the token is read").url, "https://h");
-        let error =
-            RegisteredServer::read(&path, "https://other").expect_err("the file belongs to another server");
+        assert_eq!(
+            RegisteredServer::read(&path, "https://h")
+                .expect("the token is read")
+                .url,
+            "https://h"
+        );
+        let error = RegisteredServer::read(&path, "https://other")
+            .expect_err("the file belongs to another server");
         assert_eq!(error.kind(), larder_core::ErrorKind::Corrupt);
     }
 
@@ -288,39 +344,60 @@ mod tests {
         let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
         let path = temp_dir.path().join("h.json");
         let temp_file = temp_dir.path().join("h.json.new");
-        let mode =
-            |file: &Path| std::fs::metadata(file).expect("the file exists").permissions().mode() & 0o777;
+        let mode = |file: &Path| {
+            std::fs::metadata(file)
+                .expect("the file exists")
+                .permissions()
+                .mode()
+                & 0o777
+        };
         std::fs::write(&temp_file, "left behind").expect("the leftover is written");
-        std::fs::set_permissions(&temp_file, PermissionsExt::from_mode(0o666)).expect("the mode is changed");
+        std::fs::set_permissions(&temp_file, PermissionsExt::from_mode(0o666))
+            .expect("the mode is changed");
         server("https://h").save(&path).expect("the token is saved");
         assert_eq!(mode(&path), 0o600);
         let other = temp_dir.path().join("other");
         std::fs::write(&other, "mine").expect("the other file is written");
         std::os::unix::fs::symlink(&other, &temp_file).expect("the symlink is created");
         server("https://h").save(&path).expect("the token is saved");
-        assert_eq!(std::fs::read(&other).expect("the other file exists"), b"mine");
+        assert_eq!(
+            std::fs::read(&other).expect("the other file exists"),
+            b"mine"
+        );
     }
 
     #[test]
     fn plain_http_to_another_machine_needs_a_flag() {
-        for secure in
-            ["http://127.0.0.1:1", "http://127.9.9.9/a", "http://localhost:1", "http://[::1]:1", "https://h"]
-        {
+        for secure in [
+            "http://127.0.0.1:1",
+            "http://127.9.9.9/a",
+            "http://localhost:1",
+            "http://[::1]:1",
+            "https://h",
+        ] {
             assert!(!is_insecure(secure), "{secure}");
         }
-        for insecure in
-            ["http://h", "http://192.0.2.1:1", "http://localhost.h", "http://[::2]:1", "http://127.0.0.1.h"]
-        {
+        for insecure in [
+            "http://h",
+            "http://192.0.2.1:1",
+            "http://localhost.h",
+            "http://[::2]:1",
+            "http://127.0.0.1.h",
+        ] {
             assert!(is_insecure(insecure), "{insecure}");
             let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
             let path = temp_dir.path().join("h.json");
             server(insecure).save(&path).expect("the token is saved");
-            let error =
-                RegisteredServer::read(&path, insecure).expect_err("plain HTTP was not allowed").to_string();
+            let error = RegisteredServer::read(&path, insecure)
+                .expect_err("plain HTTP was not allowed")
+                .to_string();
             assert!(error.contains("--insecure-http"), "{error}");
-            RegisteredServer { insecure_http: true, ..server(insecure) }
-                .save(&path)
-                .expect("the token is saved");
+            RegisteredServer {
+                insecure_http: true,
+                ..server(insecure)
+            }
+            .save(&path)
+            .expect("the token is saved");
             RegisteredServer::read(&path, insecure).expect("plain HTTP was allowed");
         }
     }

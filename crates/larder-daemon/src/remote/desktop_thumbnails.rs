@@ -47,30 +47,54 @@ impl DesktopThumbnails {
 
     /// Returns the provider for the mount at an absolute path.
     pub fn at(&self, mount_point: &Path) -> Arc<dyn ThumbnailProvider> {
-        Arc::new(Self { mount_point: mount_point.to_owned(), ..self.clone() })
+        Arc::new(Self {
+            mount_point: mount_point.to_owned(),
+            ..self.clone()
+        })
     }
 
-    fn download(&self, drive: &Drive, file: NodeId, path: &DrivePath, entry: &CacheEntry) -> Result<()> {
-        let Some(origin) = self.origin.upgrade() else { return Ok(()) };
+    fn download(
+        &self,
+        drive: &Drive,
+        file: NodeId,
+        path: &DrivePath,
+        entry: &CacheEntry,
+    ) -> Result<()> {
+        let Some(origin) = self.origin.upgrade() else {
+            return Ok(());
+        };
         let node = drive.node(file)?;
         // After a rename that has not been pushed, the path may lead to another file on the server.
-        let etag = node.manifest_root().map(ManifestRoot::etag).unwrap_or_default();
+        let etag = node
+            .manifest_root()
+            .map(ManifestRoot::etag)
+            .unwrap_or_default();
         let thumbnail = origin.thumbnail(path, &etag)?;
-        entry.store(&thumbnail, node.mtime.secs()).map_err(|e| Error::io("store a thumbnail", e))
+        entry
+            .store(&thumbnail, node.mtime.secs())
+            .map_err(|e| Error::io("store a thumbnail", e))
     }
 }
 
 impl ThumbnailProvider for DesktopThumbnails {
     fn provide(&self, file: NodeId) {
-        let Some((drive, cache)) = self.drive.upgrade().zip(paths::desktop_thumbnails()) else { return };
-        let Ok(path) = drive.path_of(file) else { return };
+        let Some((drive, cache)) = self.drive.upgrade().zip(paths::desktop_thumbnails()) else {
+            return;
+        };
+        let Ok(path) = drive.path_of(file) else {
+            return;
+        };
         let mut recent = self.recent.lock();
         if recent.len() >= MAX_RECENT_FILES || !recent.insert(file) {
             return;
         }
         drop(recent);
         let mut local_path = self.mount_point.clone();
-        local_path.extend(path.names().iter().map(|name| OsStr::from_bytes(name.as_bytes())));
+        local_path.extend(
+            path.names()
+                .iter()
+                .map(|name| OsStr::from_bytes(name.as_bytes())),
+        );
         let entry = CacheEntry::new(cache, &local_path);
         if let Err(error) = self.download(&drive, file, &path, &entry) {
             tracing::debug!(%error, %path, "no thumbnail for the desktop");

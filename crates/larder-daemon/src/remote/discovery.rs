@@ -70,18 +70,26 @@ impl DiscoveredServer {
                 Err(error) => error,
             };
             // Only prompt if the user did not specify which certificate to trust.
-            if let Some(presented) = UntrustedCertificate::from_error(&error).filter(|_| ca.is_none()) {
+            if let Some(presented) =
+                UntrustedCertificate::from_error(&error).filter(|_| ca.is_none())
+            {
                 if let Ok(RegisteredServer { ca: saved_ca, .. }) = RegisteredServer::load(&url) {
                     // As with ssh, a changed certificate cannot be accepted by just answering yes.
                     probe(&url, saved_ca.as_deref())?;
                     return Ok(Self { url, ca: saved_ca });
                 }
-                let fingerprint = format!("{FINGERPRINT_PREFIX}{}", hex::encode(&presented.fingerprint));
+                let fingerprint = format!(
+                    "{FINGERPRINT_PREFIX}{}",
+                    hex::encode(&presented.fingerprint)
+                );
                 // Only prompt if a Larder server responds there. If some other application uses that port, it
                 // cannot be the server that the user means.
                 if probe(&url, Some(&fingerprint)).is_ok() {
                     return if confirm_trust(&url, &fingerprint)? {
-                        Ok(Self { url, ca: Some(fingerprint) })
+                        Ok(Self {
+                            url,
+                            ca: Some(fingerprint),
+                        })
                     } else {
                         Err(error)
                     };
@@ -89,22 +97,27 @@ impl DiscoveredServer {
             }
             failures.push(error);
         }
-        let other_errors: Vec<String> = failures.drain(1..).map(|error| error.to_string()).collect();
+        let other_errors: Vec<String> =
+            failures.drain(1..).map(|error| error.to_string()).collect();
         let first_error = failures.remove(0);
         if other_errors.is_empty() {
             return Err(first_error);
         }
-        let hint =
-            "check the address, and that the server is running and accepts connections from other machines";
-        Err(Error::new(first_error.kind(), format!("{first_error}; {}", other_errors.join("; ")))
-            .with_hint(hint))
+        let hint = "check the address, and that the server is running and accepts connections from other machines";
+        Err(Error::new(
+            first_error.kind(),
+            format!("{first_error}; {}", other_errors.join("; ")),
+        )
+        .with_hint(hint))
     }
 }
 
 /// Expands the address of a server or project to a full URL, if this machine is logged in to that server.
 pub fn expand_known_url(address: &str) -> Option<String> {
-    let server =
-        candidate_urls(address).ok()?.into_iter().find(|url| RegisteredServer::is_registered(url))?;
+    let server = candidate_urls(address)
+        .ok()?
+        .into_iter()
+        .find(|url| RegisteredServer::is_registered(url))?;
     Some(url_on_server(&server, address))
 }
 
@@ -113,10 +126,17 @@ pub fn expand_known_url(address: &str) -> Option<String> {
 pub fn url_on_server(url: &str, address: &str) -> String {
     let path = |url: &str| {
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-        rest.split_once('/').map_or("", |(_, path)| path).trim_end_matches('/').to_owned()
+        rest.split_once('/')
+            .map_or("", |(_, path)| path)
+            .trim_end_matches('/')
+            .to_owned()
     };
     let base = path(url);
-    match path(address).strip_prefix(&base).unwrap_or_default().trim_start_matches('/') {
+    match path(address)
+        .strip_prefix(&base)
+        .unwrap_or_default()
+        .trim_start_matches('/')
+    {
         "" => url.to_owned(),
         project => format!("{url}/{project}"),
     }
@@ -135,7 +155,9 @@ fn probe(url: &str, ca: Option<&str>) -> Result<()> {
     let connection = ApiClient::new(url, &Credentials::Browser, parse_trust_anchors(ca)?)?;
     let Status { productname } = connection.json(Method::GET, STATUS_PATH, Vec::new())?;
     if productname != "Larder" {
-        return Err(Error::invalid(format!("{url} is a {productname} server, not a Larder server")));
+        return Err(Error::invalid(format!(
+            "{url} is a {productname} server, not a Larder server"
+        )));
     }
     Ok(())
 }
@@ -145,10 +167,14 @@ fn probe(url: &str, ca: Option<&str>) -> Result<()> {
 /// # Errors
 /// `Invalid` if the address is malformed.
 fn candidate_urls(address: &str) -> Result<Vec<String>> {
-    let invalid =
-        || Error::invalid(format!("invalid address {address:?}: expected https://host:{DEFAULT_PORT}"));
-    let (scheme, rest) =
-        address.split_once("://").map_or((None, address), |(scheme, rest)| (Some(scheme), rest));
+    let invalid = || {
+        Error::invalid(format!(
+            "invalid address {address:?}: expected https://host:{DEFAULT_PORT}"
+        ))
+    };
+    let (scheme, rest) = address
+        .split_once("://")
+        .map_or((None, address), |(scheme, rest)| (Some(scheme), rest));
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let authority: Authority = host.parse().map_err(|_| invalid())?;
     let mut hosts = vec![host.to_owned()];
@@ -167,18 +193,27 @@ fn candidate_urls(address: &str) -> Result<Vec<String>> {
         hosts.reverse();
     }
     // The last path segment may be a project name.
-    let parent = path.trim_end_matches('/').rsplit_once('/').map_or("", |(parent, _)| parent);
+    let parent = path
+        .trim_end_matches('/')
+        .rsplit_once('/')
+        .map_or("", |(parent, _)| parent);
     let mut paths = vec![path, parent];
     paths.dedup();
     let mut urls = Vec::new();
     for path in paths {
         for scheme in &schemes {
             urls.extend(
-                hosts.iter().filter_map(|host| parse_server_url(&format!("{scheme}://{host}/{path}")).ok()),
+                hosts
+                    .iter()
+                    .filter_map(|host| parse_server_url(&format!("{scheme}://{host}/{path}")).ok()),
             );
         }
     }
-    if urls.is_empty() { Err(invalid()) } else { Ok(urls) }
+    if urls.is_empty() {
+        Err(invalid())
+    } else {
+        Ok(urls)
+    }
 }
 
 #[cfg(test)]
@@ -190,18 +225,43 @@ mod tests {
         for (address, urls) in [
             ("https://drive.lan:4918", &["https://drive.lan:4918"][..]),
             ("drive.lan:4918", &["https://drive.lan:4918"]),
-            ("drive.lan", &["https://drive.lan:4918", "https://drive.lan"]),
-            ("https://drive.lan/", &["https://drive.lan", "https://drive.lan:4918"]),
-            ("127.0.0.1:1", &["https://127.0.0.1:1", "http://127.0.0.1:1"]),
+            (
+                "drive.lan",
+                &["https://drive.lan:4918", "https://drive.lan"],
+            ),
+            (
+                "https://drive.lan/",
+                &["https://drive.lan", "https://drive.lan:4918"],
+            ),
+            (
+                "127.0.0.1:1",
+                &["https://127.0.0.1:1", "http://127.0.0.1:1"],
+            ),
             ("http://[::1]:1", &["http://[::1]:1"]),
-            ("https://drive.lan:1/home", &["https://drive.lan:1/home", "https://drive.lan:1"]),
+            (
+                "https://drive.lan:1/home",
+                &["https://drive.lan:1/home", "https://drive.lan:1"],
+            ),
         ] {
             assert_eq!(candidate_urls(address).expect(address), urls, "{address}");
         }
         assert_eq!(url_on_server("https://h:1", "h"), "https://h:1");
-        assert_eq!(url_on_server("https://h:1", "h:1/Our photos/"), "https://h:1/Our photos");
-        assert_eq!(url_on_server("https://h/drive", "https://h/drive/home"), "https://h/drive/home");
-        for bad in ["", "a b", "ftp://drive.lan", "https://", "https://ann@drive.lan", "https://h?x"] {
+        assert_eq!(
+            url_on_server("https://h:1", "h:1/Our photos/"),
+            "https://h:1/Our photos"
+        );
+        assert_eq!(
+            url_on_server("https://h/drive", "https://h/drive/home"),
+            "https://h/drive/home"
+        );
+        for bad in [
+            "",
+            "a b",
+            "ftp://drive.lan",
+            "https://",
+            "https://ann@drive.lan",
+            "https://h?x",
+        ] {
             assert!(candidate_urls(bad).is_err(), "{bad}");
         }
     }

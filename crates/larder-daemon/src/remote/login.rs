@@ -68,12 +68,16 @@ impl Login {
                 .map_err(|e| Error::invalid(format!("--ca: {}", file.display())).with_source(e))
         });
         let ca = match self.fingerprint {
-            Some(fingerprint) => {
-                Some(format!("{FINGERPRINT_PREFIX}{}", fingerprint.trim_start_matches(FINGERPRINT_PREFIX)))
-            }
+            Some(fingerprint) => Some(format!(
+                "{FINGERPRINT_PREFIX}{}",
+                fingerprint.trim_start_matches(FINGERPRINT_PREFIX)
+            )),
             None => ca.transpose()?,
         };
-        let trust = Trust { ca, insecure_http: self.insecure_http };
+        let trust = Trust {
+            ca,
+            insecure_http: self.insecure_http,
+        };
         let DiscoveredServer { url, ca } =
             DiscoveredServer::discover(&self.address, &trust, |server, fingerprint| {
                 prompts.confirm_trust(server, fingerprint)
@@ -86,13 +90,22 @@ impl Login {
         let registered = if self.in_browser {
             let connection = ApiClient::new(&url, &Credentials::Browser, certificates)?;
             let show = |page: &str| prompts.show_page(page);
-            let NewCredentials { user, token } = register_in_browser(&connection, &name, token, show)?;
-            RegisteredDevice { id: String::new(), name, user, token }
+            let NewCredentials { user, token } =
+                register_in_browser(&connection, &name, token, show)?;
+            RegisteredDevice {
+                id: String::new(),
+                name,
+                user,
+                token,
+            }
         } else {
-            let known_user = self.user.or_else(|| existing.as_ref().map(|server| server.user.clone()));
+            let known_user = self
+                .user
+                .or_else(|| existing.as_ref().map(|server| server.user.clone()));
             let user = known_user.map_or_else(|| prompts.user(&url), Ok)?;
             let password = prompts.password(&user)?;
-            let connection = ApiClient::new(&url, &Credentials::Password(&user, &password), certificates)?;
+            let connection =
+                ApiClient::new(&url, &Credentials::Password(&user, &password), certificates)?;
             register_device(&with_code(connection, self.code.as_deref()), &name, token)?
         };
         let server = RegisteredServer {
@@ -116,7 +129,9 @@ fn register_device(
     name: &str,
     existing_token: Option<&str>,
 ) -> Result<RegisteredDevice> {
-    let new_device = NewDevice { name: name.to_owned() };
+    let new_device = NewDevice {
+        name: name.to_owned(),
+    };
     let body = serde_json::to_vec(&new_device).expect("a string serializes to JSON");
     let mut headers = vec![(header::CONTENT_TYPE, "application/json")];
     headers.extend(existing_token.map(|token| (HeaderName::from_static(REPLACES_HEADER), token)));
@@ -124,6 +139,13 @@ fn register_device(
 }
 
 fn machine_name() -> String {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    if name.is_empty() { "device".into() } else { name }
+    let name = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
+    if name.is_empty() {
+        "device".into()
+    } else {
+        name
+    }
 }

@@ -19,16 +19,27 @@ impl RateLimiter for BandwidthMeter {
         let (file_limits, fetch_limits) = match flow {
             Flow::Up | Flow::Down(None) => (self.0.root().clone(), self.0.root().clone()),
             // All calls for a file share its limit, so that files share bandwidth evenly.
-            Flow::Down(Some(id)) => {
-                self.0.accounts().nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0))
+            Flow::Down(Some(id)) => self
+                .0
+                .accounts()
+                .nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0)),
+        };
+        let node = |limits: &LimitPair| {
+            if flow == Flow::Up {
+                limits.up.clone()
+            } else {
+                limits.down.clone()
             }
         };
-        let node =
-            |limits: &LimitPair| if flow == Flow::Up { limits.up.clone() } else { limits.down.clone() };
         let read_limit = node(&file_limits);
         let fetch_limit = node(&fetch_limits);
         let share = StreamShare::new(fetch_limit.clone());
-        Box::new(Stream { share, read_limit, fetch_limit, _accounts: [file_limits, fetch_limits] })
+        Box::new(Stream {
+            share,
+            read_limit,
+            fetch_limit,
+            _accounts: [file_limits, fetch_limits],
+        })
     }
 
     fn apply_server_limits(&self, limits: WireLimits) -> bool {
@@ -48,7 +59,12 @@ struct Stream {
 }
 
 impl StreamLimiter for Stream {
-    fn poll_allowed(&mut self, context: &mut Context<'_>, urgent: bool, wanted: usize) -> Poll<usize> {
+    fn poll_allowed(
+        &mut self,
+        context: &mut Context<'_>,
+        urgent: bool,
+        wanted: usize,
+    ) -> Poll<usize> {
         let (node, class) = if urgent {
             (&self.read_limit, StreamClass::Reader)
         } else {

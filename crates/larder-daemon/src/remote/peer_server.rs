@@ -15,8 +15,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use larder_client::{Flow, HttpOrigin, RateLimiter};
 use larder_core::{ChunkId, Error, NodeId, Result, hex};
 use larder_device_proto::{
-    CHUNK_ID_BYTES, FrameHeader, MAX_FETCH_CHUNKS, SliceRequest, WireListener, is_local, is_same_network,
-    listener_name,
+    CHUNK_ID_BYTES, FrameHeader, MAX_FETCH_CHUNKS, SliceRequest, WireListener, is_local,
+    is_same_network, listener_name,
 };
 use larder_policy::peers::BloomFilter;
 use larder_server::system::accept::next_connection;
@@ -93,7 +93,10 @@ impl PeerServer {
         let name = listener_name(&hex::decode(&fingerprint).expect("a fingerprint is hexadecimal"));
         let deps = Arc::new(deps);
         let announcing = tokio::spawn(deps.clone().announce(port, fingerprint));
-        Ok(Self([announcing, tokio::spawn(deps.accept(listener, tls, name))]))
+        Ok(Self([
+            announcing,
+            tokio::spawn(deps.accept(listener, tls, name)),
+        ]))
     }
 
     /// Closes the socket and all connections.
@@ -105,12 +108,20 @@ impl PeerServer {
 /// Binds a dual-stack socket, falling back to IPv4. Prefers `previous_port`, the port that was used
 /// previously, because peers already know that port and need not ask the server for it.
 fn bind(first_port: u16, previous_port: u16) -> std::io::Result<std::net::TcpListener> {
-    let allowed = first_port..=if first_port == 0 { 0 } else { first_port.saturating_add(PORTS_TO_TRY - 1) };
-    let previous_port = (first_port == 0 || allowed.contains(&previous_port)).then_some(previous_port);
+    let allowed = first_port..=if first_port == 0 {
+        0
+    } else {
+        first_port.saturating_add(PORTS_TO_TRY - 1)
+    };
+    let previous_port =
+        (first_port == 0 || allowed.contains(&previous_port)).then_some(previous_port);
     let mut bound = Err(ErrorKind::AddrInUse.into());
     for port in previous_port.into_iter().chain(allowed) {
         bound = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));
-        if bound.as_ref().is_err_and(|e| e.kind() != ErrorKind::AddrInUse) {
+        if bound
+            .as_ref()
+            .is_err_and(|e| e.kind() != ErrorKind::AddrInUse)
+        {
             bound = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
         }
         if bound.is_ok() {
@@ -124,14 +135,27 @@ fn bind(first_port: u16, previous_port: u16) -> std::io::Result<std::net::TcpLis
 /// one. Prefers the address used to reach the server, and only returns a loopback address as a last resort.
 async fn local_addresses(server: &str) -> Vec<IpAddr> {
     let uri = server.parse::<Uri>().unwrap_or_default();
-    let server_addresses =
-        tokio::net::lookup_host((uri.host().unwrap_or_default().trim_matches(['[', ']']), DISCARD_PORT));
+    let server_addresses = tokio::net::lookup_host((
+        uri.host().unwrap_or_default().trim_matches(['[', ']']),
+        DISCARD_PORT,
+    ));
     let external = EXTERNAL_ADDRESSES.map(|address| SocketAddr::new(address, DISCARD_PORT));
-    let local = server_addresses.await.into_iter().flatten().chain(external).filter_map(source_address);
-    let mut local: Vec<IpAddr> = local.filter(|local| is_local(*local) || local.is_ipv6()).collect();
+    let local = server_addresses
+        .await
+        .into_iter()
+        .flatten()
+        .chain(external)
+        .filter_map(source_address);
+    let mut local: Vec<IpAddr> = local
+        .filter(|local| is_local(*local) || local.is_ipv6())
+        .collect();
     local.sort_by_key(IpAddr::is_loopback);
-    let Some(first) = local.first().copied() else { return local };
-    let other = local.into_iter().find(|local| local.is_ipv4() != first.is_ipv4() && !local.is_loopback());
+    let Some(first) = local.first().copied() else {
+        return local;
+    };
+    let other = local
+        .into_iter()
+        .find(|local| local.is_ipv4() != first.is_ipv4() && !local.is_loopback());
     [first].into_iter().chain(other).collect()
 }
 
@@ -158,15 +182,17 @@ fn make_room(connections: &mut Vec<OpenConnection>) {
             let pool = connections.iter().enumerate().filter(|(_, connection)| {
                 connection.is_authenticated.load(Ordering::Relaxed) == is_authenticated
             });
-            let pool: Vec<(usize, IpAddr)> =
-                pool.map(|(index, connection)| (index, connection.peer_ip)).collect();
+            let pool: Vec<(usize, IpAddr)> = pool
+                .map(|(index, connection)| (index, connection.peer_ip))
+                .collect();
             if pool.len() < MAX_CONNECTIONS {
                 break;
             }
-            let busiest = pool
-                .iter()
-                .rev()
-                .max_by_key(|(_, peer_ip)| pool.iter().filter(|connection| connection.1 == *peer_ip).count());
+            let busiest = pool.iter().rev().max_by_key(|(_, peer_ip)| {
+                pool.iter()
+                    .filter(|connection| connection.1 == *peer_ip)
+                    .count()
+            });
             connections.remove(busiest.map_or(0, |(index, _)| *index));
         }
     }
@@ -177,7 +203,10 @@ impl PeerServerDeps {
     async fn announce(self: Arc<Self>, port: u16, fingerprint: String) {
         loop {
             let addresses = local_addresses(&self.server_url).await;
-            let addresses = addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect();
+            let addresses = addresses
+                .into_iter()
+                .map(|address| SocketAddr::new(address, port))
+                .collect();
             let publishes = self.served.is_publishing();
             self.origin.peers().announce(WireListener {
                 addresses,
@@ -194,14 +223,24 @@ impl PeerServerDeps {
             let (socket, peer_ip) = next_connection(|| listener.accept()).await;
             let peer_ip = peer_ip.ip();
             if is_local(peer_ip)
-                || socket.local_addr().is_ok_and(|local| is_same_network(local.ip(), peer_ip))
+                || socket
+                    .local_addr()
+                    .is_ok_and(|local| is_same_network(local.ip(), peer_ip))
             {
                 make_room(&mut connections);
                 let is_authenticated = Arc::<AtomicBool>::default();
-                let serve =
-                    self.clone().serve(socket, tls.acceptor(), name.clone(), is_authenticated.clone());
+                let serve = self.clone().serve(
+                    socket,
+                    tls.acceptor(),
+                    name.clone(),
+                    is_authenticated.clone(),
+                );
                 let task = tokio::spawn(serve);
-                connections.push(OpenConnection { peer_ip, is_authenticated, task });
+                connections.push(OpenConnection {
+                    peer_ip,
+                    is_authenticated,
+                    task,
+                });
             }
         }
     }
@@ -218,15 +257,21 @@ impl PeerServerDeps {
         let _ = socket.set_nodelay(true);
         let _ = set_tcp_user_timeout(&socket, STALL_TIMEOUT_MS);
         let handshake = async {
-            let start = LazyConfigAcceptor::new(Default::default(), socket).await.ok()?;
+            let start = LazyConfigAcceptor::new(Default::default(), socket)
+                .await
+                .ok()?;
             if start.client_hello().server_name() != Some(&name) {
                 return None;
             }
             start.into_stream(acceptor.config().clone()).await.ok()
         };
-        let Ok(Some(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
+        let Ok(Some(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
+            return;
+        };
         let service = service_fn(move |request: Request<Incoming>| {
-            let response = self.clone().handle_request(request, is_authenticated.clone());
+            let response = self
+                .clone()
+                .handle_request(request, is_authenticated.clone());
             async move { Ok::<_, Infallible>(response.await) }
         });
         let connection = http1::Builder::new()
@@ -245,22 +290,40 @@ impl PeerServerDeps {
         request: Request<Incoming>,
         authenticated: Arc<AtomicBool>,
     ) -> Response<Frames> {
-        let peer_token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let peer_token =
-            peer_token.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
-        let is_authenticated = self.origin.peers().authenticate_or_wait(&peer_token).await.is_some();
+        let peer_token = request
+            .headers()
+            .get(AUTHORIZATION)
+            .and_then(|value| value.to_str().ok());
+        let peer_token = peer_token
+            .and_then(|value| value.strip_prefix("Bearer "))
+            .unwrap_or_default()
+            .to_owned();
+        let is_authenticated = self
+            .origin
+            .peers()
+            .authenticate_or_wait(&peer_token)
+            .await
+            .is_some();
         authenticated.store(is_authenticated, Ordering::Relaxed);
         // With a capacity of one, the next frame is read while the previous one is being sent.
         let (frames, body) = mpsc::channel(1);
         let mut response = Response::new(Frames(body));
         *response.status_mut() = if !is_authenticated {
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            response
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
             StatusCode::FORBIDDEN
         } else if self.served.pause().is_some() {
             StatusCode::SERVICE_UNAVAILABLE
         } else {
             response.headers_mut().insert(CONTENT_TYPE, OCTET_STREAM);
-            Reply { deps: self, peer_token, frames }.start(request).await
+            Reply {
+                deps: self,
+                peer_token,
+                frames,
+            }
+            .start(request)
+            .await
         };
         response
     }
@@ -282,22 +345,32 @@ impl Reply {
             (Method::GET, Some(("/summary", salt))) => self.filter(salt).await,
             (Method::POST, Some(("/chunks", file))) => {
                 let body = Limited::new(body, MAX_FETCH_CHUNKS * CHUNK_ID_BYTES).collect();
-                let (Ok(file), Ok(Ok(body))) =
-                    (file.parse(), tokio::time::timeout(REQUEST_TIMEOUT, body).await)
-                else {
+                let (Ok(file), Ok(Ok(body))) = (
+                    file.parse(),
+                    tokio::time::timeout(REQUEST_TIMEOUT, body).await,
+                ) else {
                     return StatusCode::BAD_REQUEST;
                 };
-                let ids = body.to_bytes().as_chunks().0.iter().map(|id| ChunkId(*id)).collect();
+                let ids = body
+                    .to_bytes()
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|id| ChunkId(*id))
+                    .collect();
                 tokio::spawn(self.send_chunks(NodeId(file), ids));
                 StatusCode::OK
             }
             (Method::POST, Some(("", "slices"))) => {
-                let body = Limited::new(body, SliceRequest::HEADER_BYTES + BloomFilter::MAX_BYTES).collect();
+                let body = Limited::new(body, SliceRequest::HEADER_BYTES + BloomFilter::MAX_BYTES)
+                    .collect();
                 let Ok(Ok(body)) = tokio::time::timeout(REQUEST_TIMEOUT, body).await else {
                     return StatusCode::BAD_REQUEST;
                 };
                 let body = body.to_bytes();
-                let Some(request) = SliceRequest::decode(&body) else { return StatusCode::BAD_REQUEST };
+                let Some(request) = SliceRequest::decode(&body) else {
+                    return StatusCode::BAD_REQUEST;
+                };
                 tokio::spawn(self.send_slices(request.node, request.count, body.clone()));
                 StatusCode::OK
             }
@@ -311,11 +384,15 @@ impl Reply {
         let served = self.deps.served.clone();
         if served.is_refresh_due(REFRESH_AGE_FACTOR) {
             let served = served.clone();
-            let _ =
-                tokio::time::timeout(REFRESH_TIMEOUT, tokio::task::spawn_blocking(move || served.refresh()))
-                    .await;
+            let _ = tokio::time::timeout(
+                REFRESH_TIMEOUT,
+                tokio::task::spawn_blocking(move || served.refresh()),
+            )
+            .await;
         }
-        let Some(filter) = served.bloom_filter() else { return StatusCode::SERVICE_UNAVAILABLE };
+        let Some(filter) = served.bloom_filter() else {
+            return StatusCode::SERVICE_UNAVAILABLE;
+        };
         if hex::decode(salt).is_some_and(|salt| !salt.is_empty() && filter.starts_with(&salt)) {
             return StatusCode::NO_CONTENT;
         }
@@ -328,7 +405,9 @@ impl Reply {
     async fn send_chunks(self, file: NodeId, ids: Vec<ChunkId>) -> Option<()> {
         for id in ids {
             let served = self.deps.served.clone();
-            let frame = tokio::task::spawn_blocking(move || frame(&served, file, &id)).await.ok()?;
+            let frame = tokio::task::spawn_blocking(move || frame(&served, file, &id))
+                .await
+                .ok()?;
             self.send(frame.into()).await?;
         }
         Some(())
@@ -339,9 +418,12 @@ impl Reply {
     /// have is marked as absent.
     async fn send_slices(self, node: NodeId, count: usize, request: Bytes) -> Option<()> {
         let served = self.deps.served.clone();
-        let found = tokio::task::spawn_blocking(move || served.slices(&SliceRequest::decode(&request)?));
+        let found =
+            tokio::task::spawn_blocking(move || served.slices(&SliceRequest::decode(&request)?));
         let Some((file, ids)) = found.await.ok()? else {
-            return self.send(length_prefixed(None).repeat(count + 1).into()).await;
+            return self
+                .send(length_prefixed(None).repeat(count + 1).into())
+                .await;
         };
         let file = Arc::new(file);
         let mut trailer = length_prefixed(None).repeat(count - ids.len());
@@ -364,7 +446,8 @@ impl Reply {
     async fn send(&self, mut bytes: Bytes) -> Option<()> {
         let mut meter = self.deps.limiter.stream(Flow::Up);
         while !bytes.is_empty() {
-            let allowed = std::future::poll_fn(|context| meter.poll_allowed(context, false, bytes.len()));
+            let allowed =
+                std::future::poll_fn(|context| meter.poll_allowed(context, false, bytes.len()));
             let allowed = tokio::select! {
                 allowed = allowed => allowed,
                 () = self.frames.closed() => return None,
@@ -372,7 +455,11 @@ impl Reply {
             let block = bytes.split_to(allowed.clamp(1, bytes.len()));
             meter.record_transferred(block.len());
             let permit = self.frames.reserve().await.ok()?;
-            self.deps.origin.peers().authenticate(&self.peer_token)?.record_sent(block.len());
+            self.deps
+                .origin
+                .peers()
+                .authenticate(&self.peer_token)?
+                .record_sent(block.len());
             permit.send(block);
         }
         Some(())
@@ -388,7 +475,11 @@ fn frame(served: &ServedChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
         && !body.is_empty()
     {
         if let Some(compressed) = compress(body) {
-            return [&FrameHeader::Compressed(compressed.len()).encode()[..], &compressed].concat();
+            return [
+                &FrameHeader::Compressed(compressed.len()).encode()[..],
+                &compressed,
+            ]
+            .concat();
         }
         *header = FrameHeader::Plain(body.len()).encode();
     }
@@ -412,6 +503,8 @@ impl Body for Frames {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|frame| frame.map(|bytes| Ok(Frame::data(bytes))))
+        self.0
+            .poll_recv(context)
+            .map(|frame| frame.map(|bytes| Ok(Frame::data(bytes))))
     }
 }

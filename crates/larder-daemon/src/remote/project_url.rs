@@ -44,17 +44,33 @@ impl ProjectUrl {
     /// # Errors
     /// `Invalid` for any other URL.
     pub fn parse(source: &Path) -> Result<Option<Self>> {
-        let Some(text) = source.to_str().filter(|text| text.contains("://")) else { return Ok(None) };
-        let invalid = || Error::invalid(format!("invalid URL {text:?}: expected https://host:4918/home"));
-        let (server, project) = text.trim_end_matches('/').rsplit_once('/').ok_or_else(invalid)?;
+        let Some(text) = source.to_str().filter(|text| text.contains("://")) else {
+            return Ok(None);
+        };
+        let invalid = || {
+            Error::invalid(format!(
+                "invalid URL {text:?}: expected https://host:4918/home"
+            ))
+        };
+        let (server, project) = text
+            .trim_end_matches('/')
+            .rsplit_once('/')
+            .ok_or_else(invalid)?;
         let server = parse_server_url(server).map_err(|_| invalid())?;
         // Accept both a name typed as displayed and a percent-encoded one copied from a browser.
-        let name = unescape_bytes(project).and_then(Name::new).map_err(|_| invalid())?;
+        let name = unescape_bytes(project)
+            .and_then(Name::new)
+            .map_err(|_| invalid())?;
         let name = std::str::from_utf8(name.as_bytes()).map_err(|_| invalid())?;
-        if project.contains(['?', '#']) || name.starts_with('.') || name.contains(char::is_control) {
+        if project.contains(['?', '#']) || name.starts_with('.') || name.contains(char::is_control)
+        {
             return Err(invalid());
         }
-        Ok(Some(Self { server, project: name.to_owned(), id: None }))
+        Ok(Some(Self {
+            server,
+            project: name.to_owned(),
+            id: None,
+        }))
     }
 
     /// Returns the project's permanent ID on the server, or its name if it has no separate ID.
@@ -76,22 +92,39 @@ impl ProjectUrl {
     /// # Errors
     /// Errors from [`ProjectUrl::prepare`]; `Invalid` if the server cannot show that time.
     pub fn prepare_at(&self, data: Option<PathBuf>, now: Timestamp) -> Result<PathBuf> {
-        let Some((project, time)) = split_project(&self.project) else { return self.prepare(data) };
+        let Some((project, time)) = split_project(&self.project) else {
+            return self.prepare(data);
+        };
         let server = RegisteredServer::load(&self.server)?;
         let folder = devices_folder(&self.server);
         // As on the server, a project that really has this name takes precedence.
-        let existing = data.clone().or_else(|| Some(folder.as_ref()?.join(&self.project)));
+        let existing = data
+            .clone()
+            .or_else(|| Some(folder.as_ref()?.join(&self.project)));
         let existing = existing.and_then(|data| Self::read(&data).ok().flatten());
         if existing.is_some_and(|existing| existing.project == self.project)
-            || server.origin(&self.project, Arc::new(Unlimited))?.project_id().is_ok()
+            || server
+                .origin(&self.project, Arc::new(Unlimited))?
+                .project_id()
+                .is_ok()
         {
             return self.prepare(data);
         }
         let time = time::rfc3339_nanos(time::parse(time, now)?);
-        let past = Self { server: self.server.clone(), project: format!("{project}@{time}"), id: None };
+        let past = Self {
+            server: self.server.clone(),
+            project: format!("{project}@{time}"),
+            id: None,
+        };
         let data = past.prepare_with(data, |server| {
-            let present = Self { project: project.to_owned(), ..past.clone() };
-            let id = format!("{}@{time}", present.find_id(server)?.as_deref().unwrap_or(HOME));
+            let present = Self {
+                project: project.to_owned(),
+                ..past.clone()
+            };
+            let id = format!(
+                "{}@{time}",
+                present.find_id(server)?.as_deref().unwrap_or(HOME)
+            );
             server.origin(&id, Arc::new(Unlimited))?.project()?;
             Ok(Some(id))
         })?;
@@ -113,9 +146,10 @@ impl ProjectUrl {
                 .map_err(|e| Error::corrupt(path.display().to_string()).with_source(e)),
             Err(e) => match e.kind() {
                 std::io::ErrorKind::NotFound => Ok(None),
-                std::io::ErrorKind::NotADirectory => {
-                    Err(Error::new(ErrorKind::NotADirectory, format!("{} is not a folder", data.display())))
-                }
+                std::io::ErrorKind::NotADirectory => Err(Error::new(
+                    ErrorKind::NotADirectory,
+                    format!("{} is not a folder", data.display()),
+                )),
                 _ => Err(Error::io(path.display().to_string(), e)),
             },
         }
@@ -129,8 +163,9 @@ impl ProjectUrl {
     pub fn prepare_in(folder: &Path, server: &str, id: &str) -> Result<PathBuf> {
         let is_mirror = |data: &PathBuf| {
             let project_url = Self::read(data).ok().flatten();
-            project_url
-                .is_some_and(|project_url| project_url.server == server && project_url.stable_id() == id)
+            project_url.is_some_and(|project_url| {
+                project_url.server == server && project_url.stable_id() == id
+            })
         };
         // Search all entries rather than only `id`, because the directory has a different name if the user
         // previously mounted this project on its own.
@@ -138,7 +173,11 @@ impl ProjectUrl {
         match entries.map(|entry| entry.path()).find(is_mirror) {
             Some(data) => Ok(data),
             None => {
-                let project_url = Self { server: server.to_owned(), project: id.to_owned(), id: None };
+                let project_url = Self {
+                    server: server.to_owned(),
+                    project: id.to_owned(),
+                    id: None,
+                };
                 project_url.prepare(Some(folder.join(id)))
             }
         }
@@ -164,16 +203,21 @@ impl ProjectUrl {
         let data = data
             .or_else(|| devices_folder(&self.server).map(|folder| folder.join(&self.project)))
             .ok_or_else(paths::no_home_error)?;
-        let data = std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
+        let data =
+            std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
         let id = match Self::read(&data)? {
-            Some(existing) if existing.server == self.server && existing.project == self.project => {
+            Some(existing)
+                if existing.server == self.server && existing.project == self.project =>
+            {
                 return Ok(data);
             }
             // Check that the project exists before creating anything.
             None if !contains_drive(&data) => find_id(&server)?,
             _ => {
                 let message = format!("{} contains another drive", data.display());
-                return Err(Error::conflict(message).with_hint("choose another directory with --data"));
+                return Err(
+                    Error::conflict(message).with_hint("choose another directory with --data")
+                );
             }
         };
         create_private(&data)?;
@@ -184,9 +228,13 @@ impl ProjectUrl {
     /// Checks that the project exists, and returns its ID. Returns `None` for `home`, whose ID is its name.
     fn find_id(&self, server: &RegisteredServer) -> Result<Option<String>> {
         let origin = server.origin(&self.project, Arc::new(Unlimited))?;
-        let found = origin
-            .project()
-            .and_then(|_| if self.project == HOME { Ok(None) } else { origin.project_id().map(Some) });
+        let found = origin.project().and_then(|_| {
+            if self.project == HOME {
+                Ok(None)
+            } else {
+                origin.project_id().map(Some)
+            }
+        });
         found.map_err(|error| match error.kind() {
             ErrorKind::Unavailable => error.with_hint(
                 "the server must be reachable the first time you mount a project; later mounts also \
@@ -208,16 +256,27 @@ impl ProjectUrl {
 /// Deletes the mirrors of the past in `folder` that no process has open, except for `keep`. They are read-only,
 /// so they contain nothing that the server has not sent.
 fn remove_unused_past_mirrors(folder: &Path, keep: &Path, now: Timestamp) {
-    let created_before = Duration::from_secs(now.secs().unsigned_abs()).saturating_sub(MIN_UNUSED_AGE);
+    let created_before =
+        Duration::from_secs(now.secs().unsigned_abs()).saturating_sub(MIN_UNUSED_AGE);
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let data = entry.path();
-        let is_past = ProjectUrl::read(&data).ok().flatten().is_some_and(|url| url.is_past());
-        let created = std::fs::metadata(data.join(ORIGIN_FILE)).and_then(|origin| origin.modified());
-        if !is_past || data == keep || !created.is_ok_and(|created| created < UNIX_EPOCH + created_before) {
+        let is_past = ProjectUrl::read(&data)
+            .ok()
+            .flatten()
+            .is_some_and(|url| url.is_past());
+        let created =
+            std::fs::metadata(data.join(ORIGIN_FILE)).and_then(|origin| origin.modified());
+        if !is_past
+            || data == keep
+            || !created.is_ok_and(|created| created < UNIX_EPOCH + created_before)
+        {
             continue;
         }
         // The process that has a data directory open holds this lock.
-        let lock = File::options().create(true).append(true).open(data.join("lock"));
+        let lock = File::options()
+            .create(true)
+            .append(true)
+            .open(data.join("lock"));
         if lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok())
             && let Err(error) = std::fs::remove_dir_all(&data)
         {
@@ -249,10 +308,19 @@ mod tests {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         let trace = Arc::new(IoTrace::recording());
         let id = Some("p23456789abcdefg".to_owned());
-        let project_url = ProjectUrl { server: "http://host:1".into(), project: "photos".into(), id };
-        project_url.save(&Disk::new(dir.path().into(), Some(trace.clone()))).expect("the address is saved");
+        let project_url = ProjectUrl {
+            server: "http://host:1".into(),
+            project: "photos".into(),
+            id,
+        };
+        project_url
+            .save(&Disk::new(dir.path().into(), Some(trace.clone())))
+            .expect("the address is saved");
         assert_eq!(project_url.stable_id(), "p23456789abcdefg");
-        assert_eq!(ProjectUrl::read(dir.path()).expect("the address is read"), Some(project_url));
+        assert_eq!(
+            ProjectUrl::read(dir.path()).expect("the address is read"),
+            Some(project_url)
+        );
         let temp_file = format!("{ORIGIN_FILE}.new");
         let events = [
             IoEvent::Sync(temp_file.clone()),
@@ -265,42 +333,77 @@ mod tests {
     #[test]
     fn only_unused_mirrors_of_the_past_are_deleted() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let [present, unused, mounted, wanted] =
-            [("a@14:00", "p1"), ("b", "p1@b"), ("c", "p1@c"), ("d", "p1@d")].map(|(name, id)| {
-                let data = folder.path().join(name);
-                create_private(&data).expect("the folder is created");
-                let url = ProjectUrl { server: "http://h".into(), project: name.into(), id: Some(id.into()) };
-                url.save(&Disk::new(data.clone(), None)).expect("the address is saved");
-                data
-            });
+        let [present, unused, mounted, wanted] = [
+            ("a@14:00", "p1"),
+            ("b", "p1@b"),
+            ("c", "p1@c"),
+            ("d", "p1@d"),
+        ]
+        .map(|(name, id)| {
+            let data = folder.path().join(name);
+            create_private(&data).expect("the folder is created");
+            let url = ProjectUrl {
+                server: "http://h".into(),
+                project: name.into(),
+                id: Some(id.into()),
+            };
+            url.save(&Disk::new(data.clone(), None))
+                .expect("the address is saved");
+            data
+        });
         let lock = File::create(mounted.join("lock")).expect("the file is created");
         lock.lock().expect("the file is locked");
         let now = larder_drive::Clock::system().now();
         remove_unused_past_mirrors(folder.path(), &wanted, now);
         assert!(unused.exists(), "its mount may be starting");
-        remove_unused_past_mirrors(folder.path(), &wanted, Timestamp(now.0 + larder_core::HOUR_NS));
-        assert_eq!([present, unused, mounted, wanted].map(|data| data.exists()), [true, false, true, true]);
+        remove_unused_past_mirrors(
+            folder.path(),
+            &wanted,
+            Timestamp(now.0 + larder_core::HOUR_NS),
+        );
+        assert_eq!(
+            [present, unused, mounted, wanted].map(|data| data.exists()),
+            [true, false, true, true]
+        );
     }
 
     #[test]
     fn parses_project_urls_and_ignores_directories() {
         let parse = |text: &str| ProjectUrl::parse(Path::new(text));
-        let project_url =
-            parse("http://host:1/home/").expect("the address is valid").expect("the link names a server");
-        let home = ProjectUrl { server: "http://host:1".into(), project: "home".into(), id: None };
+        let project_url = parse("http://host:1/home/")
+            .expect("the address is valid")
+            .expect("the link names a server");
+        let home = ProjectUrl {
+            server: "http://host:1".into(),
+            project: "home".into(),
+            id: None,
+        };
         assert_eq!((project_url.stable_id(), &project_url), ("home", &home));
         for name in ["Fotos für Anna", "Fotos%20f%C3%BCr%20Anna"] {
-            let project_url = parse(&format!("https://host/{name}")).expect(name).expect(name);
+            let project_url = parse(&format!("https://host/{name}"))
+                .expect(name)
+                .expect(name);
             assert_eq!(project_url.project, "Fotos für Anna");
         }
-        let with_base_path =
-            parse("https://host/drive/home").expect("the address is valid").expect("the link names a server");
-        assert_eq!((&*with_base_path.server, &*with_base_path.project), ("https://host/drive", "home"));
+        let with_base_path = parse("https://host/drive/home")
+            .expect("the address is valid")
+            .expect("the link names a server");
+        assert_eq!(
+            (&*with_base_path.server, &*with_base_path.project),
+            ("https://host/drive", "home")
+        );
         assert_eq!(parse("/srv/data").expect("a path is valid"), None);
-        assert!(parse("http://host:1/").is_err() && server_root_url(Path::new("/srv/data")).is_none());
-        assert_eq!(server_root_url(Path::new("http://host:1/")).as_deref(), Some("http://host:1"));
+        assert!(
+            parse("http://host:1/").is_err() && server_root_url(Path::new("/srv/data")).is_none()
+        );
+        assert_eq!(
+            server_root_url(Path::new("http://host:1/")).as_deref(),
+            Some("http://host:1")
+        );
         assert_eq!(server_root_url(Path::new("http://unknown:1/home")), None);
-        let file = ProjectUrl::read(Path::new("/proc/self/status")).expect_err("a file").to_string();
+        let file = ProjectUrl::read(Path::new("/proc/self/status"))
+            .expect_err("a file")
+            .to_string();
         assert_eq!(file, "/proc/self/status is not a folder");
         for bad in [
             "http://host:1",

@@ -34,8 +34,14 @@ struct SavedSession {
 }
 
 fn method_and_body(call: &RestCall) -> (http::Method, Vec<u8>) {
-    let method = http::Method::from_bytes(call.method.as_bytes()).expect("commands use valid HTTP methods");
-    (method, call.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes()))
+    let method =
+        http::Method::from_bytes(call.method.as_bytes()).expect("commands use valid HTTP methods");
+    (
+        method,
+        call.body
+            .as_ref()
+            .map_or_else(Vec::new, |body| body.to_string().into_bytes()),
+    )
 }
 
 impl RegisteredServer {
@@ -48,9 +54,14 @@ impl RegisteredServer {
     }
 
     /// Makes a slow call as this device. See [`larder_client::ApiClient::json_as_job`].
-    pub fn call_as_job(&self, call: &RestCall, wait: &mut dyn FnMut(TaskProgress) -> bool) -> Result<Value> {
+    pub fn call_as_job(
+        &self,
+        call: &RestCall,
+        wait: &mut dyn FnMut(TaskProgress) -> bool,
+    ) -> Result<Value> {
         let (method, body) = method_and_body(call);
-        self.connection_with(&Credentials::Token(&self.token))?.json_as_job(method, &call.path, body, wait)
+        self.connection_with(&Credentials::Token(&self.token))?
+            .json_as_job(method, &call.path, body, wait)
     }
 
     /// Returns the session saved by an earlier command, unless it is too old or no longer valid.
@@ -58,7 +69,9 @@ impl RegisteredServer {
         let saved = self.saved_session()?;
         let is_recent = saved.user == self.user && Clock::system().now().secs() < saved.until_s;
         let session = is_recent.then(|| saved.session())?;
-        self.call(&call("GET", "/api/me"), Some(&session)).is_ok().then_some(session)
+        self.call(&call("GET", "/api/me"), Some(&session))
+            .is_ok()
+            .then_some(session)
     }
 
     /// Starts a session for this device's user, and saves it for later commands.
@@ -68,23 +81,41 @@ impl RegisteredServer {
     /// errors.
     pub fn start_session(&self, login: &Login) -> Result<Session> {
         self.end_session();
-        let Login { user, password, code } = login;
+        let Login {
+            user,
+            password,
+            code,
+        } = login;
         let connection = self.connection_with(&Credentials::Password(user, password))?;
         let body = json!({ "user": user, "password": password, "code": code }).to_string();
         let session = connection.login(body.into_bytes())?;
         let Session { cookie, csrf_token } = session.clone();
-        let until_s = Clock::system().now().secs() + (RECENT_LOGIN_WINDOW - EXPIRY_MARGIN).as_secs() as i64;
-        let saved = SavedSession { user: user.clone(), cookie, csrf_token, until_s };
+        let until_s =
+            Clock::system().now().secs() + (RECENT_LOGIN_WINDOW - EXPIRY_MARGIN).as_secs() as i64;
+        let saved = SavedSession {
+            user: user.clone(),
+            cookie,
+            csrf_token,
+            until_s,
+        };
         let path = self.session_path()?;
-        let folder = path.parent().expect("a joined path has a parent").to_owned();
-        let name = path.file_name().and_then(|name| name.to_str()).expect("the file name is UTF-8");
+        let folder = path
+            .parent()
+            .expect("a joined path has a parent")
+            .to_owned();
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .expect("the file name is UTF-8");
         save_json(&Disk::new(folder, None), name, &saved)?;
         Ok(session)
     }
 
     /// Logs out of the saved session on the server, and deletes it locally.
     pub fn end_session(&self) {
-        let Some(saved) = self.saved_session() else { return };
+        let Some(saved) = self.saved_session() else {
+            return;
+        };
         // If this fails, the session expires on its own.
         let _ = self.call(&call("POST", "/api/auth/logout"), Some(&saved.session()));
         let _ = self.session_path().map(std::fs::remove_file);
@@ -101,10 +132,17 @@ impl RegisteredServer {
 
 impl SavedSession {
     fn session(&self) -> Session {
-        Session { cookie: self.cookie.clone(), csrf_token: self.csrf_token.clone() }
+        Session {
+            cookie: self.cookie.clone(),
+            csrf_token: self.csrf_token.clone(),
+        }
     }
 }
 
 fn call(method: &str, path: &str) -> RestCall {
-    RestCall { method: method.to_owned(), path: path.to_owned(), body: None }
+    RestCall {
+        method: method.to_owned(),
+        path: path.to_owned(),
+        body: None,
+    }
 }

@@ -21,8 +21,8 @@ use larder_server::system::clock::format_day;
 use larder_store::kv_catalog::Transactional;
 use larder_store::{Catalog, ChunkStore};
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, FeedFollower, LabelFn, Mirror, Pinner, Publication, PublishSettings,
-    PublishStatus, Pusher, ServedChunks, SyncDeps,
+    ConflictPolicy, ConflictSettings, FeedFollower, LabelFn, Mirror, Pinner, Publication,
+    PublishSettings, PublishStatus, Pusher, ServedChunks, SyncDeps,
 };
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -88,7 +88,11 @@ impl RemoteSession {
         deps: MirrorDeps,
         settings: MirrorSettings,
     ) -> Result<(Arc<Drive>, Self)> {
-        let MirrorDeps { local_catalog, drive: deps, fetch_store } = deps;
+        let MirrorDeps {
+            local_catalog,
+            drive: deps,
+            fetch_store,
+        } = deps;
         let server = RegisteredServer::load(&project_url.server)?;
         let saved_limits = LimitTable::load(&*deps.catalog)?;
         let drive_cell: Arc<OnceLock<Weak<Drive>>> = Arc::default();
@@ -100,14 +104,23 @@ impl RemoteSession {
         let limiter_worker = limiter.spawn()?;
         let meter = BandwidthMeter(limiter.clone());
         let deadline = settings.fetch.deadline;
-        let http = Arc::new(server.origin(project_url.stable_id(), Arc::new(meter))?.with_deadline(deadline));
+        let http = Arc::new(
+            server
+                .origin(project_url.stable_id(), Arc::new(meter))?
+                .with_deadline(deadline),
+        );
         http.set_network_mode(limiter.network_mode());
         let counted = Arc::new(CountedOrigin::new(http.clone()));
         let origin: Arc<dyn Origin> = counted.clone();
         let mut run_id = [0; 8];
         (deps.random)(&mut run_id);
         let run_id = u64::from_be_bytes(run_id);
-        let mirror = Mirror::open(local_catalog, origin.clone(), || Clock::system().now(), run_id)?;
+        let mirror = Mirror::open(
+            local_catalog,
+            origin.clone(),
+            || Clock::system().now(),
+            run_id,
+        )?;
         let mirror = Arc::new(mirror.with_deadline(deadline));
         let placements = Arc::new(Placements::load(&*deps.catalog)?);
         let catalog = Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone()));
@@ -133,13 +146,31 @@ impl RemoteSession {
             fetcher.set_sending_schedule(Box::new(move || limiter.uploads_resume_at()));
         }
         let device = server.device.clone();
-        let label: LabelFn = Arc::new(move |at| format!("conflict from {device}, {}", format_day(at)));
+        let label: LabelFn =
+            Arc::new(move |at| format!("conflict from {device}, {}", format_day(at)));
         let device = server.device.clone();
-        let recovery_folder = Arc::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
-        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor::server(), recovery_folder);
+        let recovery_folder =
+            Arc::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
+        let deps = SyncDeps::new(
+            drive.clone(),
+            mirror.clone(),
+            origin,
+            actor::server(),
+            recovery_folder,
+        );
         let follower = FeedFollower::start(deps.clone())?;
-        let pusher = Pusher::start(deps.clone(), ConflictSettings { label, policy: settings.policy })?;
-        let pinner = if settings.fetch_pinned { Pinner::start(drive.clone())? } else { None };
+        let pusher = Pusher::start(
+            deps.clone(),
+            ConflictSettings {
+                label,
+                policy: settings.policy,
+            },
+        )?;
+        let pinner = if settings.fetch_pinned {
+            Pinner::start(drive.clone())?
+        } else {
+            None
+        };
         let session = Self {
             device: server.device,
             server: server.url,
@@ -178,13 +209,26 @@ impl RemoteSession {
     /// Starts exchanging the chunks of the mirror behind `maintenance` with peers, listening on the first
     /// free port starting at `port`. The peer list and a certificate are stored in the directory `data`. Must
     /// be called on a tokio runtime.
-    pub fn start_peer_exchange(&self, maintenance: &Maintenance, data: &Path, port: u16) -> Result<()> {
+    pub fn start_peer_exchange(
+        &self,
+        maintenance: &Maintenance,
+        data: &Path,
+        port: u16,
+    ) -> Result<()> {
         self.http.persist_peers_in(data, Clock::system());
-        let served = Arc::new(ServedChunks::new(maintenance, self.publication.get(), random::fill));
+        let served = Arc::new(ServedChunks::new(
+            maintenance,
+            self.publication.get(),
+            random::fill,
+        ));
         let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
         let limiter = Arc::new(BandwidthMeter(self.limiter.clone()));
-        let deps =
-            PeerServerDeps { served, limiter, origin: self.http.clone(), server_url: self.server.clone() };
+        let deps = PeerServerDeps {
+            served,
+            limiter,
+            origin: self.http.clone(),
+            server_url: self.server.clone(),
+        };
         // Without a listener the mount still works, and can still download chunks from peers.
         let listener = PeerServer::start(data, port, deps)
             .inspect_err(|error| tracing::warn!(%error, "cannot listen for peers"));
@@ -226,7 +270,11 @@ impl RemoteSession {
     /// Returns why the last attempt to reach the server failed. Returns `None` if it succeeded, or in offline
     /// mode.
     pub fn connection_error(&self) -> Option<String> {
-        if self.network_mode() == NetworkMode::Offline { None } else { self.follower.last_error() }
+        if self.network_mode() == NetworkMode::Offline {
+            None
+        } else {
+            self.follower.last_error()
+        }
     }
 
     /// Returns an explanation if files cannot be changed yet because the server has not granted any IDs for
@@ -278,7 +326,12 @@ impl RemoteSession {
     ///
     /// # Errors
     /// Errors from [`Origin::set_rules`], and index errors.
-    pub fn set_rules(&self, drive: &Drive, expected_version: u64, text: &str) -> Result<RulesRecord> {
+    pub fn set_rules(
+        &self,
+        drive: &Drive,
+        expected_version: u64,
+        text: &str,
+    ) -> Result<RulesRecord> {
         let update = drive.begin_rules_update();
         let record = self.origin.set_rules(None, expected_version, text)?;
         update.apply(&record, self.mirror.local())?;

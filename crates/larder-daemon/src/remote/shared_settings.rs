@@ -50,8 +50,14 @@ impl SharedSettings {
     ///
     /// # Errors
     /// `Invalid` for a malformed limit.
-    pub fn set_limits(&mut self, limits: &LimitTexts, network_mode: Option<NetworkMode>) -> Result<()> {
-        self.limits = RateLimits::parse(limits)?.or(RateLimits::parse(&self.limits)?).to_texts();
+    pub fn set_limits(
+        &mut self,
+        limits: &LimitTexts,
+        network_mode: Option<NetworkMode>,
+    ) -> Result<()> {
+        self.limits = RateLimits::parse(limits)?
+            .or(RateLimits::parse(&self.limits)?)
+            .to_texts();
         self.network_mode = network_mode.or(self.network_mode);
         Ok(())
     }
@@ -83,7 +89,9 @@ impl SharedSettings {
 
     /// Returns the settings that the project in the data directory `data` has not received yet, if any.
     fn pending(data: &Path) -> Result<Option<Self>> {
-        let Some(folder) = data.parent() else { return Ok(None) };
+        let Some(folder) = data.parent() else {
+            return Ok(None);
+        };
         let shared = Self::load(folder)?;
         Ok((shared != Self::load(data)?).then_some(shared))
     }
@@ -91,15 +99,29 @@ impl SharedSettings {
     /// Applies the settings to the project in the data directory `data`, unless it already has them. The
     /// caller must then apply the limiter's network mode.
     pub(super) fn inherit(data: &Path, drive: &Drive, limiter: &Limiter) -> Result<()> {
-        let Some((shared, fetcher)) = Self::pending(data)?.zip(drive.fetcher()) else { return Ok(()) };
+        let Some((shared, fetcher)) = Self::pending(data)?.zip(drive.fetcher()) else {
+            return Ok(());
+        };
         let limits = RateLimits::parse(&shared.limits)?;
-        let update = LimitUpdate { account: None, limits, network_mode: shared.network_mode };
+        let update = LimitUpdate {
+            account: None,
+            limits,
+            network_mode: shared.network_mode,
+        };
         limiter.change(drive, update, Vec::new())?;
-        for (scope, is_paused) in
-            [(TransferScope::Down, shared.down_paused), (TransferScope::Up, shared.up_paused)]
-        {
+        for (scope, is_paused) in [
+            (TransferScope::Down, shared.down_paused),
+            (TransferScope::Up, shared.up_paused),
+        ] {
             if let Some(is_paused) = is_paused {
-                fetcher.command(if is_paused { FetchCommand::Pause } else { FetchCommand::Resume }, scope)?;
+                fetcher.command(
+                    if is_paused {
+                        FetchCommand::Pause
+                    } else {
+                        FetchCommand::Resume
+                    },
+                    scope,
+                )?;
             }
         }
         shared.save(data)
@@ -121,11 +143,15 @@ mod tests {
         let limit = |limits: LimitTexts, mode| {
             SharedSettings::update(folder.path(), |settings| settings.set_limits(&limits, mode))
         };
-        let up = |rate: &str| LimitTexts { up: Some(rate.to_owned()), ..LimitTexts::default() };
+        let up = |rate: &str| LimitTexts {
+            up: Some(rate.to_owned()),
+            ..LimitTexts::default()
+        };
         let window = Some("mon-fri 08:00-18:00".to_owned());
         let office_hours = LimitTexts { window, ..up("0") };
         limit(office_hours.clone(), None).expect("the limit is valid");
-        let mut shared = limit(LimitTexts::default(), Some(NetworkMode::Metered)).expect("the mode is saved");
+        let mut shared =
+            limit(LimitTexts::default(), Some(NetworkMode::Metered)).expect("the mode is saved");
         limit(up("fast"), Some(NetworkMode::Online)).expect_err("the limit is malformed");
         assert_eq!(pending().as_ref(), Some(&shared));
         assert_eq!(shared.network_mode, Some(NetworkMode::Metered));
@@ -139,6 +165,9 @@ mod tests {
 
         shared.set_paused(&TransferScope::<()>::All, true);
         shared.set_paused(&TransferScope::<()>::Down, false);
-        assert_eq!([shared.down_paused, shared.up_paused], [Some(false), Some(true)]);
+        assert_eq!(
+            [shared.down_paused, shared.up_paused],
+            [Some(false), Some(true)]
+        );
     }
 }

@@ -50,7 +50,10 @@ mod tests {
     #[test]
     fn keeps_the_checksum_of_the_longest_prefix() {
         let sums = ChecksumCache::default();
-        let sum = |prefix_bytes| PartialCrc { prefix_bytes, crc: prefix_bytes as u32 };
+        let sum = |prefix_bytes| PartialCrc {
+            prefix_bytes,
+            crc: prefix_bytes as u32,
+        };
         for bytes in [5, 9, 3] {
             sums.insert(1, sum(bytes));
         }
@@ -60,8 +63,15 @@ mod tests {
     #[test]
     fn memory_is_bounded() {
         let sums = ChecksumCache::default();
-        (0..3 * MAX_ENTRIES as u128)
-            .for_each(|content| sums.insert(content, PartialCrc { prefix_bytes: 1, crc: 0 }));
+        (0..3 * MAX_ENTRIES as u128).for_each(|content| {
+            sums.insert(
+                content,
+                PartialCrc {
+                    prefix_bytes: 1,
+                    crc: 0,
+                },
+            )
+        });
         assert!(sums.0.lock().len() <= MAX_ENTRIES);
     }
 }

@@ -79,10 +79,20 @@ impl LayoutBuilder {
         });
         let is_executable = node.mode & 0o100 != 0;
         let size_bytes = node.size_bytes();
-        let zip =
-            ZipEntry { path, size_bytes, mtime: node.mtime, is_executable, crc: None, start: self.offset };
+        let zip = ZipEntry {
+            path,
+            size_bytes,
+            mtime: node.mtime,
+            is_executable,
+            crc: None,
+            start: self.offset,
+        };
         // Drop the node's name to save memory, because the archive path already contains it.
-        let entry = ArchiveEntry { zip, node: Node { name: None, ..node }, content_id };
+        let entry = ArchiveEntry {
+            zip,
+            node: Node { name: None, ..node },
+            content_id,
+        };
         self.memory_bytes += entry_memory_bytes(&entry);
         self.offset = entry.zip.end_offset();
         if self.offset == u64::MAX || self.memory_bytes > MAX_LAYOUT_BYTES {
@@ -101,10 +111,22 @@ impl LayoutBuilder {
     /// # Errors
     /// `Unsupported` if the archive is too large.
     pub(super) fn finish(self, pin: SnapshotPin) -> Result<Layout> {
-        let Self { entries, digest, memory_bytes, directory_bytes, offset } = self;
+        let Self {
+            entries,
+            digest,
+            memory_bytes,
+            directory_bytes,
+            offset,
+        } = self;
         let directory = offset..offset.checked_add(directory_bytes).ok_or_else(too_large)?;
         let etag = format!("\"{}\"", hex::encode(&digest.finalize()[..TAG_BYTES]));
-        Ok(Layout { entries, directory, etag, memory_bytes, _pin: pin })
+        Ok(Layout {
+            entries,
+            directory,
+            etag,
+            memory_bytes,
+            _pin: pin,
+        })
     }
 }
 
@@ -124,12 +146,16 @@ impl Layout {
 
     /// Returns the length of the archive in bytes.
     pub(super) fn size_bytes(&self) -> u64 {
-        self.directory.end.saturating_add(self.end_records().len() as u64)
+        self.directory
+            .end
+            .saturating_add(self.end_records().len() as u64)
     }
 }
 
 fn too_large() -> Error {
-    Error::unsupported("this folder is too large for one archive: download its subfolders separately")
+    Error::unsupported(
+        "this folder is too large for one archive: download its subfolders separately",
+    )
 }
 
 /// Returns an entry's path within the archive. Paths must be UTF-8, and Windows treats a backslash as a
@@ -146,13 +172,18 @@ fn archive_path(folder: &[u8], name: &[u8], node: &Node) -> Result<Box<str>> {
         path.push('/');
     }
     if path.len() > MAX_PATH_BYTES {
-        return Err(Error::unsupported(format!("a path is longer than {MAX_PATH_BYTES} bytes")));
+        return Err(Error::unsupported(format!(
+            "a path is longer than {MAX_PATH_BYTES} bytes"
+        )));
     }
     Ok(path.into_boxed_str())
 }
 
 /// Returns how much memory an entry takes, in bytes.
 fn entry_memory_bytes(entry: &ArchiveEntry) -> usize {
-    let extents = entry.node.manifest_root().map_or(0, |root| root.extents.len());
+    let extents = entry
+        .node
+        .manifest_root()
+        .map_or(0, |root| root.extents.len());
     size_of::<ArchiveEntry>() + entry.zip.path.len() + extents * size_of::<Extent>()
 }

@@ -50,11 +50,18 @@ pub(crate) fn is_requested(call: &DavCall) -> bool {
 
 /// Handles a request that carries a [`RequestedArchive`].
 pub(crate) async fn handle_requested(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let folder = match call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+    let folder = match call
+        .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
+        .await?
+    {
         Resolved::Found(found) if found.node.is_folder() => found.node,
         _ => return Err(Error::not_found("there is no such folder").into()),
     };
-    let selection = call.head.extensions.get().and_then(|RequestedArchive { selection }| selection.clone());
+    let selection = call
+        .head
+        .extensions
+        .get()
+        .and_then(|RequestedArchive { selection }| selection.clone());
     let name = call.url.name(&call.service.settings.projects);
     let name = name.ok_or_else(|| Error::not_found("no project was named"))?;
     response(call, &folder, &name, selection).await
@@ -73,7 +80,10 @@ pub(crate) async fn response(
 ) -> Result<Response<Body>, Failure> {
     // Reserve the maximum amount of memory up front. A request that held some memory while waiting for more
     // could block other requests.
-    let mut reservation = call.queue.reserve(MAX_LAYOUT_BYTES + RESPONSE_BYTES).await?;
+    let mut reservation = call
+        .queue
+        .reserve(MAX_LAYOUT_BYTES + RESPONSE_BYTES)
+        .await?;
     let drive = call.service.drive.clone();
     let pin = drive.commits().pin_snapshot();
     let checksums = call.service.settings.checksums.clone();
@@ -101,12 +111,17 @@ pub(crate) async fn response(
     if let Some(part) = &part {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         let content_range = format!("bytes {}-{}/{size}", part.start, part.end - 1);
-        response.headers_mut().insert(header::CONTENT_RANGE, header_value(content_range)?);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_RANGE, header_value(content_range)?);
     }
     let range = part.unwrap_or(0..size);
     let len = range.end - range.start;
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/zip"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/zip"),
+    );
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
     headers.insert(
         header::CONTENT_DISPOSITION,
@@ -116,7 +131,8 @@ pub(crate) async fn response(
     headers.insert(header::ETAG, header_value(&layout.etag)?);
     if call.method() == Method::GET {
         let bytes = ArchiveStream::new(drive, layout, checksums, range);
-        *response.body_mut() = Body::stream(call.request_line(), call.queue.clone(), bytes, Some(len));
+        *response.body_mut() =
+            Body::stream(call.request_line(), call.queue.clone(), bytes, Some(len));
         response.body_mut().set_reservation(reservation);
     }
     Ok(response)
@@ -139,9 +155,14 @@ fn build_layout(
         return builder.finish(pin);
     };
     for path in selection {
-        let tree = Tree { drive: &service.drive, root: service.root, budget: &LookupBudget::default() };
+        let tree = Tree {
+            drive: &service.drive,
+            root: service.root,
+            budget: &LookupBudget::default(),
+        };
         let found = tree.walk(folder.id, path.names(), FinalSymlink::Follow)?;
-        let (Resolved::Found(FoundNode { node, .. }), Some((parent, name))) = (found, path.split()) else {
+        let (Resolved::Found(FoundNode { node, .. }), Some((parent, name))) = (found, path.split())
+        else {
             return Err(Error::not_found(path.to_string()));
         };
         let mut href = Vec::new();
@@ -162,7 +183,9 @@ fn build_layout(
 /// Returns the requested range of an archive with the given entity tag and size.
 fn requested_range(call: &DavCall, tag: &str, size: u64) -> RequestedRange {
     match ranges::header_for(call.headers(), tag) {
-        Some(range) if call.method() == Method::GET => ranges::parse(range, size, crate::MAX_RANGES),
+        Some(range) if call.method() == Method::GET => {
+            ranges::parse(range, size, crate::MAX_RANGES)
+        }
         _ => RequestedRange::Whole,
     }
 }

@@ -76,12 +76,19 @@ impl OpenFile {
         stop::check()?;
         let bytes = self.reader.stream(self.offset, end)?;
         if bytes.is_empty() {
-            return Err(Error::corrupt("file content is shorter than its recorded size"));
+            return Err(Error::corrupt(
+                "file content is shorter than its recorded size",
+            ));
         }
         // The hasher may be ahead of the read position, in which case only the bytes beyond it are hashed. If
         // it is behind, the bytes in between are missing, so it cannot be updated.
-        let already_hashed = self.hashed_bytes.checked_sub(self.offset).map(|bytes| bytes as usize);
-        if let Some(unhashed) = already_hashed.and_then(|already_hashed| bytes.get(already_hashed..)) {
+        let already_hashed = self
+            .hashed_bytes
+            .checked_sub(self.offset)
+            .map(|bytes| bytes as usize);
+        if let Some(unhashed) =
+            already_hashed.and_then(|already_hashed| bytes.get(already_hashed..))
+        {
             self.hasher.update(unhashed);
             self.hashed_bytes += unhashed.len() as u64;
         }
@@ -98,7 +105,10 @@ impl ArchiveStream {
         checksums: Arc<ChecksumCache>,
         range: Range<u64>,
     ) -> Self {
-        let first = layout.entries.partition_point(|entry| entry.zip.start <= range.start).saturating_sub(1);
+        let first = layout
+            .entries
+            .partition_point(|entry| entry.zip.start <= range.start)
+            .saturating_sub(1);
         let first_start = layout.entries.get(first).map(|entry| entry.zip.start);
         let part = first_start.map_or(ArchivePart::End, |_| ArchivePart::Header(first));
         // If the range starts inside a file, the cached checksum may not cover the skipped bytes.
@@ -108,7 +118,11 @@ impl ArchiveStream {
             range.end > end && checksums.get(entry.content_id).prefix_bytes < skipped
         });
         // The central directory needs the checksums of all files.
-        let skipped_entries = if range.end > layout.directory.start { 0..first } else { first..first };
+        let skipped_entries = if range.end > layout.directory.start {
+            0..first
+        } else {
+            first..first
+        };
         Self {
             drive,
             layout,
@@ -182,8 +196,8 @@ impl ArchiveStream {
         let offset = zip::content_length(range.start);
         let (header, block) = self.layout.entries[index].zip.block(offset);
         let header_start = zip::encoded_length(block.start);
-        let [from, to] =
-            [range.start, range.end].map(|edge| (edge - header_start).min(header.len() as u64) as usize);
+        let [from, to] = [range.start, range.end]
+            .map(|edge| (edge - header_start).min(header.len() as u64) as usize);
         if from < to {
             return Ok(Bytes::from(header).slice(from..to));
         }
@@ -198,7 +212,10 @@ impl ArchiveStream {
     fn content(&mut self, index: usize, range: Range<u64>) -> Result<Bytes> {
         let mut file = match self.sending.take_if(|file| file.index == index) {
             Some(file) => file,
-            None => OpenFile { offset: range.start, ..self.open(index)? },
+            None => OpenFile {
+                offset: range.start,
+                ..self.open(index)?
+            },
         };
         let bytes = file.read(range.end)?;
         self.cache_checksum(&file);
@@ -212,11 +229,20 @@ impl ArchiveStream {
         let reader = self.drive.reader(&entry.node)?;
         let PartialCrc { prefix_bytes, crc } = self.checksums.get(entry.content_id);
         let hasher = Hasher::new_with_initial_len(crc, prefix_bytes);
-        Ok(OpenFile { index, reader, offset: prefix_bytes, hasher, hashed_bytes: prefix_bytes })
+        Ok(OpenFile {
+            index,
+            reader,
+            offset: prefix_bytes,
+            hasher,
+            hashed_bytes: prefix_bytes,
+        })
     }
 
     fn cache_checksum(&mut self, file: &OpenFile) {
-        let sum = PartialCrc { prefix_bytes: file.hashed_bytes, crc: file.hasher.clone().finalize() };
+        let sum = PartialCrc {
+            prefix_bytes: file.hashed_bytes,
+            crc: file.hasher.clone().finalize(),
+        };
         let entry = &mut self.layout.entries[file.index];
         self.checksums.insert(entry.content_id, sum);
         if sum.prefix_bytes == entry.zip.size_bytes {
@@ -231,7 +257,9 @@ impl ArchiveStream {
             if remaining == 0 {
                 break;
             }
-            let Some(mut file) = self.next_file_to_reread()? else { return Ok(()) };
+            let Some(mut file) = self.next_file_to_reread()? else {
+                return Ok(());
+            };
             let size = self.layout.entries[file.index].zip.size_bytes;
             if file.offset < size {
                 remaining = remaining.saturating_sub(file.read(size)?.len());
@@ -248,7 +276,11 @@ impl ArchiveStream {
             return Ok(Some(file));
         }
         let entries = &self.layout.entries;
-        let mut indices = self.needed_checksum.take().into_iter().chain(self.skipped_entries.by_ref().rev());
+        let mut indices = self
+            .needed_checksum
+            .take()
+            .into_iter()
+            .chain(self.skipped_entries.by_ref().rev());
         let index = indices.find(|index| entries[*index].zip.crc.is_none());
         index.map(|index| self.open(index)).transpose()
     }
@@ -262,7 +294,9 @@ impl BatchSource for ArchiveStream {
             if taken >= BATCH_BYTES || self.range.is_empty() {
                 break;
             }
-            let Some(bytes) = self.next_bytes()? else { break };
+            let Some(bytes) = self.next_bytes()? else {
+                break;
+            };
             taken += bytes.len();
             self.range.start += bytes.len() as u64;
             if bytes.len() <= COALESCE_BYTES {

@@ -24,7 +24,10 @@ enum CodingState {
 impl<B> Compressed<B> {
     /// Wraps `source`, whose batches are compressed with `coding`, if there is one.
     pub(crate) fn new(source: B, coding: Option<Coding>) -> Self {
-        Self { source, state: CodingState::Undecided(coding) }
+        Self {
+            source,
+            state: CodingState::Undecided(coding),
+        }
     }
 
     /// Returns true once the first batch was produced.
@@ -46,7 +49,8 @@ impl<B: BatchSource> BatchSource for Compressed<B> {
         let mut batch = VecDeque::new();
         let has_more = self.source.next(&mut batch)?;
         if let CodingState::Undecided(coding) = self.state {
-            let is_long = has_more || batch.iter().map(Bytes::len).sum::<usize>() > MAX_UNCOMPRESSED_BYTES;
+            let is_long =
+                has_more || batch.iter().map(Bytes::len).sum::<usize>() > MAX_UNCOMPRESSED_BYTES;
             self.state = match coding.filter(|_| is_long) {
                 Some(coding) => CodingState::Compressing(coding, Encoder::new(coding)?),
                 None => CodingState::Plain,

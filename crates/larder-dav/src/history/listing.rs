@@ -30,11 +30,21 @@ pub(super) struct HistoryItem {
 /// The source of the next page.
 pub(super) enum PageSource {
     /// Deleted nodes of all projects, starting with the project at this index.
-    Projects { project: usize, after: Option<Deleted> },
+    Projects {
+        project: usize,
+        after: Option<Deleted>,
+    },
     /// The contents of a deleted folder. `at` is the time of the folder's deletion.
-    Children { folder: NodeId, after: Option<Name>, deleted_at: Timestamp },
+    Children {
+        folder: NodeId,
+        after: Option<Name>,
+        deleted_at: Timestamp,
+    },
     /// Nodes that were deleted from this folder before the folder itself was.
-    DeletedEarlier { folder: NodeId, after: Option<Deleted> },
+    DeletedEarlier {
+        folder: NodeId,
+        after: Option<Deleted>,
+    },
     /// There are no more pages.
     Done,
 }
@@ -54,12 +64,21 @@ pub(super) struct HistoryListing {
 impl Entries for HistoryListing {
     fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
         stop::check()?;
-        let Some(HistoryItem { segment, node, deleted_at }) = self.page.pop_front() else {
+        let Some(HistoryItem {
+            segment,
+            node,
+            deleted_at,
+        }) = self.page.pop_front()
+        else {
             return self.read_page(responses);
         };
         let deletion = deleted_at.map(|at| self.deletion(&node, at)).transpose()?;
         let slash = if node.is_folder() { "/" } else { "" };
-        responses.begin(&[&self.href, segment.as_bytes(), slash.as_bytes()], node.name.clone(), node);
+        responses.begin(
+            &[&self.href, segment.as_bytes(), slash.as_bytes()],
+            node.name.clone(),
+            node,
+        );
         if let Some(deletion) = deletion {
             responses.mark_as_deleted(deletion);
         }
@@ -71,7 +90,11 @@ impl HistoryListing {
     /// Describes the deletion of `node`, which happened at the time `at`.
     pub(super) fn deletion(&self, node: &Node, at: Timestamp) -> Result<Deletion> {
         let path = display_path(&self.service, node)?;
-        Ok(Deletion { original_path: path, at, may_purge: self.service.role(&self.user) == Role::Owner })
+        Ok(Deletion {
+            original_path: path,
+            at,
+            may_purge: self.service.role(&self.user) == Role::Owner,
+        })
     }
 
     /// Reads the next page. Returns false at the end.
@@ -85,26 +108,63 @@ impl HistoryListing {
                     self.service = self.service.clone().for_url(&ParsedUrl::root(project));
                     responses.switch_project(self.service.clone(), self.service.role(&self.user));
                 }
-                let page = self.service.drive.history().all_deleted(after.as_ref(), PAGE_SIZE)?;
-                let next = if page.next.is_some() { project } else { project + 1 };
-                self.source = PageSource::Projects { project: next, after: page.next };
-                page.entries.into_iter().try_for_each(|entry| self.add(entry.node, entry.deletion.at))?;
-            }
-            PageSource::Children { folder, after, deleted_at } => {
-                let page = self.service.drive.tree().list(folder, after.as_ref(), PAGE_SIZE)?;
-                self.source = match page.last() {
-                    Some(last) => PageSource::Children { folder, after: Some(last.name.clone()), deleted_at },
-                    None => PageSource::DeletedEarlier { folder, after: None },
+                let page = self
+                    .service
+                    .drive
+                    .history()
+                    .all_deleted(after.as_ref(), PAGE_SIZE)?;
+                let next = if page.next.is_some() {
+                    project
+                } else {
+                    project + 1
                 };
-                page.into_iter().try_for_each(|entry| self.add(entry.node, deleted_at))?;
+                self.source = PageSource::Projects {
+                    project: next,
+                    after: page.next,
+                };
+                page.entries
+                    .into_iter()
+                    .try_for_each(|entry| self.add(entry.node, entry.deletion.at))?;
+            }
+            PageSource::Children {
+                folder,
+                after,
+                deleted_at,
+            } => {
+                let page = self
+                    .service
+                    .drive
+                    .tree()
+                    .list(folder, after.as_ref(), PAGE_SIZE)?;
+                self.source = match page.last() {
+                    Some(last) => PageSource::Children {
+                        folder,
+                        after: Some(last.name.clone()),
+                        deleted_at,
+                    },
+                    None => PageSource::DeletedEarlier {
+                        folder,
+                        after: None,
+                    },
+                };
+                page.into_iter()
+                    .try_for_each(|entry| self.add(entry.node, deleted_at))?;
             }
             PageSource::DeletedEarlier { folder, after } => {
-                let page =
-                    self.service.drive.history().deleted_in_folder(folder, after.as_ref(), PAGE_SIZE)?;
+                let page = self.service.drive.history().deleted_in_folder(
+                    folder,
+                    after.as_ref(),
+                    PAGE_SIZE,
+                )?;
                 if page.next.is_some() {
-                    self.source = PageSource::DeletedEarlier { folder, after: page.next };
+                    self.source = PageSource::DeletedEarlier {
+                        folder,
+                        after: page.next,
+                    };
                 }
-                page.entries.into_iter().try_for_each(|entry| self.add(entry.node, entry.deletion.at))?;
+                page.entries
+                    .into_iter()
+                    .try_for_each(|entry| self.add(entry.node, entry.deletion.at))?;
             }
             PageSource::Done => return Ok(false),
         }
@@ -116,7 +176,11 @@ impl HistoryListing {
     fn add(&mut self, node: Node, at: Timestamp) -> Result<()> {
         if is_visible(node.kind) && !is_in_tree(self.service.drive.catalog(), node.id)? {
             let segment = self.service.file_id(node.id).to_string();
-            self.page.push_back(HistoryItem { segment, node, deleted_at: Some(at) });
+            self.page.push_back(HistoryItem {
+                segment,
+                node,
+                deleted_at: Some(at),
+            });
         }
         Ok(())
     }
@@ -136,7 +200,17 @@ fn display_path(service: &Service, node: &Node) -> Result<String> {
         names.push(name);
         ancestor = parent.parent;
     }
-    names.extend(service.settings.projects.get(service.project).map(|project| project.name.clone()));
-    let names: Vec<String> = names.iter().rev().map(|name| name.to_string_lossy().into_owned()).collect();
+    names.extend(
+        service
+            .settings
+            .projects
+            .get(service.project)
+            .map(|project| project.name.clone()),
+    );
+    let names: Vec<String> = names
+        .iter()
+        .rev()
+        .map(|name| name.to_string_lossy().into_owned())
+        .collect();
     Ok(names.join("/"))
 }

@@ -45,13 +45,19 @@ pub(crate) async fn response(
 }
 
 /// Lists deleted files, or the versions of a file.
-async fn list(call: &Arc<DavCall>, target: HistoryTarget, body: Incoming) -> Result<Response<Body>, Failure> {
+async fn list(
+    call: &Arc<DavCall>,
+    target: HistoryTarget,
+    body: Incoming,
+) -> Result<Response<Body>, Failure> {
     let requested = propfind::read_request(call, body).await?;
     let is_depth_zero = call.depth()? == Some(Depth::Zero);
     let responses = ResponseWriter::new(call, requested, true);
     let call_clone = call.clone();
-    let (responses, mut entries) =
-        call.queue.call(move || start_listing(&call_clone, target, responses)).await?;
+    let (responses, mut entries) = call
+        .queue
+        .call(move || start_listing(&call_clone, target, responses))
+        .await?;
     if is_depth_zero {
         entries.source = PageSource::Done;
         entries.page.clear();
@@ -79,8 +85,11 @@ fn start_listing(
         HistoryTarget::Deleted(id) => {
             let (node, deleted) = trash::find(&service.drive, service.node_from_file_id(id))?;
             if node.is_folder() {
-                entries.source =
-                    PageSource::Children { folder: node.id, after: None, deleted_at: deleted.at };
+                entries.source = PageSource::Children {
+                    folder: node.id,
+                    after: None,
+                    deleted_at: deleted.at,
+                };
             } else {
                 entries.href.pop();
             }
@@ -92,8 +101,15 @@ fn start_listing(
         HistoryTarget::Versions(id) => {
             entries.page = versions::items(&service.drive, service.node_from_file_id(id))?;
         }
-        HistoryTarget::Version(..) | HistoryTarget::Current(_) => return Err(options::not_allowed(call)),
-        HistoryTarget::Trash => entries.source = PageSource::Projects { project: 0, after: None },
+        HistoryTarget::Version(..) | HistoryTarget::Current(_) => {
+            return Err(options::not_allowed(call));
+        }
+        HistoryTarget::Trash => {
+            entries.source = PageSource::Projects {
+                project: 0,
+                after: None,
+            }
+        }
     }
     // The listing itself is not a node, so it is given the properties of a read-only folder.
     responses.begin(&[&entries.href], None, service.drive.node(NodeId::ROOT)?);
@@ -104,12 +120,18 @@ fn start_listing(
 /// Returns the content of a deleted file, or of a version.
 async fn content(call: &Arc<DavCall>, target: HistoryTarget) -> Result<Response<Body>, Failure> {
     let call_clone = call.clone();
-    let node = call.queue.call(move || find_node(&call_clone, target)).await?;
+    let node = call
+        .queue
+        .call(move || find_node(&call_clone, target))
+        .await?;
     if !node.is_file() {
         return Err(options::not_allowed(call));
     }
     let mut response = get::file(call, &node, node.name.clone()).await?;
-    response.headers_mut().insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    response.headers_mut().insert(
+        header::CONTENT_DISPOSITION,
+        HeaderValue::from_static("attachment"),
+    );
     Ok(response)
 }
 
@@ -117,13 +139,23 @@ fn find_node(call: &DavCall, target: HistoryTarget) -> Result<Node, Failure> {
     let service = &call.service;
     let node = match target {
         HistoryTarget::Version(id, mtime_secs) => {
-            versions::find(&service.drive, service.node_from_file_id(id), mtime_secs)?.1.node
+            versions::find(&service.drive, service.node_from_file_id(id), mtime_secs)?
+                .1
+                .node
         }
         HistoryTarget::Deleted(id) => trash::find(&service.drive, service.node_from_file_id(id))?.0,
         HistoryTarget::Current(id) => live_node(&service.drive, service.node_from_file_id(id))?,
-        HistoryTarget::Trash | HistoryTarget::Versions(_) => return Err(options::not_allowed(call)),
+        HistoryTarget::Trash | HistoryTarget::Versions(_) => {
+            return Err(options::not_allowed(call));
+        }
     };
-    call.conditions.check(call, &Resolved::Found(FoundNode { node: node.clone(), entry: None }))?;
+    call.conditions.check(
+        call,
+        &Resolved::Found(FoundNode {
+            node: node.clone(),
+            entry: None,
+        }),
+    )?;
     Ok(node)
 }
 
@@ -137,11 +169,11 @@ fn live_node(drive: &Drive, id: NodeId) -> Result<Node, Failure> {
 
 /// Restores a deleted file or an earlier version.
 async fn restore(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<Body>, Failure> {
-    let destination =
-        call.header_text("destination")?.and_then(|destination| destination.parse::<Uri>().ok());
+    let destination = call
+        .header_text("destination")?
+        .and_then(|destination| destination.parse::<Uri>().ok());
     if !destination.is_some_and(|destination| is_restore_destination(destination.path())) {
-        let message =
-            "Destination: expected the `restore` folder, which returns files to their original locations";
+        let message = "Destination: expected the `restore` folder, which returns files to their original locations";
         return Err(Failure::new(StatusCode::FORBIDDEN, message));
     }
     if call.role() == Role::Viewer {
@@ -157,7 +189,9 @@ async fn restore(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<B
             Err(options::not_allowed(&call))
         }
     };
-    queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await?;
+    queue
+        .call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt))
+        .await?;
     Ok(Body::empty_response(StatusCode::CREATED))
 }
 
@@ -177,7 +211,9 @@ async fn purge(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<Bod
             Err(options::not_allowed(&call))
         }
     };
-    queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await?;
+    queue
+        .call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt))
+        .await?;
     Ok(Body::empty_response(StatusCode::NO_CONTENT))
 }
 

@@ -34,13 +34,24 @@ pub(crate) async fn content(call: &Arc<DavCall>) -> Result<Response<Body>, Failu
     let find = move || {
         let (path, restore_point) =
             requested_version(&call_clone).ok_or_else(|| Error::not_found("no file was named"))?;
-        let node = call_clone.service.drive.history().state_to_restore(&path, restore_point)?.node;
+        let node = call_clone
+            .service
+            .drive
+            .history()
+            .state_to_restore(&path, restore_point)?
+            .node;
         if !node.is_file() {
-            return Err(Failure::from(Error::not_found(format!("{path} was not a file at that time"))));
+            return Err(Failure::from(Error::not_found(format!(
+                "{path} was not a file at that time"
+            ))));
         }
-        call_clone
-            .conditions
-            .check(&call_clone, &Resolved::Found(FoundNode { node: node.clone(), entry: None }))?;
+        call_clone.conditions.check(
+            &call_clone,
+            &Resolved::Found(FoundNode {
+                node: node.clone(),
+                entry: None,
+            }),
+        )?;
         Ok(node)
     };
     let node = call.queue.call(find).await?;

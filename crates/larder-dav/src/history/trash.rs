@@ -36,7 +36,8 @@ pub(super) fn find(drive: &Drive, id: NodeId) -> Result<(Node, Deleted)> {
 fn own_deletion(drive: &Drive, id: NodeId) -> Result<Deleted, Failure> {
     let (_, deleted) = find(drive, id)?;
     if deleted.node != id || !is_in_tree(drive.catalog(), deleted.parent)? {
-        let message = "this is inside a deleted folder: restore or permanently delete that folder instead";
+        let message =
+            "this is inside a deleted folder: restore or permanently delete that folder instead";
         return Err(Failure::new(StatusCode::CONFLICT, message));
     }
     Ok(deleted)
@@ -50,7 +51,10 @@ pub(super) fn restore(call: &DavCall, id: NodeId) -> Result<(), Failure> {
     let actor = call.actor();
     let mut destination = None;
     for number in 2..=MAX_NAME_ATTEMPTS {
-        match drive.history().undelete(&actor, &deleted, destination.as_ref()) {
+        match drive
+            .history()
+            .undelete(&actor, &deleted, destination.as_ref())
+        {
             Err(error) if error.kind() == ErrorKind::Exists => {
                 let name = deleted.name.with_label(&number.to_string())?;
                 destination = Some(drive.path_of(deleted.parent)?.join(name));
@@ -70,7 +74,9 @@ pub(super) fn purge(call: &DavCall, id: NodeId) -> Result<(), Failure> {
         return Err(owner_required());
     }
     let drive = &call.service.drive;
-    Ok(drive.history().purge_deleted(&call.actor(), &own_deletion(drive, id)?)?)
+    Ok(drive
+        .history()
+        .purge_deleted(&call.actor(), &own_deletion(drive, id)?)?)
 }
 
 /// Empties the trash of every project in which the user has the owner role. Fails with 403 if there is no
@@ -87,13 +93,20 @@ pub(super) fn purge_all(call: &DavCall) -> Result<(), Failure> {
         loop {
             // A large trash takes a long time, and the user may lose access in the meantime.
             call.queue.check_account()?;
-            after = service.drive.history().purge_all_deleted(&call.actor(), after.as_ref())?;
+            after = service
+                .drive
+                .history()
+                .purge_all_deleted(&call.actor(), after.as_ref())?;
             if after.is_none() {
                 break;
             }
         }
     }
-    if owns_any_project { Ok(()) } else { Err(owner_required()) }
+    if owns_any_project {
+        Ok(())
+    } else {
+        Err(owner_required())
+    }
 }
 
 fn owner_required() -> Failure {

@@ -9,13 +9,19 @@ use larder_drive::{Drive, RestorePoint, VersionEntry};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Returns the path of a file and its earlier versions, keyed by modification time in seconds.
-fn versions_by_second(drive: &Drive, file: NodeId) -> Result<(DrivePath, BTreeMap<i64, VersionEntry>)> {
+fn versions_by_second(
+    drive: &Drive,
+    file: NodeId,
+) -> Result<(DrivePath, BTreeMap<i64, VersionEntry>)> {
     let path = drive.path_of(file)?;
     let mut versions = drive.history().versions(&path)?;
     versions.retain(|version| version.until.is_some() && version.node.is_file());
     // Versions are sorted by when they were replaced. If several have the same modification time in seconds,
     // the newest is inserted last and replaces the others.
-    let versions = versions.into_iter().map(|version| (version.node.mtime.secs(), version)).collect();
+    let versions = versions
+        .into_iter()
+        .map(|version| (version.node.mtime.secs(), version))
+        .collect();
     Ok((path, versions))
 }
 
@@ -34,16 +40,27 @@ pub(super) fn items(drive: &Drive, file: NodeId) -> Result<VecDeque<HistoryItem>
 ///
 /// # Errors
 /// `NotFound` if there is no such version.
-pub(super) fn find(drive: &Drive, file: NodeId, mtime_secs: i64) -> Result<(DrivePath, VersionEntry)> {
+pub(super) fn find(
+    drive: &Drive,
+    file: NodeId,
+    mtime_secs: i64,
+) -> Result<(DrivePath, VersionEntry)> {
     let (path, mut versions) = versions_by_second(drive, file)?;
     let version = versions.remove(&mtime_secs);
-    version.map(|version| (path, version)).ok_or_else(|| Error::not_found("the file has no such version"))
+    version
+        .map(|version| (path, version))
+        .ok_or_else(|| Error::not_found("the file has no such version"))
 }
 
 /// Restores an earlier version of a file. The current content becomes an earlier version in turn.
 pub(super) fn restore(call: &DavCall, file: NodeId, mtime_secs: i64) -> Result<(), Failure> {
     let drive = &call.service.drive;
     let (path, version) = find(drive, file, mtime_secs)?;
-    drive.history().restore(&call.actor(), &path, RestorePoint::Version(version.number), None)?;
+    drive.history().restore(
+        &call.actor(),
+        &path,
+        RestorePoint::Version(version.number),
+        None,
+    )?;
     Ok(())
 }

@@ -50,13 +50,25 @@ impl ChecksumVerifier {
             let (algorithm, expected) = entry.split_once(':')?;
             let hashers = match algorithm.to_ascii_uppercase().as_str() {
                 "SHA1" | "MD5" => vec![
-                    Hasher { algorithm: "SHA1", state: HasherState::Sha1(sha1::Sha1::default()) },
-                    Hasher { algorithm: "MD5", state: HasherState::Md5(md5::Md5::default()) },
+                    Hasher {
+                        algorithm: "SHA1",
+                        state: HasherState::Sha1(sha1::Sha1::default()),
+                    },
+                    Hasher {
+                        algorithm: "MD5",
+                        state: HasherState::Md5(md5::Md5::default()),
+                    },
                 ],
                 "SHA256" | "SHA-256" => {
-                    vec![Hasher { algorithm: "SHA256", state: HasherState::Sha256(sha2::Sha256::default()) }]
+                    vec![Hasher {
+                        algorithm: "SHA256",
+                        state: HasherState::Sha256(sha2::Sha256::default()),
+                    }]
                 }
-                "ADLER32" => vec![Hasher { algorithm: "ADLER32", state: HasherState::Adler32(1, 0) }],
+                "ADLER32" => vec![Hasher {
+                    algorithm: "ADLER32",
+                    state: HasherState::Adler32(1, 0),
+                }],
                 _ => return None,
             };
             let canonical = hashers
@@ -64,7 +76,11 @@ impl ChecksumVerifier {
                 .find(|sum| sum.algorithm.eq_ignore_ascii_case(algorithm))
                 .or(hashers.first())?
                 .algorithm;
-            Some(Self { hashers, algorithm: canonical, expected: expected.to_ascii_lowercase() })
+            Some(Self {
+                hashers,
+                algorithm: canonical,
+                expected: expected.to_ascii_lowercase(),
+            })
         })
     }
 
@@ -75,7 +91,9 @@ impl ChecksumVerifier {
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
-        self.hashers.iter_mut().for_each(|sum| sum.state.update(bytes));
+        self.hashers
+            .iter_mut()
+            .for_each(|sum| sum.state.update(bytes));
     }
 
     /// Verifies the client's checksum and returns all computed ones, in the format of the header.
@@ -87,8 +105,10 @@ impl ChecksumVerifier {
         for Hasher { algorithm, state } in self.hashers {
             let actual = state.hex();
             if algorithm == self.algorithm && actual != self.expected {
-                let message =
-                    format!("checksum mismatch: {algorithm} of the body is {actual}, not {}", self.expected);
+                let message = format!(
+                    "checksum mismatch: {algorithm} of the body is {actual}, not {}",
+                    self.expected
+                );
                 return Err(Failure::bad_request(message));
             }
             checksums.push(format!("{algorithm}:{actual}"));
@@ -162,7 +182,9 @@ mod tests {
         assert!(verifies("ADLER32:11E60398"));
         assert!(verifies("SHA1:664add438097fbd4307f814de8e62a10f8905588"));
         assert!(verifies("MD5:9c677286866aad38f8e9b660f5411814"));
-        assert!(verifies("CRC7:1 SHA256:d38b38a2dd476e045c299e8ee5d6466834456d97bd592a71746b423a6a05f386"));
+        assert!(verifies(
+            "CRC7:1 SHA256:d38b38a2dd476e045c299e8ee5d6466834456d97bd592a71746b423a6a05f386"
+        ));
         assert!(!verifies("SHA1:00"));
         assert!(ChecksumVerifier::parse("CRC7:1").is_none());
     }

@@ -15,7 +15,9 @@ use http::header;
 use http::{Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind, Location, Node, Result, Role};
 use larder_drive::desktop_trash::should_delete;
-use larder_drive::{Actor, Copier, CopyDepth, Destination, NodeSnapshot, is_within, retry_on_conflict};
+use larder_drive::{
+    Actor, Copier, CopyDepth, Destination, NodeSnapshot, is_within, retry_on_conflict,
+};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Durability, Expect, Op};
 use std::cell::Cell;
@@ -29,15 +31,18 @@ const MAX_MOVE_ATTEMPTS: u32 = 10;
 pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
     let is_move = call.method().as_str() == "MOVE";
     let parsed = destination(&call);
-    let service =
-        parsed.as_ref().map_or_else(|_| call.service.clone(), |to| call.service.clone().for_url(to));
+    let service = parsed.as_ref().map_or_else(
+        |_| call.service.clone(),
+        |to| call.service.clone().for_url(to),
+    );
     let is_cross_project = !Arc::ptr_eq(&service.drive, &call.service.drive);
     // A copy modifies only the destination project.
     if is_move || !is_cross_project {
         call.check_writable()?;
     }
     if is_move && is_cross_project && !call.service.is_nextcloud() {
-        let message = "files cannot be moved to another project: copy them there, and then delete them here";
+        let message =
+            "files cannot be moved to another project: copy them there, and then delete them here";
         return Err(Failure::new(StatusCode::BAD_GATEWAY, message));
     }
     if is_cross_project && service.role(&call.user) == Role::Viewer {
@@ -47,16 +52,31 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
     let replace = match call.header_text("overwrite")? {
         None | Some("T" | "t") => Replace::Tree,
         Some("F" | "f") => Replace::Nothing,
-        Some(_) => return Err(Failure::bad_request("invalid Overwrite header: expected T or F")),
+        Some(_) => {
+            return Err(Failure::bad_request(
+                "invalid Overwrite header: expected T or F",
+            ));
+        }
     };
-    let depth =
-        if matches!(call.depth()?, Some(Depth::Zero)) { CopyDepth::Zero } else { CopyDepth::Infinity };
+    let depth = if matches!(call.depth()?, Some(Depth::Zero)) {
+        CopyDepth::Zero
+    } else {
+        CopyDepth::Infinity
+    };
     let queue = call.queue.clone();
-    let to = Target { url, replace, service, is_cross_project };
+    let to = Target {
+        url,
+        replace,
+        service,
+        is_cross_project,
+    };
     // On a concurrent change, resolve both URLs and check the preconditions again, because clients cannot
     // handle such a conflict themselves.
     let work = move || {
-        let actor = Actor { is_owner: to.service.role(&call.user) == Role::Owner, ..call.actor() };
+        let actor = Actor {
+            is_owner: to.service.role(&call.user) == Role::Owner,
+            ..call.actor()
+        };
         // A large copy can take minutes, during which the user may lose access.
         let permission = || call.queue.check_account();
         let copier = if to.is_cross_project {
@@ -66,7 +86,8 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         };
         let mut copier = copier.with_permission_check(&permission);
         let move_attempts_left = Cell::new(MAX_MOVE_ATTEMPTS);
-        let may_retry = |failure: &Failure| failure.is_concurrent_change() && move_attempts_left.get() > 0;
+        let may_retry =
+            |failure: &Failure| failure.is_concurrent_change() && move_attempts_left.get() > 0;
         retry_on_conflict(may_retry, || {
             if is_move && to.is_cross_project {
                 move_attempts_left.set(move_attempts_left.get() - 1);
@@ -93,25 +114,43 @@ struct Target {
 
 /// Parses the Destination header.
 fn destination(call: &DavCall) -> Result<ParsedUrl, Failure> {
-    let text =
-        call.header_text("destination")?.ok_or_else(|| Failure::bad_request("missing Destination header"))?;
+    let text = call
+        .header_text("destination")?
+        .ok_or_else(|| Failure::bad_request("missing Destination header"))?;
     // The parser would drop a fragment or query, and the remaining path would name a different resource.
     if text.contains(['#', '?']) {
-        return Err(Failure::bad_request("invalid Destination header: write `#` as %23 and `?` as %3F"));
+        return Err(Failure::bad_request(
+            "invalid Destination header: write `#` as %23 and `?` as %3F",
+        ));
     }
-    let uri: Uri =
-        text.parse().map_err(|_| Failure::bad_request("invalid Destination header: expected a URL"))?;
-    let other_server = || Failure::new(StatusCode::BAD_GATEWAY, "Destination is not on this server");
-    if uri.authority().is_some_and(|authority| !call.is_own_authority(authority)) {
+    let uri: Uri = text
+        .parse()
+        .map_err(|_| Failure::bad_request("invalid Destination header: expected a URL"))?;
+    let other_server =
+        || Failure::new(StatusCode::BAD_GATEWAY, "Destination is not on this server");
+    if uri
+        .authority()
+        .is_some_and(|authority| !call.is_own_authority(authority))
+    {
         return Err(other_server());
     }
-    let url = path::parse(&uri, &call.service.settings.prefix, &call.service.settings.projects);
-    let url =
-        url.map_err(
-            |failure| if failure.status() == StatusCode::NOT_FOUND { other_server() } else { failure },
-        )?;
+    let url = path::parse(
+        &uri,
+        &call.service.settings.prefix,
+        &call.service.settings.projects,
+    );
+    let url = url.map_err(|failure| {
+        if failure.status() == StatusCode::NOT_FOUND {
+            other_server()
+        } else {
+            failure
+        }
+    })?;
     if matches!(url, ParsedUrl::ServerRoot | ParsedUrl::ProjectList) {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be created over WebDAV"));
+        return Err(Failure::new(
+            StatusCode::FORBIDDEN,
+            "projects cannot be created over WebDAV",
+        ));
     }
     Ok(url)
 }
@@ -127,11 +166,19 @@ struct Endpoints {
     expect: Vec<Expect>,
 }
 
-fn resolve_endpoints(call: &DavCall, to: &Target, final_symlink: FinalSymlink) -> Result<Endpoints, Failure> {
+fn resolve_endpoints(
+    call: &DavCall,
+    to: &Target,
+    final_symlink: FinalSymlink,
+) -> Result<Endpoints, Failure> {
     call.lookup_budget.reset(false);
     let resolved = call.resolve(final_symlink)?;
     call.conditions.check(call, &resolved)?;
-    let expect = if to.is_cross_project { Vec::new() } else { call.conditions.expectations(&resolved) };
+    let expect = if to.is_cross_project {
+        Vec::new()
+    } else {
+        call.conditions.expectations(&resolved)
+    };
     let Resolved::Found(source) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
@@ -141,35 +188,61 @@ fn resolve_endpoints(call: &DavCall, to: &Target, final_symlink: FinalSymlink) -
         (Some(Depth::One), _) | (Some(Depth::Zero), "MOVE")
     );
     if is_shallow && source.node.is_folder() {
-        return Err(Failure::bad_request("invalid Depth header: expected infinity, or 0 for COPY"));
+        return Err(Failure::bad_request(
+            "invalid Depth header: expected infinity, or 0 for COPY",
+        ));
     }
     let service = &call.service;
     let overlap_error = || {
-        Failure::new(StatusCode::FORBIDDEN, "source and destination are the same, or one contains the other")
+        Failure::new(
+            StatusCode::FORBIDDEN,
+            "source and destination are the same, or one contains the other",
+        )
     };
-    let (location, replaces) = match to.url.resolve(service, &call.lookup_budget, FinalSymlink::Keep)? {
-        Resolved::Vacant { parent, name } => ((parent, name), false),
-        Resolved::Found(FoundNode { entry: Some(entry), node }) => {
-            if !to.is_cross_project && node.id == source.node.id && source.entry.as_ref() == Some(&entry) {
-                return Err(overlap_error());
+    let (location, replaces) =
+        match to
+            .url
+            .resolve(service, &call.lookup_budget, FinalSymlink::Keep)?
+        {
+            Resolved::Vacant { parent, name } => ((parent, name), false),
+            Resolved::Found(FoundNode {
+                entry: Some(entry),
+                node,
+            }) => {
+                if !to.is_cross_project
+                    && node.id == source.node.id
+                    && source.entry.as_ref() == Some(&entry)
+                {
+                    return Err(overlap_error());
+                }
+                (entry, true)
             }
-            (entry, true)
-        }
-        Resolved::Found(_) | Resolved::ProjectList if to.is_cross_project => {
-            return Err(Failure::new(StatusCode::FORBIDDEN, "a project cannot be replaced"));
-        }
-        Resolved::Found(_) | Resolved::ProjectList => return Err(overlap_error()),
-        Resolved::MissingParent => {
-            return Err(Failure::new(
-                StatusCode::CONFLICT,
-                "the parent folder of Destination does not exist",
-            ));
-        }
-    };
+            Resolved::Found(_) | Resolved::ProjectList if to.is_cross_project => {
+                return Err(Failure::new(
+                    StatusCode::FORBIDDEN,
+                    "a project cannot be replaced",
+                ));
+            }
+            Resolved::Found(_) | Resolved::ProjectList => return Err(overlap_error()),
+            Resolved::MissingParent => {
+                return Err(Failure::new(
+                    StatusCode::CONFLICT,
+                    "the parent folder of Destination does not exist",
+                ));
+            }
+        };
     if replaces && to.replace == Replace::Nothing {
-        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, "Destination exists and Overwrite is F"));
+        return Err(Failure::new(
+            StatusCode::PRECONDITION_FAILED,
+            "Destination exists and Overwrite is F",
+        ));
     }
-    Ok(Endpoints { source, to: location, replaces, expect })
+    Ok(Endpoints {
+        source,
+        to: location,
+        replaces,
+        expect,
+    })
 }
 
 /// Translates a drive error. `Invalid` means that the source contains the destination, or vice versa.
@@ -179,7 +252,9 @@ fn map_error(error: Error, replace: Replace) -> Failure {
         ErrorKind::Exists if replace == Replace::Nothing => {
             Failure::new(StatusCode::PRECONDITION_FAILED, error.to_string())
         }
-        ErrorKind::NotFound => Failure::new(StatusCode::CONFLICT, error.to_string()).concurrent_change(),
+        ErrorKind::NotFound => {
+            Failure::new(StatusCode::CONFLICT, error.to_string()).concurrent_change()
+        }
         _ => error.into(),
     }
 }
@@ -191,7 +266,12 @@ fn copy(
     copier: &mut Copier<'_>,
 ) -> Result<Response<Body>, Failure> {
     let (endpoints, _) = make_copy(call, to, depth, copier)?;
-    response(call, &to.url, endpoints.replaces, endpoints.source.node.is_folder())
+    response(
+        call,
+        &to.url,
+        endpoints.replaces,
+        endpoints.source.node.is_folder(),
+    )
 }
 
 /// Copies a resource. Returns the resolved source and destination, and the new node.
@@ -203,9 +283,16 @@ fn make_copy(
 ) -> Result<(Endpoints, Node), Failure> {
     let mut endpoints = resolve_endpoints(call, to, FinalSymlink::Follow)?;
     let expect = std::mem::take(&mut endpoints.expect);
-    let destination = Destination { to: endpoints.to.clone(), replace: to.replace, expect };
+    let destination = Destination {
+        to: endpoints.to.clone(),
+        replace: to.replace,
+        expect,
+    };
     let copied = copier.copy(endpoints.source.node.id, depth, destination);
-    Ok((endpoints, copied.map_err(|error| map_error(error, to.replace))?))
+    Ok((
+        endpoints,
+        copied.map_err(|error| map_error(error, to.replace))?,
+    ))
 }
 
 /// Copies a resource to another project and then deletes the source. If the source has changed in the
@@ -221,7 +308,8 @@ fn move_across_projects(
     let Resolved::Found(FoundNode { node, entry }) = call.resolve(FinalSymlink::Keep)? else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
-    let entry = entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
+    let entry =
+        entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
     // Check the locks on the source and its parent first. Otherwise they would be noticed only after the copy
     // has been made.
     drive.locks().check(&call.actor(), entry.0, false)?;
@@ -242,7 +330,12 @@ fn move_across_projects(
         }
         return Err(error.into());
     }
-    response(call, &to.url, endpoints.replaces, endpoints.source.node.is_folder())
+    response(
+        call,
+        &to.url,
+        endpoints.replaces,
+        endpoints.source.node.is_folder(),
+    )
 }
 
 fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
@@ -252,26 +345,49 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         .entry
         .ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
     let drive = &call.service.drive;
-    let target =
-        if endpoints.replaces { Some(drive.lookup(endpoints.to.0, &endpoints.to.1)?.id) } else { None };
+    let target = if endpoints.replaces {
+        Some(drive.lookup(endpoints.to.0, &endpoints.to.1)?.id)
+    } else {
+        None
+    };
     // Replacing a folder that contains the source would delete the source too.
-    if target.map_or(Ok(false), |target| is_within(drive.catalog(), from.0, target))? {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "Destination contains the source"));
+    if target.map_or(Ok(false), |target| {
+        is_within(drive.catalog(), from.0, target)
+    })? {
+        return Err(Failure::new(
+            StatusCode::FORBIDDEN,
+            "Destination contains the source",
+        ));
     }
     let source = endpoints.source.node.id;
-    let destination = Destination { to: endpoints.to, replace: to.replace, expect: endpoints.expect };
+    let destination = Destination {
+        to: endpoints.to,
+        replace: to.replace,
+        expect: endpoints.expect,
+    };
     let renamed = if should_delete(drive, &call.actor(), &from, &destination.to, |_| true) {
         let mut expect = destination.expect;
         expect.push(Expect::Name(from.0, from.1.clone(), Some(source)));
-        let unlink = Op::Unlink { parent: from.0, name: from.1, mode: Unlink::Tree };
-        drive.commit(&call.actor(), expect, vec![unlink], Durability::Power).map(drop)
+        let unlink = Op::Unlink {
+            parent: from.0,
+            name: from.1,
+            mode: Unlink::Tree,
+        };
+        drive
+            .commit(&call.actor(), expect, vec![unlink], Durability::Power)
+            .map(drop)
     } else if target == Some(source) {
         drive.rename_onto_hard_link(&call.actor(), source, from, destination)
     } else {
         drive.rename_node(&call.actor(), source, from, destination)
     };
     renamed.map_err(|error| map_error(error, to.replace))?;
-    response(call, &to.url, endpoints.replaces, endpoints.source.node.is_folder())
+    response(
+        call,
+        &to.url,
+        endpoints.replaces,
+        endpoints.source.node.is_folder(),
+    )
 }
 
 fn response(
@@ -285,6 +401,8 @@ fn response(
     }
     let mut response = Body::empty_response(StatusCode::CREATED);
     let href = to.href(&call.service.settings, is_folder);
-    response.headers_mut().insert(header::LOCATION, header_value(href)?);
+    response
+        .headers_mut()
+        .insert(header::LOCATION, header_value(href)?);
     Ok(response)
 }

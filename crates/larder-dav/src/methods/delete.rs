@@ -17,7 +17,9 @@ pub(crate) async fn delete(call: Arc<DavCall>) -> Result<Response<Body>, Failure
     let queue = call.queue.clone();
     // On a concurrent change, resolve the URL and check the preconditions again, because clients cannot
     // handle such a conflict themselves.
-    queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, || remove(&call))).await?;
+    queue
+        .call_checked(move || retry_on_conflict(Failure::is_concurrent_change, || remove(&call)))
+        .await?;
     Ok(Body::empty_response(StatusCode::NO_CONTENT))
 }
 
@@ -31,16 +33,27 @@ fn remove(call: &DavCall) -> Result<(), Failure> {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
     let Some((parent, name)) = entry else {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be deleted over WebDAV"));
+        return Err(Failure::new(
+            StatusCode::FORBIDDEN,
+            "projects cannot be deleted over WebDAV",
+        ));
     };
     // Depth is ignored for files, for which lftp sends 0. Source: RFC 4918 § 10.2.
     if !matches!(call.depth()?, None | Some(Depth::Infinity)) && node.is_folder() {
-        return Err(Failure::bad_request("invalid Depth header: DELETE accepts only infinity"));
+        return Err(Failure::bad_request(
+            "invalid Depth header: DELETE accepts only infinity",
+        ));
     }
     // Require the name to still refer to this node, so that a file that a mount creates under the same name
     // in the meantime is not deleted.
     expect.push(Expect::Name(parent, name.clone(), Some(node.id)));
-    let op = Op::Unlink { parent, name, mode: Unlink::Tree };
-    call.service.drive.commit(&call.actor(), expect, vec![op], Durability::Power)?;
+    let op = Op::Unlink {
+        parent,
+        name,
+        mode: Unlink::Tree,
+    };
+    call.service
+        .drive
+        .commit(&call.actor(), expect, vec![op], Durability::Power)?;
     Ok(())
 }

@@ -15,7 +15,9 @@ const FIRST_VERSION: u64 = 1;
 
 /// The name of the attribute that stores the property.
 static KEY: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    dead_properties::key(&PropName::new("DAV:", "displayname").expect("`displayname` is a valid name"))
+    dead_properties::key(
+        &PropName::new("DAV:", "displayname").expect("`displayname` is a valid name"),
+    )
 });
 
 /// Returns the value of the attribute for a resource called `name`: the encoded name, a space, and the text.

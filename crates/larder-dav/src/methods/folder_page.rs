@@ -19,8 +19,14 @@ const PAGE_END: &str = "</tbody></table></main></body></html>\n";
 /// The file extensions for which every server can generate thumbnails.
 const THUMBNAIL_EXTENSIONS: [&str; 5] = [".jpg", ".jpeg", ".png", ".webp", ".gif"];
 /// The default orders of the web app's list and gallery.
-const BY_NAME: SortOrder = SortOrder { by: SortBy::Name, is_descending: false };
-const NEWEST_FIRST: SortOrder = SortOrder { by: SortBy::TakenAt, is_descending: true };
+const BY_NAME: SortOrder = SortOrder {
+    by: SortBy::Name,
+    is_descending: false,
+};
+const NEWEST_FIRST: SortOrder = SortOrder {
+    by: SortBy::TakenAt,
+    is_descending: true,
+};
 
 /// Who is viewing a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +42,9 @@ pub(crate) enum PageAudience {
 /// Returns the page of `folder`, or of the list of projects for `None`.
 pub(crate) fn page(call: &DavCall, folder: Option<&Node>) -> Response<Body> {
     let name = call.url.name(&call.service.settings.projects);
-    let title = name.map_or("Projects".into(), |name| name.to_string_lossy().into_owned());
+    let title = name.map_or("Projects".into(), |name| {
+        name.to_string_lossy().into_owned()
+    });
     response(call, PageKind::Folder, || {
         let head = head(&title, &parent_link(call), "", "");
         match folder {
@@ -47,7 +55,11 @@ pub(crate) fn page(call: &DavCall, folder: Option<&Node>) -> Response<Body> {
 }
 
 /// Returns a page of the given kind. `body` is not called for HEAD requests.
-pub(crate) fn response(call: &DavCall, kind: PageKind, body: impl FnOnce() -> Body) -> Response<Body> {
+pub(crate) fn response(
+    call: &DavCall,
+    kind: PageKind,
+    body: impl FnOnce() -> Body,
+) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     response.headers_mut().extend(kind.headers());
     if call.method() != Method::HEAD {
@@ -70,20 +82,40 @@ pub(crate) fn head(title: &str, above: &str, below: &str, actions: &str) -> Vec<
 
 /// Returns an HTML link to the parent folder, or to the project list for a project's root.
 pub(crate) fn parent_link(call: &DavCall) -> String {
-    let ParsedUrl::InProject { project, path, .. } = &call.url else { return String::new() };
+    let ParsedUrl::InProject { project, path, .. } = &call.url else {
+        return String::new();
+    };
     let parent = match path.split() {
-        Some((path, _)) => ParsedUrl::InProject { project: *project, path, has_trailing_slash: true },
+        Some((path, _)) => ParsedUrl::InProject {
+            project: *project,
+            path,
+            has_trailing_slash: true,
+        },
         None => ParsedUrl::ProjectList,
     };
-    format!("<a href=\"{}\">Parent folder</a>", String::from_utf8_lossy(&href(call, &parent)))
+    format!(
+        "<a href=\"{}\">Parent folder</a>",
+        String::from_utf8_lossy(&href(call, &parent))
+    )
 }
 
 /// Returns the body of a folder's page: `head`, followed by the entries.
-pub(crate) fn entries(call: &DavCall, folder: &Node, head: Vec<u8>, audience: PageAudience) -> Body {
+pub(crate) fn entries(
+    call: &DavCall,
+    folder: &Node,
+    head: Vec<u8>,
+    audience: PageAudience,
+) -> Body {
     let drive = call.service.drive.clone();
-    let new_walk =
-        || Walk::new(drive.clone(), folder.id, href(call, &call.url), false).confined_to(call.service.root);
-    let walk = if audience == PageAudience::Members { new_walk() } else { new_walk().sorted(BY_NAME) };
+    let new_walk = || {
+        Walk::new(drive.clone(), folder.id, href(call, &call.url), false)
+            .confined_to(call.service.root)
+    };
+    let walk = if audience == PageAudience::Members {
+        new_walk()
+    } else {
+        new_walk().sorted(BY_NAME)
+    };
     let gallery = Some(new_walk().sorted(NEWEST_FIRST));
     let estimator = AvailabilityEstimator::default();
     let page = Page {
@@ -100,14 +132,27 @@ pub(crate) fn entries(call: &DavCall, folder: &Node, head: Vec<u8>, audience: Pa
 }
 
 /// Returns the page of a single file. `description` is text below its name.
-pub(crate) fn single_file_page(call: &DavCall, name: &Name, file: &Node, description: &str) -> Body {
+pub(crate) fn single_file_page(
+    call: &DavCall,
+    name: &Name,
+    file: &Node,
+    description: &str,
+) -> Body {
     let title = name.to_string_lossy();
     let mut href = href(call, &call.url);
     percent::encode(name.as_bytes(), &mut href);
-    let download = format!("<a class=\"cta\" href=\"{}\">Download</a>", String::from_utf8_lossy(&href));
+    let download = format!(
+        "<a class=\"cta\" href=\"{}\">Download</a>",
+        String::from_utf8_lossy(&href)
+    );
     let mut page = head(&title, "", "", &download);
     let size = ByteSize(file.size_bytes()).to_string();
-    write_row(&mut page, &href, &title, [description, &size, &time_element(file.mtime)]);
+    write_row(
+        &mut page,
+        &href,
+        &title,
+        [description, &size, &time_element(file.mtime)],
+    );
     page.extend_from_slice(PAGE_END.as_bytes());
     Body::whole(page.into())
 }
@@ -120,15 +165,24 @@ pub(crate) fn residency_text(
     file: &Node,
     audience: PageAudience,
 ) -> Result<String> {
-    let hosted = drive.hosted().record(file)?.filter(|_| !drive.hosted().is_in_place());
-    let Some(root) = file.manifest_root().filter(|_| hosted.is_some()) else { return Ok(String::new()) };
+    let hosted = drive
+        .hosted()
+        .record(file)?
+        .filter(|_| !drive.hosted().is_in_place());
+    let Some(root) = file.manifest_root().filter(|_| hosted.is_some()) else {
+        return Ok(String::new());
+    };
     let residency = match estimator.estimate(drive.chunks(), root)? {
         LocalState::OnlineOnly => "Online-only",
         LocalState::Partial => "Partly on the server",
         _ if audience != PageAudience::Members => "",
         _ => "On the server",
     };
-    let devices = if audience == PageAudience::Members { drive.host_names(file)? } else { Vec::new() };
+    let devices = if audience == PageAudience::Members {
+        drive.host_names(file)?
+    } else {
+        Vec::new()
+    };
     if devices.is_empty() {
         return Ok(residency.to_owned());
     }
@@ -140,7 +194,12 @@ fn projects(call: &DavCall, mut head: Vec<u8>) -> Body {
     let projects = &call.service.settings.projects;
     for (index, project) in projects.iter().enumerate() {
         let url = ParsedUrl::root(index);
-        write_row(&mut head, &href(call, &url), &project.name.to_string_lossy(), ["", "", ""]);
+        write_row(
+            &mut head,
+            &href(call, &url),
+            &project.name.to_string_lossy(),
+            ["", "", ""],
+        );
     }
     let empty = if projects.is_empty() { EMPTY_ROW } else { "" };
     head.extend_from_slice(empty.as_bytes());
@@ -167,8 +226,11 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, details: [&str; 3]) {
     out.extend_from_slice(href);
     let [location, size, changed] = details;
     let name = escape(&name_text::sanitize_for_display(name));
-    let location =
-        if location.is_empty() { String::new() } else { format!("<br><small>{}</small>", escape(location)) };
+    let location = if location.is_empty() {
+        String::new()
+    } else {
+        format!("<br><small>{}</small>", escape(location))
+    };
     let cells = format!("\">{name}</a>{location}</td><td>{size}</td><td>{changed}</td></tr>\n");
     out.extend_from_slice(cells.as_bytes());
 }
@@ -191,7 +253,11 @@ fn time_element(time: Timestamp) -> String {
     let mut text = Vec::with_capacity(20);
     crate::date::write_rfc3339(&mut text, time);
     let text = String::from_utf8_lossy(&text).into_owned();
-    format!("<time datetime=\"{text}\">{} {}</time>", &text[..10], &text[11..16])
+    format!(
+        "<time datetime=\"{text}\">{} {}</time>",
+        &text[..10],
+        &text[11..16]
+    )
 }
 
 struct Page {
@@ -226,10 +292,12 @@ impl BatchSource for Page {
                     percent::encode(name.as_bytes(), &mut href);
                     href.extend_from_slice(slash.as_bytes());
                     let name = format!("{}{slash}", name.to_string_lossy());
-                    let residency = residency_text(&self.drive, &self.estimator, &node, self.audience)?;
+                    let residency =
+                        residency_text(&self.drive, &self.estimator, &node, self.audience)?;
                     // Files that exist only on host devices get no thumbnail.
-                    let has_thumbnail =
-                        self.audience == PageAudience::Gallery && node.is_file() && residency.is_empty();
+                    let has_thumbnail = self.audience == PageAudience::Gallery
+                        && node.is_file()
+                        && residency.is_empty();
                     if has_thumbnail
                         && THUMBNAIL_EXTENSIONS
                             .iter()
@@ -237,10 +305,20 @@ impl BatchSource for Page {
                     {
                         self.has_photos = true;
                         if self.gallery.is_none() {
-                            write_thumbnail(&mut out, &href, &name, self.drive.media().date(&node)?);
+                            write_thumbnail(
+                                &mut out,
+                                &href,
+                                &name,
+                                self.drive.media().date(&node)?,
+                            );
                         }
                     } else if self.gallery.is_some() {
-                        write_row(&mut out, &href, &name, [&residency, &size, &time_element(node.mtime)]);
+                        write_row(
+                            &mut out,
+                            &href,
+                            &name,
+                            [&residency, &size, &time_element(node.mtime)],
+                        );
                     }
                     self.is_empty = false;
                 }

@@ -85,9 +85,15 @@ struct SentFile<'a> {
 }
 
 /// Responds with a file, or with the requested ranges of it. The media type is derived from `name`.
-pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Result<Response<Body>, Failure> {
+pub(crate) async fn file(
+    call: &DavCall,
+    node: &Node,
+    name: Option<Name>,
+) -> Result<Response<Body>, Failure> {
     let size = node.size_bytes();
-    let content_type = name.map_or("application/octet-stream", |name| media_type(&name.to_string_lossy()));
+    let content_type = name.map_or("application/octet-stream", |name| {
+        media_type(&name.to_string_lossy())
+    });
     let sent = SentFile { node, content_type };
     let mut response = Response::new(Body::empty());
     response.headers_mut().reserve(HEADER_CAPACITY);
@@ -96,7 +102,10 @@ pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Res
         return Box::pin(thumbnails::response(call, node, thumbnail_size, response)).await;
     }
     larder_http::pages::force_download_if_active(response.headers_mut(), content_type);
-    let range = call.headers().get(header::RANGE).and_then(|value| value.to_str().ok());
+    let range = call
+        .headers()
+        .get(header::RANGE)
+        .and_then(|value| value.to_str().ok());
     let requested = match range {
         // Source: RFC 9110 § 14.2, ranges are for GET only.
         Some(range)
@@ -118,7 +127,9 @@ pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Res
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     if let [part] = &parts[..] {
         let content_range = format!("bytes {}-{}/{size}", part.start, part.end - 1);
-        response.headers_mut().insert(header::CONTENT_RANGE, header_value(content_range)?);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_RANGE, header_value(content_range)?);
         send(call, sent, &mut response, part.clone()).await?;
     } else {
         Box::pin(send_parts(call, sent, &mut response, &parts)).await?;
@@ -127,12 +138,20 @@ pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Res
 }
 
 /// Adds the headers that identify the version of the content.
-pub(crate) fn add_validators(call: &DavCall, headers: &mut HeaderMap, node: &Node) -> Result<(), Failure> {
+pub(crate) fn add_validators(
+    call: &DavCall,
+    headers: &mut HeaderMap,
+    node: &Node,
+) -> Result<(), Failure> {
     if let Some(tag) = call.service.etag(node) {
         call.service.add_version_headers(headers, node.id, &tag);
     }
     let mut date = Vec::with_capacity(29);
-    let modified = if call.is_from_desktop() { mtime::for_desktop(node.mtime) } else { node.mtime };
+    let modified = if call.is_from_desktop() {
+        mtime::for_desktop(node.mtime)
+    } else {
+        node.mtime
+    };
     crate::date::write_http(&mut date, modified);
     headers.insert(header::LAST_MODIFIED, header_value(date)?);
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
@@ -140,8 +159,12 @@ pub(crate) fn add_validators(call: &DavCall, headers: &mut HeaderMap, node: &Nod
 }
 
 pub(crate) fn header_value<T: TryInto<HeaderValue>>(text: T) -> Result<HeaderValue, Failure> {
-    text.try_into()
-        .map_err(|_| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "invalid characters in a header"))
+    text.try_into().map_err(|_| {
+        Failure::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "invalid characters in a header",
+        )
+    })
 }
 
 async fn send(
@@ -178,7 +201,12 @@ async fn send(
         return Ok(());
     }
     // Boxed, so that the requests for short files do not copy this future.
-    let body = Box::pin(body(call, reader, VecDeque::from([BodyPart::Bytes(range)]), len));
+    let body = Box::pin(body(
+        call,
+        reader,
+        VecDeque::from([BodyPart::Bytes(range)]),
+        len,
+    ));
     *response.body_mut() = Box::pin(while_reachable(call, node, body)).await?;
     Ok(())
 }
@@ -187,7 +215,9 @@ async fn send(
 async fn check_reachable(call: &DavCall, node: &Node) -> Result<(), Failure> {
     let drive = call.service.drive.clone();
     let node = node.clone();
-    call.queue.call(move || Ok::<_, Failure>(drive.hosted().check_reachable(&node)?)).await
+    call.queue
+        .call(move || Ok::<_, Failure>(drive.hosted().check_reachable(&node)?))
+        .await
 }
 
 /// Waits for the first bytes of a file, and fails promptly if all of its host devices go offline or are
@@ -220,11 +250,19 @@ async fn body(
     let queue = call.queue.clone();
     // Reserve before reading anything, because a client could send many requests without reading the
     // responses.
-    let reservation =
-        if len > MAX_SHORT_BODY_BYTES { Some(queue.reserve(2 * BATCH_BYTES).await?) } else { None };
+    let reservation = if len > MAX_SHORT_BODY_BYTES {
+        Some(queue.reserve(2 * BATCH_BYTES).await?)
+    } else {
+        None
+    };
     let bytes = FileStream::new(call, reader, parts);
     let started = StartedBody::new(&queue, bytes, |bytes| bytes.has_read).await;
-    let mut body = Body::resume(call.request_line(), queue, started.map_err(read_failure)?, Some(len));
+    let mut body = Body::resume(
+        call.request_line(),
+        queue,
+        started.map_err(read_failure)?,
+        Some(len),
+    );
     if let Some(reservation) = reservation {
         body.set_reservation(reservation);
     }
@@ -268,7 +306,10 @@ async fn send_parts(
     len += tail.len() as u64;
     parts.push_back(BodyPart::Text(tail.into()));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, header_value(format!("multipart/byteranges; boundary={boundary}"))?);
+    headers.insert(
+        header::CONTENT_TYPE,
+        header_value(format!("multipart/byteranges; boundary={boundary}"))?,
+    );
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
     if call.service.drive.hosted().is_enabled() {
         Box::pin(check_reachable(call, node)).await?;
@@ -300,7 +341,14 @@ impl FileStream {
     fn new(call: &DavCall, reader: FileReader, parts: VecDeque<BodyPart>) -> Self {
         let path = call.head.uri.path().to_owned();
         let reader = Arc::new(reader);
-        Self { path, reader, queue: call.queue.clone(), parts, prefetched_to: None, has_read: false }
+        Self {
+            path,
+            reader,
+            queue: call.queue.clone(),
+            parts,
+            prefetched_to: None,
+            has_read: false,
+        }
     }
 
     /// Returns the next bytes, or `None` at the end. `read` is called with the start and end offsets of the
@@ -332,8 +380,13 @@ impl FileStream {
 
     /// Returns the range to prefetch now, if any.
     fn next_prefetch(&mut self) -> Option<Range<u64>> {
-        let Some(BodyPart::Bytes(range)) = self.parts.front() else { return None };
-        let from = self.prefetched_to.unwrap_or_default().clamp(range.start, range.end);
+        let Some(BodyPart::Bytes(range)) = self.parts.front() else {
+            return None;
+        };
+        let from = self
+            .prefetched_to
+            .unwrap_or_default()
+            .clamp(range.start, range.end);
         let to = range.end.min(range.start + READAHEAD_BYTES);
         let is_due = from < to && from - range.start <= READAHEAD_BYTES / 2;
         is_due.then(|| {
@@ -345,8 +398,12 @@ impl FileStream {
 
 impl BatchSource for FileStream {
     fn try_next(&mut self) -> NextBytes {
-        let taken =
-            self.next_bytes(|reader, at, end| reader.try_stream(at, end).filter(|b| !b.is_empty()).ok_or(()));
+        let taken = self.next_bytes(|reader, at, end| {
+            reader
+                .try_stream(at, end)
+                .filter(|b| !b.is_empty())
+                .ok_or(())
+        });
         if self.prefetched_to.is_some()
             && let Some(range) = self.next_prefetch()
         {
@@ -371,7 +428,9 @@ impl BatchSource for FileStream {
         self.prefetched_to.get_or_insert(range.start);
         let (sender, receiver) = oneshot::channel();
         // Sending fails only if the client has disconnected.
-        let has_started = self.reader.fetch_next(range, move |outcome| drop(sender.send(outcome)));
+        let has_started = self
+            .reader
+            .fetch_next(range, move |outcome| drop(sender.send(outcome)));
         has_started.then_some(receiver)
     }
 
@@ -382,12 +441,14 @@ impl BatchSource for FileStream {
         let mut taken = 0;
         while taken < BATCH_BYTES && into.len() < MAX_BATCH_BUFFERS {
             let bytes = self.next_bytes(|reader, at, end| match reader.stream(at, end) {
-                Ok(bytes) if bytes.is_empty() => {
-                    Err(Error::corrupt("file content is shorter than its recorded size"))
-                }
+                Ok(bytes) if bytes.is_empty() => Err(Error::corrupt(
+                    "file content is shorter than its recorded size",
+                )),
                 read => read,
             });
-            let Some(bytes) = bytes.map_err(|error| error.context(&self.path))? else { return Ok(false) };
+            let Some(bytes) = bytes.map_err(|error| error.context(&self.path))? else {
+                return Ok(false);
+            };
             taken += bytes.len();
             into.push_back(bytes);
         }
@@ -407,9 +468,10 @@ mod tests {
 
     #[test]
     fn only_types_without_scripts_are_shown_inline() {
-        for name in
-            ["a.png", "a.jpg", "a.webp", "a.mp4", "a.mp3", "a.txt", "a.md", "a.pdf", "a.json", "a.csv"]
-        {
+        for name in [
+            "a.png", "a.jpg", "a.webp", "a.mp4", "a.mp3", "a.txt", "a.md", "a.pdf", "a.json",
+            "a.csv",
+        ] {
             assert!(is_passive(media_type(name)), "{name}: {}", media_type(name));
         }
         let active = [
@@ -447,7 +509,11 @@ mod tests {
             "a.zip",
         ];
         for name in active {
-            assert!(!is_passive(media_type(name)), "{name}: {}", media_type(name));
+            assert!(
+                !is_passive(media_type(name)),
+                "{name}: {}",
+                media_type(name)
+            );
         }
     }
 }

@@ -49,7 +49,11 @@ struct LockedFolder {
 
 impl LockDiscovery {
     pub(crate) fn new(service: Arc<Service>, user: String) -> Self {
-        Self { service, user, folder: None }
+        Self {
+            service,
+            user,
+            folder: None,
+        }
     }
 
     /// Returns the name of the user.
@@ -69,11 +73,22 @@ impl LockDiscovery {
         let own = drive.locks().on_node(node.id, &self.user, MAX_SHOWN_LOCKS);
         let mut locks: Vec<Arc<VisibleLock>> = own.into_iter().map(VisibleLock::new).collect();
         if node.id != NodeId::ROOT {
-            if self.folder.as_ref().is_none_or(|folder| folder.id != node.parent) {
-                let inherited = drive.locks().inherited_from(node.parent, &self.user, MAX_SHOWN_LOCKS)?;
+            if self
+                .folder
+                .as_ref()
+                .is_none_or(|folder| folder.id != node.parent)
+            {
+                let inherited =
+                    drive
+                        .locks()
+                        .inherited_from(node.parent, &self.user, MAX_SHOWN_LOCKS)?;
                 self.folder = Some(LockedFolder::new(&self.service, node.parent, inherited)?);
             }
-            locks.extend(self.folder.iter().flat_map(|folder| folder.locks.iter().cloned()));
+            locks.extend(
+                self.folder
+                    .iter()
+                    .flat_map(|folder| folder.locks.iter().cloned()),
+            );
         }
         if locks.len() > MAX_SHOWN_LOCKS {
             locks.sort_by_key(|visible| visible.lock.user != self.user);
@@ -85,8 +100,16 @@ impl LockDiscovery {
 
     /// Writes a lock that [`LockDiscovery::locks_on`] returned for the resource at `href`.
     pub(crate) fn write(&self, visible: &VisibleLock, href: &[u8], out: &mut XmlWriter) {
-        let remaining_ns = visible.lock.expires.0.saturating_sub(self.service.drive.now().0).max(0);
-        let ancestor = self.folder.as_ref().and_then(|folder| folder.ancestor_href(visible.lock.root));
+        let remaining_ns = visible
+            .lock
+            .expires
+            .0
+            .saturating_sub(self.service.drive.now().0)
+            .max(0);
+        let ancestor = self
+            .folder
+            .as_ref()
+            .and_then(|folder| folder.ancestor_href(visible.lock.root));
         // A lock that is not rooted at an ancestor was taken on the resource itself.
         visible.write(remaining_ns / NS_PER_S, ancestor.unwrap_or(href), out);
     }
@@ -96,7 +119,12 @@ const NS_PER_S: i64 = 1_000_000_000;
 
 impl LockedFolder {
     fn new(service: &Service, id: NodeId, locks: Vec<Lock>) -> Result<Self> {
-        let mut folder = Self { id, locks: Vec::new(), href: Vec::new(), href_lengths: HashMap::new() };
+        let mut folder = Self {
+            id,
+            locks: Vec::new(),
+            href: Vec::new(),
+            href_lengths: HashMap::new(),
+        };
         if !locks.is_empty() {
             folder.compute_href(service)?;
             folder.locks = locks.into_iter().map(VisibleLock::new).collect();
@@ -108,9 +136,13 @@ impl LockedFolder {
         let settings = &service.settings;
         self.href.extend_from_slice(settings.base_path.as_bytes());
         self.href.extend_from_slice(settings.prefix.as_bytes());
-        let project_root =
-            settings.projects.get(service.project).map(|project| (NodeId::ROOT, project.name.clone()));
-        for (id, name) in project_root.into_iter().chain(NodePath::folders(service.drive.catalog(), self.id)?)
+        let project_root = settings
+            .projects
+            .get(service.project)
+            .map(|project| (NodeId::ROOT, project.name.clone()));
+        for (id, name) in project_root
+            .into_iter()
+            .chain(NodePath::folders(service.drive.catalog(), self.id)?)
         {
             if self.href.len() <= MAX_ROOT_HREF_BYTES {
                 self.href.push(b'/');
@@ -130,8 +162,8 @@ impl LockedFolder {
 
 impl VisibleLock {
     fn new(lock: Lock) -> Arc<Self> {
-        let owner =
-            PropName::new(DAV, "owner").and_then(|name| parse_stored(lock.owner_xml.as_bytes(), &name));
+        let owner = PropName::new(DAV, "owner")
+            .and_then(|name| parse_stored(lock.owner_xml.as_bytes(), &name));
         Arc::new(Self { lock, owner })
     }
 
@@ -139,10 +171,18 @@ impl VisibleLock {
     fn write(&self, remaining_s: i64, root: &[u8], out: &mut XmlWriter) {
         // If the href is too long, write an empty reference instead, which stands for the URL of the request.
         // Source: RFC 3986 § 4.4.
-        let root = if root.len() <= MAX_ROOT_HREF_BYTES { root } else { &[] };
+        let root = if root.len() <= MAX_ROOT_HREF_BYTES {
+            root
+        } else {
+            &[]
+        };
         out.open("D:activelock");
         out.open("D:lockscope");
-        out.empty(if self.lock.shared { "D:shared" } else { "D:exclusive" });
+        out.empty(if self.lock.shared {
+            "D:shared"
+        } else {
+            "D:exclusive"
+        });
         out.close();
         out.open("D:locktype");
         out.empty("D:write");
@@ -168,7 +208,11 @@ impl VisibleLock {
 /// [`MAX_ROOT_HREF_BYTES`].
 pub(crate) fn root_href(service: &Service, root: NodeId) -> Result<Vec<u8>> {
     let node = service.drive.node(root)?;
-    let parent = if node.is_folder() { node.id } else { node.parent };
+    let parent = if node.is_folder() {
+        node.id
+    } else {
+        node.parent
+    };
     let mut folder = LockedFolder::new(service, parent, Vec::new())?;
     folder.compute_href(service)?;
     if let (false, Some(name)) = (node.is_folder(), &node.name) {

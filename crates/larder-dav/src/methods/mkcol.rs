@@ -22,13 +22,18 @@ const AUTO_MKCOL_HEADER: &str = "x-nc-webdav-auto-mkcol";
 pub(crate) async fn mkcol(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
     if !read_xml_body(body).await?.is_empty() {
-        return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "MKCOL takes no body"));
+        return Err(Failure::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "MKCOL takes no body",
+        ));
     }
     let mtime = RequestedTime::from_call(&call)?;
     let queue = call.queue.clone();
     // If another writer interferes, the URL is resolved and the preconditions are checked again.
     let attempt = move || create(&call, mtime);
-    queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await
+    queue
+        .call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt))
+        .await
 }
 
 /// Creates the missing folders above the URL of an upload, if the request asks for that.
@@ -45,7 +50,9 @@ pub(crate) async fn create_requested_parents(call: &Arc<DavCall>) -> Result<(), 
             && let Some((parent, _)) = path.split()
         {
             call.conditions.check(&call, &Resolved::MissingParent)?;
-            call.service.drive.make_folders(&call.actor(), &parent, FOLDER_MODE)?;
+            call.service
+                .drive
+                .make_folders(&call.actor(), &parent, FOLDER_MODE)?;
         }
         Ok(())
     };
@@ -60,7 +67,9 @@ fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>
     let no_parent = |message: String| Failure::new(StatusCode::CONFLICT, message);
     let (parent, name) = match resolved {
         Resolved::Vacant { parent, name } => (parent, name),
-        Resolved::MissingParent => return Err(no_parent("the parent folder does not exist".into())),
+        Resolved::MissingParent => {
+            return Err(no_parent("the parent folder does not exist".into()));
+        }
         Resolved::Found(_) | Resolved::ProjectList => return Err(options::not_allowed(call)),
     };
     let target = WriteTarget {
@@ -70,8 +79,11 @@ fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>
         mtime: mtime.map(RequestedTime::to_timestamp),
         mode: FOLDER_MODE,
     };
-    let folder =
-        call.service.drive.make_folder_at(&call.actor(), target).map_err(|error| match error.kind() {
+    let folder = call
+        .service
+        .drive
+        .make_folder_at(&call.actor(), target)
+        .map_err(|error| match error.kind() {
             ErrorKind::NotFound => no_parent(error.to_string()),
             _ => error.into(),
         })?;

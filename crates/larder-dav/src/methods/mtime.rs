@@ -23,10 +23,13 @@ impl RequestedTime {
     /// # Errors
     /// 400 if it is not a number.
     pub(crate) fn from_call(call: &DavCall) -> Result<Option<Self>, Failure> {
-        let Some(text) = call.header_text(HEADER)? else { return Ok(None) };
+        let Some(text) = call.header_text(HEADER)? else {
+            return Ok(None);
+        };
         let secs = unix_time(text);
-        let secs =
-            secs.ok_or_else(|| Failure::bad_request(format!("invalid {HEADER} header: expected a number")))?;
+        let secs = secs.ok_or_else(|| {
+            Failure::bad_request(format!("invalid {HEADER} header: expected a number"))
+        })?;
         Ok(Some(Self(secs)))
     }
 

@@ -17,8 +17,14 @@ const MAX_NAMES: usize = 500;
 /// response may repeat these names.
 const MAX_NAMES_BYTES: usize = 32 << 10;
 /// The prefixes of the namespaces that have live properties.
-const KNOWN_PREFIXES: [(&str, &str); 6] =
-    [("D", DAV), ("Z", MICROSOFT), ("A", APACHE), ("O", OWNCLOUD_NAMESPACE), ("N", NEXTCLOUD), ("L", LARDER)];
+const KNOWN_PREFIXES: [(&str, &str); 6] = [
+    ("D", DAV),
+    ("Z", MICROSOFT),
+    ("A", APACHE),
+    ("O", OWNCLOUD_NAMESPACE),
+    ("N", NEXTCLOUD),
+    ("L", LARDER),
+];
 
 /// The property names in a request, and the namespace prefixes that the response declares for them.
 #[derive(Debug, Default)]
@@ -45,8 +51,9 @@ impl PropNames {
             },
         };
         if self.count > MAX_NAMES || self.total_bytes > MAX_NAMES_BYTES {
-            let message =
-                format!("more than {MAX_NAMES} properties, or {MAX_NAMES_BYTES} bytes of property names");
+            let message = format!(
+                "more than {MAX_NAMES} properties, or {MAX_NAMES_BYTES} bytes of property names"
+            );
             return Err(Failure::bad_request(message));
         }
         Ok(name.tagged(&prefix))
@@ -65,7 +72,9 @@ impl PropNames {
     /// Starts a multistatus document that declares the prefixes of all the names.
     pub(crate) fn begin(&self, service: &Service, capacity_bytes: usize) -> XmlWriter {
         let mut writer = XmlWriter::document(capacity_bytes).for_nextcloud(service.is_nextcloud());
-        let builtin = KNOWN_PREFIXES.into_iter().map(|(prefix, ns)| (prefix.into(), ns));
+        let builtin = KNOWN_PREFIXES
+            .into_iter()
+            .map(|(prefix, ns)| (prefix.into(), ns));
         let custom = self.namespaces.iter().enumerate();
         let custom = custom.map(|(number, ns)| (format!("n{number}").into(), ns.as_str()));
         writer.open_with("D:multistatus", builtin.chain(custom));

@@ -13,12 +13,14 @@ use std::sync::Arc;
 /// The compliance classes, in a single header line because some clients read only one. The last entry
 /// advertises that clients may set the `executable` property, which cadaver and davfs2 look for. Sources: RFC
 /// 4918 § 10.1 and § 18; sabre/dav; Apache mod_dav_fs.
-const CLASSES: HeaderValue =
-    HeaderValue::from_static("1, 2, 3, sabredav-partialupdate, <http://apache.org/dav/propset/fs/1>");
+const CLASSES: HeaderValue = HeaderValue::from_static(
+    "1, 2, 3, sabredav-partialupdate, <http://apache.org/dav/propset/fs/1>",
+);
 
 const FILE_METHODS: &str =
     "OPTIONS, GET, HEAD, PUT, PATCH, DELETE, PROPFIND, PROPPATCH, COPY, MOVE, LOCK, UNLOCK";
-const FOLDER_METHODS: &str = "OPTIONS, GET, HEAD, DELETE, PROPFIND, PROPPATCH, COPY, MOVE, LOCK, UNLOCK";
+const FOLDER_METHODS: &str =
+    "OPTIONS, GET, HEAD, DELETE, PROPFIND, PROPPATCH, COPY, MOVE, LOCK, UNLOCK";
 const ROOT_METHODS: &str = "OPTIONS, GET, HEAD, PROPFIND, PROPPATCH, COPY, LOCK, UNLOCK";
 const READ_ONLY_METHODS: &str = "OPTIONS, GET, HEAD, PROPFIND";
 const UNMAPPED_METHODS: &str = "OPTIONS, PUT, MKCOL, LOCK";
@@ -32,7 +34,10 @@ pub(crate) async fn options(call: &Arc<DavCall>) -> Result<Response<Body>, Failu
     let headers = response.headers_mut();
     headers.insert("dav", CLASSES);
     headers.insert("ms-author-via", HeaderValue::from_static("DAV"));
-    headers.insert("accept-patch", HeaderValue::from_static("application/x-sabredav-partialupdate"));
+    headers.insert(
+        "accept-patch",
+        HeaderValue::from_static("application/x-sabredav-partialupdate"),
+    );
     headers.insert(header::ALLOW, allow_header(call).await?);
     Ok(response)
 }
@@ -53,17 +58,30 @@ pub(crate) async fn allow_header(call: &Arc<DavCall>) -> Result<HeaderValue, Fai
         return Ok(HeaderValue::from_static(methods));
     }
     // Nextcloud clients can list favorites under any URL. The Android app searches only if SEARCH is listed.
-    let search = if call.url == ParsedUrl::ProjectList { ", SEARCH" } else { "" };
-    Ok(HeaderValue::try_from(format!("{methods}{search}, REPORT")).expect("method names are visible ASCII"))
+    let search = if call.url == ParsedUrl::ProjectList {
+        ", SEARCH"
+    } else {
+        ""
+    };
+    Ok(HeaderValue::try_from(format!("{methods}{search}, REPORT"))
+        .expect("method names are visible ASCII"))
 }
 
 /// Returns the methods that this user may use on the file, folder or unmapped URL, regardless of the client's
 /// dialect.
 async fn methods(call: &Arc<DavCall>) -> Result<&'static str, Failure> {
-    let resolved = call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await?;
+    let resolved = call
+        .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
+        .await?;
     let may_write = call.role() != Role::Viewer;
     // PUT does not accept a URL that ends with a slash.
-    let has_slash = matches!(call.url, ParsedUrl::InProject { has_trailing_slash: true, .. });
+    let has_slash = matches!(
+        call.url,
+        ParsedUrl::InProject {
+            has_trailing_slash: true,
+            ..
+        }
+    );
     Ok(match resolved {
         Resolved::Vacant { .. } | Resolved::MissingParent if !may_write => OPTIONS_ONLY,
         Resolved::Vacant { .. } | Resolved::MissingParent if has_slash => UNMAPPED_FOLDER_METHODS,

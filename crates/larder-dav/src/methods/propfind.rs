@@ -25,7 +25,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Handles PROPFIND.
-pub(crate) async fn propfind(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
+pub(crate) async fn propfind(
+    call: Arc<DavCall>,
+    body: Incoming,
+) -> Result<Response<Body>, Failure> {
     let depth = call.depth()?.unwrap_or(Depth::Infinity);
     let requested = read_request(&call, body).await?;
     let lookup = |call: &DavCall| {
@@ -40,7 +43,9 @@ pub(crate) async fn propfind(call: Arc<DavCall>, body: Incoming) -> Result<Respo
     let resolved = call.run_lookup(lookup).await?;
     let node = match resolved {
         Resolved::ProjectList => {
-            let leading = call.run_lookup(move |call| top_level_entries(call, depth)).await?;
+            let leading = call
+                .run_lookup(move |call| top_level_entries(call, depth))
+                .await?;
             return respond_with_entries(&call, requested, leading, None).await;
         }
         Resolved::Found(FoundNode { node, .. }) if path::is_visible(node.kind) => node,
@@ -48,11 +53,26 @@ pub(crate) async fn propfind(call: Arc<DavCall>, body: Incoming) -> Result<Respo
     };
     let settings = &call.service.settings;
     let href = call.url.href(settings, node.is_folder());
-    let walk = (node.is_folder() && depth != Depth::Zero)
-        .then(|| Walk::new(call.service.drive.clone(), node.id, href.clone(), depth == Depth::Infinity));
-    let walk = if call.service.is_nextcloud() { walk.map(Walk::without_linked_folders) } else { walk };
+    let walk = (node.is_folder() && depth != Depth::Zero).then(|| {
+        Walk::new(
+            call.service.drive.clone(),
+            node.id,
+            href.clone(),
+            depth == Depth::Infinity,
+        )
+    });
+    let walk = if call.service.is_nextcloud() {
+        walk.map(Walk::without_linked_folders)
+    } else {
+        walk
+    };
     let name = call.url.name(&settings.projects);
-    let leading = LeadingEntry { href, name, node, kind: EntryKind::InProject };
+    let leading = LeadingEntry {
+        href,
+        name,
+        node,
+        kind: EntryKind::InProject,
+    };
     respond_with_entries(&call, requested, VecDeque::from([leading]), walk).await
 }
 
@@ -65,19 +85,29 @@ async fn respond_with_entries(
 ) -> Result<Response<Body>, Failure> {
     if walk.is_none()
         && leading_entries.len() == 1
-        && leading_entries.iter().all(|leading_entries| leading_entries.node.is_folder())
+        && leading_entries
+            .iter()
+            .all(|leading_entries| leading_entries.node.is_folder())
     {
         requested.add_quota();
     }
     // Some properties are slow: a folder's entity tag may require reading many changes from the catalog, and
     // a file's residency requires reading part of its manifest.
-    let is_slow = |live: LiveProp| live.is_quota() || matches!(live, LiveProp::Residency | LiveProp::HeldBy);
+    let is_slow =
+        |live: LiveProp| live.is_quota() || matches!(live, LiveProp::Residency | LiveProp::HeldBy);
     let is_quick = !call.service.is_nextcloud() && !requested.live().any(is_slow);
     let is_inline = walk.is_none() && call.lookup_budget.is_inline() && is_quick;
     let responses = ResponseWriter::new(call, requested, walk.is_some());
     stream_multistatus(
         call,
-        MultistatusBody { responses, entries: Files { leading_entries, walk, encoded_name: Vec::new() } },
+        MultistatusBody {
+            responses,
+            entries: Files {
+                leading_entries,
+                walk,
+                encoded_name: Vec::new(),
+            },
+        },
         is_inline,
     )
     .await
@@ -90,29 +120,50 @@ pub(crate) async fn stream_multistatus<E: Entries>(
     body: MultistatusBody<E>,
     is_inline: bool,
 ) -> Result<Response<Body>, Failure> {
-    let coding = if is_inline { None } else { accepted_coding(call.headers()) };
+    let coding = if is_inline {
+        None
+    } else {
+        accepted_coding(call.headers())
+    };
     let mut body = Compressed::new(body, coding);
     let started = if is_inline {
         // For a few cheap resources, a switch to another thread would take longer than the work.
         let mut ready = VecDeque::new();
         let has_more = body.next(&mut ready)?;
-        StartedBody { batches: body, ready, has_more, needs_worker: true }
+        StartedBody {
+            batches: body,
+            ready,
+            has_more,
+            needs_worker: true,
+        }
     } else {
         StartedBody::new(&call.queue, body, Compressed::has_started).await?
     };
     let coding = started.batches.coding();
-    let mut response =
-        multistatus::response(Body::resume(call.request_line(), call.queue.clone(), started, None));
+    let mut response = multistatus::response(Body::resume(
+        call.request_line(),
+        call.queue.clone(),
+        started,
+        None,
+    ));
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
     if let Some(coding) = coding {
-        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
+        headers.insert(
+            header::CONTENT_ENCODING,
+            HeaderValue::from_static(coding.name()),
+        );
     }
     Ok(response)
 }
 
 fn accepted_coding(headers: &HeaderMap) -> Option<Coding> {
-    Coding::negotiate(headers.get_all(header::ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes))
+    Coding::negotiate(
+        headers
+            .get_all(header::ACCEPT_ENCODING)
+            .iter()
+            .map(HeaderValue::as_bytes),
+    )
 }
 
 /// Returns the entries to list for the project list or the server root.
@@ -136,28 +187,46 @@ fn top_level_entry(call: &DavCall, url: &ParsedUrl) -> Result<LeadingEntry, Fail
     let node = service.drive.node(NodeId::ROOT)?;
     let (name, kind) = match url {
         ParsedUrl::ServerRoot => (None, EntryKind::Virtual),
-        ParsedUrl::ProjectList => {
-            (Name::new(settings.prefix.trim_start_matches('/')).ok(), EntryKind::Virtual)
-        }
+        ParsedUrl::ProjectList => (
+            Name::new(settings.prefix.trim_start_matches('/')).ok(),
+            EntryKind::Virtual,
+        ),
         ParsedUrl::InProject { .. } => {
             let role = service.role(&call.user);
-            (url.name(&settings.projects), EntryKind::Project(service, role))
+            (
+                url.name(&settings.projects),
+                EntryKind::Project(service, role),
+            )
         }
     };
-    Ok(LeadingEntry { href: url.href(settings, true), name, node, kind })
+    Ok(LeadingEntry {
+        href: url.href(settings, true),
+        name,
+        node,
+        kind,
+    })
 }
 
 /// Reads the request body and returns the requested properties.
-pub(crate) async fn read_request(call: &DavCall, body: Incoming) -> Result<RequestedProps, Failure> {
-    let is_windows =
-        call.header_text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("Microsoft"));
+pub(crate) async fn read_request(
+    call: &DavCall,
+    body: Incoming,
+) -> Result<RequestedProps, Failure> {
+    let is_windows = call
+        .header_text("user-agent")
+        .ok()
+        .flatten()
+        .is_some_and(|agent| agent.contains("Microsoft"));
     parse(&read_xml_body(body).await?, is_windows)
 }
 
 /// Parses the request body. An empty body means allprop. Source: RFC 4918 § 9.1.
 fn parse(body: &[u8], is_windows: bool) -> Result<RequestedProps, Failure> {
     let live = |live: &[LiveProp]| live.iter().copied().map(PropItem::Live).collect::<Vec<_>>();
-    let mut requested = RequestedProps { items: live(props::ALLPROP), ..RequestedProps::default() };
+    let mut requested = RequestedProps {
+        items: live(props::ALLPROP),
+        ..RequestedProps::default()
+    };
     requested.items.push(PropItem::AllDead);
     if is_windows {
         requested.items.extend(live(props::ALLPROP_WINDOWS));
@@ -165,8 +234,8 @@ fn parse(body: &[u8], is_windows: bool) -> Result<RequestedProps, Failure> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(requested);
     }
-    let source =
-        std::str::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
+    let source = std::str::from_utf8(body)
+        .map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
     if !root.is_dav("propfind") {
         return Err(Failure::bad_request("invalid XML: expected propfind"));
@@ -188,7 +257,11 @@ fn parse(body: &[u8], is_windows: bool) -> Result<RequestedProps, Failure> {
                 add_requested(&mut requested, include)?;
             }
         }
-        _ => return Err(Failure::bad_request("invalid XML: expected one of prop, allprop and propname")),
+        _ => {
+            return Err(Failure::bad_request(
+                "invalid XML: expected one of prop, allprop and propname",
+            ));
+        }
     }
     Ok(requested)
 }
@@ -247,7 +320,13 @@ struct Files {
 
 impl Entries for Files {
     fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
-        if let Some(LeadingEntry { href, name, node, kind }) = self.leading_entries.pop_front() {
+        if let Some(LeadingEntry {
+            href,
+            name,
+            node,
+            kind,
+        }) = self.leading_entries.pop_front()
+        {
             let is_virtual = matches!(kind, EntryKind::Virtual);
             if let EntryKind::Project(service, role) = kind {
                 responses.switch_project(service, role);
@@ -258,7 +337,9 @@ impl Entries for Files {
             }
             return Ok(true);
         }
-        let Some(walk) = &mut self.walk else { return Ok(false) };
+        let Some(walk) = &mut self.walk else {
+            return Ok(false);
+        };
         match walk.step()? {
             WalkStep::Entry(name, node) if responses.supports_name(&name) => {
                 self.encoded_name.clear();

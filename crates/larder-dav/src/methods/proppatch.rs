@@ -20,10 +20,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Handles PROPPATCH.
-pub(crate) async fn proppatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
+pub(crate) async fn proppatch(
+    call: Arc<DavCall>,
+    body: Incoming,
+) -> Result<Response<Body>, Failure> {
     let request = read_changes(&call, body).await;
     let is_favorite = |change: &Change| matches!(change.action, Action::Favorite(_));
-    let only_stars = request.as_ref().is_ok_and(|(_, changes)| changes.iter().all(is_favorite));
+    let only_stars = request
+        .as_ref()
+        .is_ok_and(|(_, changes)| changes.iter().all(is_favorite));
     if !(only_stars && call.may_star()) {
         call.check_writable()?;
     }
@@ -31,15 +36,17 @@ pub(crate) async fn proppatch(call: Arc<DavCall>, body: Incoming) -> Result<Resp
     let queue = call.queue.clone();
     // `retry_on_conflict` repeats the attempt if a concurrent commit changed the node.
     let attempt = move || apply(&call, &names, &changes);
-    let response =
-        queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await;
+    let response = queue
+        .call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt))
+        .await;
     response.map(|body| multistatus::response(Body::whole(body)))
 }
 
 /// Parses the request body, which must list at least one change.
 async fn read_changes(call: &DavCall, body: Incoming) -> Result<(PropNames, Vec<Change>), Failure> {
     let body = read_xml_body(body).await?;
-    let source = String::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
+    let source =
+        String::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(&source)?;
     if !root.is_dav("propertyupdate") {
         return Err(Failure::bad_request("invalid XML: expected propertyupdate"));
@@ -48,7 +55,9 @@ async fn read_changes(call: &DavCall, body: Incoming) -> Result<(PropNames, Vec<
     let name = call.url.name(&call.service.settings.projects);
     let changes = changes(&root, &mut names, name.as_ref())?;
     if changes.is_empty() {
-        return Err(Failure::bad_request("invalid XML: expected a property to set or remove"));
+        return Err(Failure::bad_request(
+            "invalid XML: expected a property to set or remove",
+        ));
     }
     Ok((names, changes))
 }
@@ -78,14 +87,21 @@ enum Action {
 /// want to change. Source: `[MS-FSCC]` § 2.4.7.
 const WINDOWS_EPOCH_S: i64 = -11_644_473_600;
 
-const PROTECTED: Action = Action::Rejected(StatusCode::FORBIDDEN, Some("D:cannot-modify-protected-property"));
+const PROTECTED: Action = Action::Rejected(
+    StatusCode::FORBIDDEN,
+    Some("D:cannot-modify-protected-property"),
+);
 const INVALID_VALUE: Action = Action::Rejected(StatusCode::CONFLICT, None);
 const TOO_LARGE: Action = Action::Rejected(StatusCode::INSUFFICIENT_STORAGE, None);
 /// The result of a change that would have succeeded had another change not failed.
 const FAILED_DEPENDENCY: Action = Action::Rejected(StatusCode::FAILED_DEPENDENCY, None);
 
 /// Returns the changes that the request body lists, in document order, for a resource called `name`.
-fn changes(root: &Element, names: &mut PropNames, name: Option<&Name>) -> Result<Vec<Change>, Failure> {
+fn changes(
+    root: &Element,
+    names: &mut PropNames,
+    name: Option<&Name>,
+) -> Result<Vec<Change>, Failure> {
     let mut changes = Vec::new();
     for instruction in root.children() {
         let is_set = instruction.is_dav("set");
@@ -95,8 +111,16 @@ fn changes(root: &Element, names: &mut PropNames, name: Option<&Name>) -> Result
         let props = instruction.children().filter(|child| child.is_dav("prop"));
         for property in props.flat_map(Element::children) {
             let tag = names.add(&property.name)?;
-            let action = if is_set { set_action(property, name) } else { remove_action(&property.name) };
-            changes.push(Change { name: property.name.clone(), tag, action });
+            let action = if is_set {
+                set_action(property, name)
+            } else {
+                remove_action(&property.name)
+            };
+            changes.push(Change {
+                name: property.name.clone(),
+                tag,
+                action,
+            });
         }
     }
     Ok(changes)
@@ -114,11 +138,24 @@ fn set_action(property: &Element, own_name: Option<&Name>) -> Action {
     match LiveProp::find(name) {
         Some(LiveProp::DisplayName) => {
             let value = display_name::attribute(own_name, text);
-            if value.len() > MAX_XATTR_BYTES { TOO_LARGE } else { Action::Dead(Some(value)) }
+            if value.len() > MAX_XATTR_BYTES {
+                TOO_LARGE
+            } else {
+                Action::Dead(Some(value))
+            }
         }
-        Some(LiveProp::WinCreation) => time(|t| Attrs { btime: Some(t), ..Attrs::default() }),
-        Some(LiveProp::WinModified) => time(|t| Attrs { mtime: Some(t), ..Attrs::default() }),
-        Some(LiveProp::WinAccess) => time(|t| Attrs { atime: Some(t), ..Attrs::default() }),
+        Some(LiveProp::WinCreation) => time(|t| Attrs {
+            btime: Some(t),
+            ..Attrs::default()
+        }),
+        Some(LiveProp::WinModified) => time(|t| Attrs {
+            mtime: Some(t),
+            ..Attrs::default()
+        }),
+        Some(LiveProp::WinAccess) => time(|t| Attrs {
+            atime: Some(t),
+            ..Attrs::default()
+        }),
         Some(LiveProp::WinAttributes) if props::is_win32_attributes(text) => {
             Action::Dead(Some(text.to_owned()))
         }
@@ -139,12 +176,17 @@ fn set_action(property: &Element, own_name: Option<&Name>) -> Action {
         Some(_) => PROTECTED,
         // rclone sets the modification time of an upload this way, in seconds of Unix time.
         None if property.is_dav("lastmodified") => match text.parse() {
-            Ok(secs) => Action::Attrs(Attrs { mtime: Some(Timestamp::new(secs, 0)), ..Attrs::default() }),
+            Ok(secs) => Action::Attrs(Attrs {
+                mtime: Some(Timestamp::new(secs, 0)),
+                ..Attrs::default()
+            }),
             Err(_) => INVALID_VALUE,
         },
         None => {
             let value = property.standalone();
-            if value.as_str().len() > MAX_XATTR_BYTES || name.len() > dead_properties::MAX_NAME_BYTES {
+            if value.as_str().len() > MAX_XATTR_BYTES
+                || name.len() > dead_properties::MAX_NAME_BYTES
+            {
                 return TOO_LARGE;
             }
             Action::Dead(Some(value.as_str().to_owned()))
@@ -177,9 +219,13 @@ fn apply(call: &DavCall, names: &PropNames, changes: &[Change]) -> Result<Bytes,
             .filter(|action| matches!(action, Action::Dead(Some(_))))
             .for_each(|action| *action = TOO_LARGE);
     }
-    let is_rejected = actions.iter().any(|action| matches!(action, Action::Rejected(..)));
+    let is_rejected = actions
+        .iter()
+        .any(|action| matches!(action, Action::Rejected(..)));
     if is_rejected {
-        let others = actions.iter_mut().filter(|action| !matches!(action, Action::Rejected(..)));
+        let others = actions
+            .iter_mut()
+            .filter(|action| !matches!(action, Action::Rejected(..)));
         others.for_each(|action| *action = FAILED_DEPENDENCY);
     } else if !ops.is_empty() {
         let mut expect = call.conditions.expectations(&resolved);
@@ -187,7 +233,12 @@ fn apply(call: &DavCall, names: &PropNames, changes: &[Change]) -> Result<Bytes,
         expect.push(Expect::Version(found.node.id, found.node.version));
         drive.commit(&call.actor(), expect, ops, Durability::Power)?;
     }
-    Ok(multistatus_body(call, &found.node, names, changes.iter().zip(&actions)))
+    Ok(multistatus_body(
+        call,
+        &found.node,
+        names,
+        changes.iter().zip(&actions),
+    ))
 }
 
 /// Returns the operations that apply the changes, and whether the node's properties will stay within their
@@ -201,11 +252,24 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
     let mut sizes: HashMap<Vec<u8>, (Option<usize>, Option<usize>)> = HashMap::new();
     for change in changes {
         match &change.action {
-            Action::Attrs(attrs) => ops.push(Op::SetAttrs { node: node.id, attrs: *attrs }),
+            Action::Attrs(attrs) => ops.push(Op::SetAttrs {
+                node: node.id,
+                attrs: *attrs,
+            }),
             Action::Executable(is_enabled) => {
-                let mode = if *is_enabled { node.mode | props::EXECUTE } else { node.mode & !props::EXECUTE };
-                let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
-                ops.push(Op::SetAttrs { node: node.id, attrs });
+                let mode = if *is_enabled {
+                    node.mode | props::EXECUTE
+                } else {
+                    node.mode & !props::EXECUTE
+                };
+                let attrs = Attrs {
+                    mode: Some(mode),
+                    ..Attrs::default()
+                };
+                ops.push(Op::SetAttrs {
+                    node: node.id,
+                    attrs,
+                });
             }
             Action::Dead(value) => {
                 let name = dead_properties::key(&change.name);
@@ -221,7 +285,12 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
                 sizes.insert(name.clone(), (old_and_new_bytes.0, new));
                 if old_and_new_bytes.1.is_some() || value.is_some() {
                     let value = value.clone().map(String::into_bytes);
-                    ops.push(Op::SetXattr { node: node.id, name, value, mode: XattrMode::Any });
+                    ops.push(Op::SetXattr {
+                        node: node.id,
+                        name,
+                        value,
+                        mode: XattrMode::Any,
+                    });
                 }
             }
             Action::Favorite(is_enabled) => favorite = Some(*is_enabled),
@@ -231,10 +300,20 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
     if let Some(is_enabled) = favorite {
         // Call `set_ops` only once, because it compares against the stored state and may read a thousand
         // other favorites.
-        ops.extend(drive.favorites().set_ops(&call.user.name, node.id, is_enabled)?);
+        ops.extend(
+            drive
+                .favorites()
+                .set_ops(&call.user.name, node.id, is_enabled)?,
+        );
     }
-    let old: usize = sizes.values().filter_map(|old_and_new_bytes| old_and_new_bytes.0).sum();
-    let new: usize = sizes.values().filter_map(|old_and_new_bytes| old_and_new_bytes.1).sum();
+    let old: usize = sizes
+        .values()
+        .filter_map(|old_and_new_bytes| old_and_new_bytes.0)
+        .sum();
+    let new: usize = sizes
+        .values()
+        .filter_map(|old_and_new_bytes| old_and_new_bytes.1)
+        .sum();
     // A node that is already over the limit may still shrink.
     let fits = new <= old
         || dead_properties::total_bytes(drive, node.id)?.saturating_sub(old) + new
@@ -263,7 +342,10 @@ fn multistatus_body<'a>(
         out.empty_tag(&change.tag);
         out.close();
         let reason = status.canonical_reason().unwrap_or_default();
-        out.element("D:status", &format!("HTTP/1.1 {} {reason}", status.as_u16()));
+        out.element(
+            "D:status",
+            &format!("HTTP/1.1 {} {reason}", status.as_u16()),
+        );
         if let Some(condition) = condition {
             out.open("D:error");
             out.empty(condition);

@@ -116,8 +116,12 @@ pub(crate) const ALLPROP: &[LiveProp] = &[
 ];
 
 /// Further properties that allprop returns to Explorer, which never requests properties by name.
-pub(crate) const ALLPROP_WINDOWS: &[LiveProp] =
-    &[LiveProp::WinCreation, LiveProp::WinModified, LiveProp::WinAccess, LiveProp::WinAttributes];
+pub(crate) const ALLPROP_WINDOWS: &[LiveProp] = &[
+    LiveProp::WinCreation,
+    LiveProp::WinModified,
+    LiveProp::WinAccess,
+    LiveProp::WinAttributes,
+];
 
 /// Additional properties that allprop returns for a single folder. RFC 4331 § 3 advises against this, but it
 /// is the only way in which some clients request the quota.
@@ -125,8 +129,15 @@ pub(crate) const ALLPROP_QUOTA: &[LiveProp] = &[LiveProp::QuotaAvailable, LivePr
 
 /// The privileges of read-only users and of users who may write. Source: RFC 3744 § 3.
 const READ: &[&str] = &["D:read"];
-const READ_AND_WRITE: &[&str] =
-    &["D:read", "D:write", "D:write-properties", "D:write-content", "D:bind", "D:unbind", "D:unlock"];
+const READ_AND_WRITE: &[&str] = &[
+    "D:read",
+    "D:write",
+    "D:write-properties",
+    "D:write-content",
+    "D:bind",
+    "D:unbind",
+    "D:unlock",
+];
 
 /// The supportedlock value: exclusive and shared write locks.
 static SUPPORTED_LOCK: LazyLock<Canonical> = LazyLock::new(|| {
@@ -206,10 +217,15 @@ impl<'a> PropContext<'a> {
         let stored = match live {
             LiveProp::Checksums => Some(checksum::stored(drive, node)?),
             LiveProp::DisplayName => display_name::stored(drive, node, name),
-            LiveProp::QuotaUsed | LiveProp::QuotaAvailable if self.usage.is_none() || !node.is_folder() => {
+            LiveProp::QuotaUsed | LiveProp::QuotaAvailable
+                if self.usage.is_none() || !node.is_folder() =>
+            {
                 return None;
             }
-            LiveProp::ContentLength | LiveProp::ContentType | LiveProp::Etag | LiveProp::Executable
+            LiveProp::ContentLength
+            | LiveProp::ContentType
+            | LiveProp::Etag
+            | LiveProp::Executable
                 if !node.is_file() =>
             {
                 return None;
@@ -219,8 +235,21 @@ impl<'a> PropContext<'a> {
             _ => None,
         };
         let usage = self.usage.unwrap_or_default();
-        let tag = if live == LiveProp::Etag { self.service.etag(node) } else { None };
-        Some(PropValue { live, node, name, drive, tag, usage, may_write: self.may_write, stored })
+        let tag = if live == LiveProp::Etag {
+            self.service.etag(node)
+        } else {
+            None
+        };
+        Some(PropValue {
+            live,
+            node,
+            name,
+            drive,
+            tag,
+            usage,
+            may_write: self.may_write,
+            stored,
+        })
     }
 }
 
@@ -247,29 +276,44 @@ impl PropValue<'_> {
                 None => out.bytes(self.name.map_or(&[], Name::as_bytes)),
             },
             LiveProp::ResourceType if node.is_folder() => out.empty("D:collection"),
-            LiveProp::ResourceType | LiveProp::LockDiscovery | LiveProp::Residency | LiveProp::HeldBy => {}
+            LiveProp::ResourceType
+            | LiveProp::LockDiscovery
+            | LiveProp::Residency
+            | LiveProp::HeldBy => {}
             LiveProp::Favorite | LiveProp::HasPreview => {}
             LiveProp::InstanceId
             | LiveProp::FileId
             | LiveProp::Size
             | LiveProp::ShareTypes
             | LiveProp::DataFingerprint => {}
-            LiveProp::Lock | LiveProp::LockOwner | LiveProp::LockOwnerName | LiveProp::LockOwnerType => {}
-            LiveProp::LockTime | LiveProp::LockTimeout | LiveProp::LockToken | LiveProp::VersionLabel => {}
-            LiveProp::DeletedName | LiveProp::DeletedPlace | LiveProp::DeletedTitle | LiveProp::DeletedAt => {
-            }
+            LiveProp::Lock
+            | LiveProp::LockOwner
+            | LiveProp::LockOwnerName
+            | LiveProp::LockOwnerType => {}
+            LiveProp::LockTime
+            | LiveProp::LockTimeout
+            | LiveProp::LockToken
+            | LiveProp::VersionLabel => {}
+            LiveProp::DeletedName
+            | LiveProp::DeletedPlace
+            | LiveProp::DeletedTitle
+            | LiveProp::DeletedAt => {}
             LiveProp::IsCollection => out.text(if node.is_folder() { "1" } else { "0" }),
             LiveProp::SupportedLock if self.may_write => out.canonical(&SUPPORTED_LOCK),
             LiveProp::SupportedLock => {}
             LiveProp::QuotaUsed => out.text_from(|out| write_number(out, self.usage.used_bytes)),
-            LiveProp::QuotaAvailable => out.text_from(|out| write_number(out, self.usage.available_bytes)),
+            LiveProp::QuotaAvailable => {
+                out.text_from(|out| write_number(out, self.usage.available_bytes))
+            }
             LiveProp::ContentLength => out.text_from(|out| write_number(out, node.size_bytes())),
             LiveProp::ContentType => {
                 let name = self.name.map_or(Default::default(), Name::to_string_lossy);
                 out.text(media_type(&name));
             }
             LiveProp::Etag => out.text(self.tag.as_deref().unwrap_or_default()),
-            LiveProp::Checksums => out.element("O:checksum", self.stored.as_deref().unwrap_or_default()),
+            LiveProp::Checksums => {
+                out.element("O:checksum", self.stored.as_deref().unwrap_or_default())
+            }
             LiveProp::Permissions => out.text(permissions(node, self.may_write)),
             LiveProp::Privileges => {
                 for privilege in if self.may_write { READ_AND_WRITE } else { READ } {
@@ -299,7 +343,10 @@ impl ResidencyWriter {
         file: &Node,
         out: &mut XmlWriter,
     ) -> Result<()> {
-        let hosted = drive.hosted().record(file)?.filter(|_| !drive.hosted().is_in_place());
+        let hosted = drive
+            .hosted()
+            .record(file)?
+            .filter(|_| !drive.hosted().is_in_place());
         if live == LiveProp::Residency {
             let state = match file.manifest_root().filter(|_| hosted.is_some()) {
                 Some(root) => self.estimator.estimate(drive.chunks(), root)?,
@@ -346,10 +393,24 @@ pub(crate) fn is_win32_attributes(text: &str) -> bool {
 /// Returns the stored attributes, or else FILE_ATTRIBUTE_DIRECTORY for a folder and FILE_ATTRIBUTE_ARCHIVE
 /// for a file. Source: [MS-FSCC] § 2.6.
 fn win32_attributes(drive: &Drive, node: &Node) -> String {
-    let stored = drive.catalog().xattr(node.id, &crate::dead_properties::key(&win32_attributes_name())).ok();
-    let stored =
-        stored.and_then(|stored| String::from_utf8(stored).ok()).filter(|text| is_win32_attributes(text));
-    stored.unwrap_or_else(|| if node.is_folder() { "00000010" } else { "00000020" }.to_owned())
+    let stored = drive
+        .catalog()
+        .xattr(
+            node.id,
+            &crate::dead_properties::key(&win32_attributes_name()),
+        )
+        .ok();
+    let stored = stored
+        .and_then(|stored| String::from_utf8(stored).ok())
+        .filter(|text| is_win32_attributes(text));
+    stored.unwrap_or_else(|| {
+        if node.is_folder() {
+            "00000010"
+        } else {
+            "00000020"
+        }
+        .to_owned()
+    })
 }
 
 fn write_number(out: &mut Vec<u8>, value: u64) {
@@ -392,7 +453,10 @@ mod tests {
                 "L" => LARDER,
                 _ => APACHE,
             };
-            assert_eq!(PropName::new(ns, local).and_then(|name| LiveProp::find(&name)), Some(*live));
+            assert_eq!(
+                PropName::new(ns, local).and_then(|name| LiveProp::find(&name)),
+                Some(*live)
+            );
         }
     }
 }

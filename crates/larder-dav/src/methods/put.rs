@@ -19,8 +19,8 @@ use http_body::Body as _;
 use http_body_util::BodyExt;
 use larder_core::{Error, ErrorKind, MAX_FILE_BYTES, Name, Node, NodeId, Result};
 use larder_drive::{
-    Drive, FileReader, FileUpload, FinalizedUpload, UploadReservation, WriteTarget, expect_unchanged,
-    preconditions_if_disconnected,
+    Drive, FileReader, FileUpload, FinalizedUpload, UploadReservation, WriteTarget,
+    expect_unchanged, preconditions_if_disconnected,
 };
 use larder_http::{BodyWriter, ReceivedBody, Sink, UserQueue};
 use larder_store::Expect;
@@ -44,15 +44,22 @@ pub(crate) async fn put(call: Arc<DavCall>, body: Incoming) -> Result<Response<B
     if call.headers().contains_key(header::CONTENT_ENCODING) {
         // Storing the encoded bytes as they are would not produce the file that the client intends. See RFC
         // 9110 § 8.4.
-        return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "Content-Encoding is not supported"));
+        return Err(Failure::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "Content-Encoding is not supported",
+        ));
     }
     if call.headers().contains_key(LEGACY_CHUNK_HEADER) {
         // Otherwise each part would be stored as a separate file, and the client's actual file would never
         // appear.
-        let message = "OC-Chunked is not supported: send the whole file, or use Nextcloud's chunked upload";
+        let message =
+            "OC-Chunked is not supported: send the whole file, or use Nextcloud's chunked upload";
         return Err(Failure::bad_request(message));
     }
-    let update_range = call.header_text("content-range")?.map(UpdateRange::from_content_range).transpose()?;
+    let update_range = call
+        .header_text("content-range")?
+        .map(UpdateRange::from_content_range)
+        .transpose()?;
     create_requested_parents(&call).await?;
     store(call, body, update_range).await
 }
@@ -82,19 +89,28 @@ pub(crate) async fn patch(call: Arc<DavCall>, body: Incoming) -> Result<Response
 /// Handles a request to recompute checksums. There is nothing to do, because stored checksums always match
 /// the content.
 async fn confirm_checksums(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let resolved = call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await?;
-    let Resolved::Found(_) = resolved else { return Err(Error::not_found(call.head.uri.path()).into()) };
+    let resolved = call
+        .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
+        .await?;
+    let Resolved::Found(_) = resolved else {
+        return Err(Error::not_found(call.head.uri.path()).into());
+    };
     Ok(Body::empty_response(StatusCode::NO_CONTENT))
 }
 
 /// Publishes previously uploaded content, as PUT does with its body. The work continues after the client
 /// disconnects, because otherwise a file whose checksum takes longer than the client's timeout would never
 /// appear.
-pub(crate) async fn publish(call: Arc<DavCall>, content: AssembleUpload) -> Result<Response<Body>, Failure> {
+pub(crate) async fn publish(
+    call: Arc<DavCall>,
+    content: AssembleUpload,
+) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
     create_requested_parents(&call).await?;
     let mut plan = call.run_lookup(|call| plan(call, None, None)).await?;
-    let verifier = call.header_text("oc-checksum")?.and_then(ChecksumVerifier::parse);
+    let verifier = call
+        .header_text("oc-checksum")?
+        .and_then(ChecksumVerifier::parse);
     let queue = call.queue.clone();
     let work = move || {
         let drive = &call.service.drive;
@@ -102,8 +118,10 @@ pub(crate) async fn publish(call: Arc<DavCall>, content: AssembleUpload) -> Resu
         let checksum = verifier
             .map(|verifier| verify_checksum(verifier, &finalized, drive, plan.old.as_ref()))
             .transpose()?;
-        plan.expect
-            .extend(preconditions_if_disconnected((plan.parent, plan.name.clone()), plan.old.as_ref()));
+        plan.expect.extend(preconditions_if_disconnected(
+            (plan.parent, plan.name.clone()),
+            plan.old.as_ref(),
+        ));
         publish_finalized(&call, plan, finalized, checksum)
     };
     queue.call_checked(work).await
@@ -147,7 +165,9 @@ impl UploadPlan {
     /// Returns the number of bytes by which the file will grow, as far as is known in advance.
     fn growth_bytes(&self) -> u64 {
         let size = self.old.as_ref().map_or(0, Node::size_bytes);
-        self.start.saturating_add(self.len.unwrap_or(0)).saturating_sub(size)
+        self.start
+            .saturating_add(self.len.unwrap_or(0))
+            .saturating_sub(size)
     }
 }
 
@@ -157,16 +177,26 @@ async fn store(
     update_range: Option<UpdateRange>,
 ) -> Result<Response<Body>, Failure> {
     let declared_len = body.size_hint().exact();
-    let plan = call.run_lookup(move |call| plan(call, declared_len, update_range)).await?;
+    let plan = call
+        .run_lookup(move |call| plan(call, declared_len, update_range))
+        .await?;
     let drive = call.service.drive.clone();
     let growth_bytes = plan.growth_bytes();
     if growth_bytes > 0 && drive.quota().may_limit() {
         let drive = drive.clone();
-        call.queue.call::<_, Error>(move || drive.quota().check_room(growth_bytes)).await?;
+        call.queue
+            .call::<_, Error>(move || drive.quota().check_room(growth_bytes))
+            .await?;
     }
-    let verifier = call.header_text("oc-checksum")?.and_then(ChecksumVerifier::parse);
+    let verifier = call
+        .header_text("oc-checksum")?
+        .and_then(ChecksumVerifier::parse);
     let replaced_bytes = plan.old.as_ref().map_or(0, Node::size_bytes);
-    let mut state = UploadState { verifier, replaced_bytes, ..UploadState::new(&call) };
+    let mut state = UploadState {
+        verifier,
+        replaced_bytes,
+        ..UploadState::new(&call)
+    };
     let queue = call.queue.clone();
     let old_content = match (&plan.old, plan.update_range) {
         (Some(old), Some(_)) => Some(Arc::new(drive.reader(old)?)),
@@ -175,12 +205,22 @@ async fn store(
     if let Some(reader) = &old_content {
         state = copy_old_range(&queue, state, reader, 0..plan.start).await?;
     }
-    let received_body =
-        receive(&queue, body, state, MAX_FILE_BYTES.saturating_sub(plan.start), &|_| true).await?;
+    let received_body = receive(
+        &queue,
+        body,
+        state,
+        MAX_FILE_BYTES.saturating_sub(plan.start),
+        &|_| true,
+    )
+    .await?;
     let Some(reader) = old_content else {
-        return queue.call(move || finish(&call, plan, received_body.into_sink()?)).await;
+        return queue
+            .call(move || finish(&call, plan, received_body.into_sink()?))
+            .await;
     };
-    let mut state = queue.call::<_, Error>(move || received_body.into_sink()).await?;
+    let mut state = queue
+        .call::<_, Error>(move || received_body.into_sink())
+        .await?;
     let end = plan.start.saturating_add(state.received_bytes);
     state = copy_old_range(&queue, state, &reader, end..reader.size_bytes()).await?;
     queue.call(move || finish(&call, plan, state)).await
@@ -202,9 +242,18 @@ pub(crate) async fn receive_new(
         && drive.quota().may_limit()
     {
         let drive = drive.clone();
-        call.queue.call::<_, Error>(move || drive.quota().check_room(len_bytes)).await?;
+        call.queue
+            .call::<_, Error>(move || drive.quota().check_room(len_bytes))
+            .await?;
     }
-    receive(&call.queue, body, UploadState::new(call), max_bytes.min(MAX_FILE_BYTES), meter).await
+    receive(
+        &call.queue,
+        body,
+        UploadState::new(call),
+        max_bytes.min(MAX_FILE_BYTES),
+        meter,
+    )
+    .await
 }
 
 /// Copies a range of the old file into the upload. Each step is bounded, so the copy stops if the client
@@ -232,14 +281,19 @@ fn plan(
     declared_len: Option<u64>,
     update_range: Option<UpdateRange>,
 ) -> Result<UploadPlan, Failure> {
-    if let ParsedUrl::InProject { has_trailing_slash: true, .. } = call.url {
+    if let ParsedUrl::InProject {
+        has_trailing_slash: true,
+        ..
+    } = call.url
+    {
         return Err(Failure::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "PUT cannot create a folder: remove the slash at the end of the URL",
         ));
     }
     let resolved = call.resolve(FinalSymlink::Follow)?;
-    if let (Resolved::Vacant { .. } | Resolved::MissingParent, "PATCH") = (&resolved, call.method().as_str())
+    if let (Resolved::Vacant { .. } | Resolved::MissingParent, "PATCH") =
+        (&resolved, call.method().as_str())
     {
         return Err(Error::not_found(call.head.uri.path()).into());
     }
@@ -256,7 +310,9 @@ fn plan(
         }
         Resolved::Found(found) => {
             drive.locks().check(&actor, found.node.id, false)?;
-            let (parent, name) = found.entry.ok_or_else(|| Error::denied(call.head.uri.path()))?;
+            let (parent, name) = found
+                .entry
+                .ok_or_else(|| Error::denied(call.head.uri.path()))?;
             (parent, name, Some(found.node))
         }
         Resolved::Vacant { parent, name } => {
@@ -264,7 +320,10 @@ fn plan(
             (parent, name, None)
         }
         Resolved::MissingParent | Resolved::ProjectList => {
-            return Err(Failure::new(StatusCode::CONFLICT, "the folder does not exist"));
+            return Err(Failure::new(
+                StatusCode::CONFLICT,
+                "the folder does not exist",
+            ));
         }
     };
     let size = old.as_ref().map_or(0, Node::size_bytes);
@@ -274,14 +333,20 @@ fn plan(
         // commit time.
         expect.extend(expect_unchanged((parent, name.clone()), old.as_ref()));
     }
-    let expected_entity_len =
-        call.header_text("x-expected-entity-length")?.map(expected_length).transpose()?;
+    let expected_entity_len = call
+        .header_text("x-expected-entity-length")?
+        .map(expected_length)
+        .transpose()?;
     // The expected length comes before Content-Length, because some proxies drop the body that Finder
     // streams.
-    let len = [update_range.and_then(UpdateRange::len), expected_entity_len, declared_len]
-        .into_iter()
-        .flatten()
-        .next();
+    let len = [
+        update_range.and_then(UpdateRange::len),
+        expected_entity_len,
+        declared_len,
+    ]
+    .into_iter()
+    .flatten()
+    .next();
     if let (Some(expected), Some(declared_len)) = (len, declared_len)
         && expected != declared_len
     {
@@ -293,7 +358,16 @@ fn plan(
         return Err(too_large());
     }
     let mtime = RequestedTime::from_call(call)?;
-    Ok(UploadPlan { parent, name, expect, old, start, update_range, mtime, len })
+    Ok(UploadPlan {
+        parent,
+        name,
+        expect,
+        old,
+        start,
+        update_range,
+        mtime,
+        len,
+    })
 }
 
 fn too_large() -> Failure {
@@ -304,8 +378,9 @@ fn too_large() -> Failure {
 }
 
 fn expected_length(text: &str) -> Result<u64, Failure> {
-    text.parse()
-        .map_err(|_| Failure::bad_request("invalid x-expected-entity-length header: expected a number"))
+    text.parse().map_err(|_| {
+        Failure::bad_request("invalid x-expected-entity-length header: expected a number")
+    })
 }
 
 /// The state of an upload in progress.
@@ -321,7 +396,8 @@ pub(crate) struct UploadState {
 impl Sink for UploadState {
     fn write(&mut self, batch: &[Bytes]) -> Result<()> {
         self.received_bytes += batch.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
-        self.quota_reservation.grow_to(self.received_bytes.saturating_sub(self.replaced_bytes))?;
+        self.quota_reservation
+            .grow_to(self.received_bytes.saturating_sub(self.replaced_bytes))?;
         for bytes in batch {
             if let Some(verifier) = &mut self.verifier {
                 verifier.update(bytes);
@@ -367,9 +443,14 @@ async fn receive(
     let mut writer = BodyWriter::new(queue, state);
     let mut remaining = max_bytes;
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
-        let Ok(data) = frame.into_data() else { continue };
-        remaining = remaining.checked_sub(data.len() as u64).ok_or_else(too_large)?;
+        let frame =
+            frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
+        remaining = remaining
+            .checked_sub(data.len() as u64)
+            .ok_or_else(too_large)?;
         if !meter(data.len() as u64) {
             return Err(too_large());
         }
@@ -378,7 +459,11 @@ async fn receive(
     Ok(writer.finish().await?)
 }
 
-fn finish(call: &DavCall, plan: UploadPlan, mut state: UploadState) -> Result<Response<Body>, Failure> {
+fn finish(
+    call: &DavCall,
+    plan: UploadPlan,
+    mut state: UploadState,
+) -> Result<Response<Body>, Failure> {
     if let Some(expected) = plan.len
         && expected != state.received_bytes
     {
@@ -387,7 +472,11 @@ fn finish(call: &DavCall, plan: UploadPlan, mut state: UploadState) -> Result<Re
             state.received_bytes
         )));
     }
-    let checksum = state.verifier.take().map(ChecksumVerifier::verify).transpose()?;
+    let checksum = state
+        .verifier
+        .take()
+        .map(ChecksumVerifier::verify)
+        .transpose()?;
     let finalized = state.finalize()?;
     // The checksum covers only the request body. For a partial update that is not the whole file, so the
     // checksum is not stored.
@@ -411,10 +500,16 @@ fn publish_finalized(
     };
     // The user or the device may have been removed during the upload.
     call.queue.check_account()?;
-    let xattrs =
-        checksum.map(|checksums| checksum::attribute(finalized.root(), &checksums)).into_iter().collect();
+    let xattrs = checksum
+        .map(|checksums| checksum::attribute(finalized.root(), &checksums))
+        .into_iter()
+        .collect();
     let published = finalized.publish(&call.actor(), target, xattrs)?;
-    let status = if published.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
+    let status = if published.created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::NO_CONTENT
+    };
     let mut response = Body::empty_response(status);
     let headers = response.headers_mut();
     call.service.add_upload_headers(headers, &published);

@@ -40,8 +40,11 @@ impl RequestedProps {
     pub(crate) fn add_quota(&mut self) {
         if !self.names_only && !self.lists_missing {
             let already_included: Vec<LiveProp> = self.live().collect();
-            let missing_quota_props = ALLPROP_QUOTA.iter().filter(|live| !already_included.contains(live));
-            self.items.extend(missing_quota_props.copied().map(PropItem::Live));
+            let missing_quota_props = ALLPROP_QUOTA
+                .iter()
+                .filter(|live| !already_included.contains(live));
+            self.items
+                .extend(missing_quota_props.copied().map(PropItem::Live));
         }
     }
 
@@ -108,16 +111,29 @@ struct Entry {
 
 impl Entry {
     fn listed(&self) -> ListedResource<'_> {
-        let Self { node, may_write, list_kind, deletion, .. } = self;
-        ListedResource { node, may_write: *may_write, list_kind: *list_kind, deletion: deletion.as_ref() }
+        let Self {
+            node,
+            may_write,
+            list_kind,
+            deletion,
+            ..
+        } = self;
+        ListedResource {
+            node,
+            may_write: *may_write,
+            list_kind: *list_kind,
+            deletion: deletion.as_ref(),
+        }
     }
 
     /// Returns true if `item` must be omitted for this entry. The properties that identify a resource are
     /// omitted for a history listing, because clients would mistake the listing for a deleted file, and might
     /// delete it.
     fn omits(&self, item: &PropItem) -> bool {
-        let identifies =
-            matches!(item, PropItem::Live(LiveProp::Etag | LiveProp::FileId | LiveProp::InstanceId));
+        let identifies = matches!(
+            item,
+            PropItem::Live(LiveProp::Etag | LiveProp::FileId | LiveProp::InstanceId)
+        );
         identifies && self.list_kind == Some(ListKind::History)
     }
 }
@@ -134,7 +150,11 @@ impl ResponseWriter {
     pub(crate) fn new(call: &DavCall, requested: RequestedProps, has_many_resources: bool) -> Self {
         let out = requested.names.begin(
             &call.service,
-            if has_many_resources { BATCH_CAPACITY_BYTES } else { SINGLE_RESPONSE_BYTES },
+            if has_many_resources {
+                BATCH_CAPACITY_BYTES
+            } else {
+                SINGLE_RESPONSE_BYTES
+            },
         );
         let requested = Arc::new(requested);
         let service = call.service.clone();
@@ -176,7 +196,8 @@ impl ResponseWriter {
         self.out.open("D:response");
         self.out.open("D:href");
         self.href.clear();
-        href.iter().for_each(|part| self.href.extend_from_slice(part));
+        href.iter()
+            .for_each(|part| self.href.extend_from_slice(part));
         self.out.bytes(&self.href);
         self.out.close();
         let is_locked = user_lock::is_locked_by_other(&self.service, &node, self.locks.user());
@@ -215,7 +236,9 @@ impl ResponseWriter {
     /// Continues the current response element. Returns false if the batch is full; the element may then be
     /// incomplete.
     pub(crate) fn continue_entry(&mut self) -> Result<bool> {
-        let Some(mut entry) = self.entry.take() else { return Ok(self.out.len() < BATCH_BYTES) };
+        let Some(mut entry) = self.entry.take() else {
+            return Ok(self.out.len() < BATCH_BYTES);
+        };
         let requested = self.requested.clone();
         while self.out.len() < BATCH_BYTES {
             if !self.write(&requested, &mut entry)? {
@@ -264,7 +287,9 @@ impl ResponseWriter {
         if let Some(item) = requested.items.get(entry.next_item) {
             let number = entry.next_item;
             entry.next_item += 1;
-            if (entry.omits(item) || !self.write_item(requested, entry, item)?) && requested.lists_missing {
+            if (entry.omits(item) || !self.write_item(requested, entry, item)?)
+                && requested.lists_missing
+            {
                 entry.missing.push(number);
             }
             return Ok(true);
@@ -273,7 +298,12 @@ impl ResponseWriter {
     }
 
     /// Writes an item, or its opening part. Returns false if the node does not have it.
-    fn write_item(&mut self, requested: &RequestedProps, entry: &mut Entry, item: &PropItem) -> Result<bool> {
+    fn write_item(
+        &mut self,
+        requested: &RequestedProps,
+        entry: &mut Entry,
+        item: &PropItem,
+    ) -> Result<bool> {
         match item {
             PropItem::Dead(name, _) => self.write_dead(requested, entry, name),
             PropItem::AllDead => {
@@ -289,10 +319,13 @@ impl ResponseWriter {
                 entry.pending = PendingProperties::Locks(locks.into_iter());
                 Ok(true)
             }
-            PropItem::Live(live @ LiveProp::LastModified) if self.is_for_desktop && !requested.names_only => {
+            PropItem::Live(live @ LiveProp::LastModified)
+                if self.is_for_desktop && !requested.names_only =>
+            {
                 self.open_ok_propstat(entry);
                 self.out.open(live.tag());
-                self.out.text_from(|out| date::write_http(out, mtime::for_desktop(entry.node.mtime)));
+                self.out
+                    .text_from(|out| date::write_http(out, mtime::for_desktop(entry.node.mtime)));
                 self.out.close();
                 Ok(true)
             }
@@ -301,16 +334,22 @@ impl ResponseWriter {
                 // The project list borrows the node of a project's root, so it must not report that node's
                 // favorite flag.
                 let is_favorite = entry.list_kind.is_none()
-                    && self.service.drive.favorites().contains(user, entry.node.id)?;
+                    && self
+                        .service
+                        .drive
+                        .favorites()
+                        .contains(user, entry.node.id)?;
                 self.open_ok_propstat(entry);
-                self.out.element(live.tag(), if is_favorite { "1" } else { "0" });
+                self.out
+                    .element(live.tag(), if is_favorite { "1" } else { "0" });
                 Ok(true)
             }
             PropItem::Live(live @ (LiveProp::Residency | LiveProp::HeldBy))
                 if !requested.names_only && entry.node.is_file() =>
             {
                 self.open_ok_propstat(entry);
-                self.residency.write(*live, &self.service.drive, &entry.node, &mut self.out)?;
+                self.residency
+                    .write(*live, &self.service.drive, &entry.node, &mut self.out)?;
                 Ok(true)
             }
             PropItem::Live(live) => {
@@ -324,13 +363,21 @@ impl ResponseWriter {
                     self.out.element(live.tag(), &text);
                     return Ok(true);
                 }
-                if live.is_quota() && entry.has_quota && entry.node.is_folder() && self.usage.is_none() {
+                if live.is_quota()
+                    && entry.has_quota
+                    && entry.node.is_folder()
+                    && self.usage.is_none()
+                {
                     let project = self.service.settings.projects.get(self.service.project);
                     let seen_by = project.map_or(Audience::Member, |project| project.audience);
                     self.usage = Some(self.service.drive.quota().usage_for(seen_by)?);
                 }
                 let usage = self.usage.filter(|_| entry.has_quota);
-                let values = PropContext { service: &self.service, usage, may_write: entry.may_write };
+                let values = PropContext {
+                    service: &self.service,
+                    usage,
+                    may_write: entry.may_write,
+                };
                 let Some(value) = values.get(*live, &entry.node, entry.name.as_ref()) else {
                     return Ok(false);
                 };
@@ -346,7 +393,12 @@ impl ResponseWriter {
     }
 
     /// Writes a dead property. Returns false if the node does not have it.
-    fn write_dead(&mut self, requested: &RequestedProps, entry: &mut Entry, name: &PropName) -> Result<bool> {
+    fn write_dead(
+        &mut self,
+        requested: &RequestedProps,
+        entry: &mut Entry,
+        name: &PropName,
+    ) -> Result<bool> {
         if requested.names_only {
             self.open_ok_propstat(entry);
             self.out.empty_name(name);

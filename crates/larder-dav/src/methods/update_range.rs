@@ -22,10 +22,13 @@ impl UpdateRange {
     /// # Errors
     /// 400 if it is not a valid range.
     pub(crate) fn from_content_range(header: &str) -> Result<Self, Failure> {
-        let invalid =
-            || Failure::bad_request("invalid Content-Range header: expected `bytes FIRST-LAST/SIZE`");
-        let (range, size) =
-            header.strip_prefix("bytes ").and_then(|r| r.split_once('/')).ok_or_else(invalid)?;
+        let invalid = || {
+            Failure::bad_request("invalid Content-Range header: expected `bytes FIRST-LAST/SIZE`")
+        };
+        let (range, size) = header
+            .strip_prefix("bytes ")
+            .and_then(|r| r.split_once('/'))
+            .ok_or_else(invalid)?;
         let (first, last) = range.trim().split_once('-').ok_or_else(invalid)?;
         let first = parse_number(first).ok_or_else(invalid)?;
         let last = parse_number(last).ok_or_else(invalid)?;
@@ -36,7 +39,10 @@ impl UpdateRange {
         if last < first || last == u64::MAX || size.is_some_and(|size| last >= size) {
             return Err(invalid());
         }
-        Ok(UpdateRange::From { start: first, len: Some(last - first + 1) })
+        Ok(UpdateRange::From {
+            start: first,
+            len: Some(last - first + 1),
+        })
     }
 
     /// Parses an X-Update-Range: `append`, `bytes=4-7`, `bytes=4-` or `bytes=-4`.
@@ -44,16 +50,24 @@ impl UpdateRange {
     /// # Errors
     /// 400 if it is malformed.
     pub(crate) fn from_update_range(header: &str) -> Result<Self, Failure> {
-        let invalid =
-            || Failure::bad_request("invalid X-Update-Range header: expected `append` or `bytes=FIRST-LAST`");
+        let invalid = || {
+            Failure::bad_request(
+                "invalid X-Update-Range header: expected `append` or `bytes=FIRST-LAST`",
+            )
+        };
         if header == "append" {
             return Ok(UpdateRange::Append);
         }
-        let (first, last) =
-            header.strip_prefix("bytes=").and_then(|r| r.split_once('-')).ok_or_else(invalid)?;
+        let (first, last) = header
+            .strip_prefix("bytes=")
+            .and_then(|r| r.split_once('-'))
+            .ok_or_else(invalid)?;
         match (parse_number(first), parse_number(last)) {
             (Some(first), Some(last)) if last >= first && last < u64::MAX => {
-                Ok(UpdateRange::From { start: first, len: Some(last - first + 1) })
+                Ok(UpdateRange::From {
+                    start: first,
+                    len: Some(last - first + 1),
+                })
             }
             (Some(start), None) if last.is_empty() => Ok(UpdateRange::From { start, len: None }),
             (None, Some(suffix)) if first.is_empty() => Ok(UpdateRange::Last(suffix)),
@@ -71,7 +85,11 @@ impl UpdateRange {
             UpdateRange::From { start, .. } => start,
             UpdateRange::Last(suffix) => size.saturating_sub(suffix),
         };
-        if start <= size { Ok(start) } else { Err(Failure::out_of_range(size)) }
+        if start <= size {
+            Ok(start)
+        } else {
+            Err(Failure::out_of_range(size))
+        }
     }
 
     /// Returns the length that the body must have, if the header gives one.
@@ -84,7 +102,11 @@ impl UpdateRange {
 }
 
 fn parse_number(digits: &str) -> Option<u64> {
-    if digits.bytes().all(|byte| byte.is_ascii_digit()) { digits.parse().ok() } else { None }
+    if digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        digits.parse().ok()
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -96,7 +118,10 @@ mod tests {
     fn ranges_are_parsed_strictly() {
         assert_eq!(
             UpdateRange::from_content_range("bytes 0-99/1000").expect("the range is valid"),
-            UpdateRange::From { start: 0, len: Some(100) }
+            UpdateRange::From {
+                start: 0,
+                len: Some(100)
+            }
         );
         for invalid in [
             "bytes */1000",
@@ -107,35 +132,82 @@ mod tests {
             "bytes 0-1",
             "bytes -1/2",
         ] {
-            assert!(UpdateRange::from_content_range(invalid).is_err(), "{invalid}");
+            assert!(
+                UpdateRange::from_content_range(invalid).is_err(),
+                "{invalid}"
+            );
         }
-        assert_eq!(UpdateRange::from_update_range("bytes=-4").expect("it is valid"), UpdateRange::Last(4));
+        assert_eq!(
+            UpdateRange::from_update_range("bytes=-4").expect("it is valid"),
+            UpdateRange::Last(4)
+        );
         assert_eq!(
             UpdateRange::from_update_range("bytes=4-").expect("the range is valid"),
-            UpdateRange::From { start: 4, len: None }
+            UpdateRange::From {
+                start: 4,
+                len: None
+            }
         );
         for invalid in ["", "bytes=", "bytes=-", "bytes=7-4", "4-7", "bytes=+1-2"] {
-            assert!(UpdateRange::from_update_range(invalid).is_err(), "{invalid}");
+            assert!(
+                UpdateRange::from_update_range(invalid).is_err(),
+                "{invalid}"
+            );
         }
     }
 
     #[test]
     fn gaps_are_rejected() {
-        assert_eq!(UpdateRange::Append.start(7).expect("the range has a start"), 7);
-        assert_eq!(UpdateRange::Last(10).start(7).expect("the range has a start"), 0);
-        assert_eq!(UpdateRange::From { start: 8, len: None }.start(7).expect_err("a gap").status(), 416);
+        assert_eq!(
+            UpdateRange::Append.start(7).expect("the range has a start"),
+            7
+        );
+        assert_eq!(
+            UpdateRange::Last(10)
+                .start(7)
+                .expect("the range has a start"),
+            0
+        );
+        assert_eq!(
+            UpdateRange::From {
+                start: 8,
+                len: None
+            }
+            .start(7)
+            .expect_err("a gap")
+            .status(),
+            416
+        );
     }
 
     #[test]
     fn parsing_never_panics_or_overflows() {
-        fuzz_text(&["bytes 0-99/1000", "bytes 7-7/*", "bytes=4-7", "bytes=-4", "append"], |header| {
-            for part in [UpdateRange::from_content_range(header), UpdateRange::from_update_range(header)]
+        fuzz_text(
+            &[
+                "bytes 0-99/1000",
+                "bytes 7-7/*",
+                "bytes=4-7",
+                "bytes=-4",
+                "append",
+            ],
+            |header| {
+                for part in [
+                    UpdateRange::from_content_range(header),
+                    UpdateRange::from_update_range(header),
+                ]
                 .into_iter()
                 .flatten()
-            {
-                let UpdateRange::From { start, len: Some(len) } = part else { continue };
-                assert!(len > 0 && start.checked_add(len).is_some());
-            }
-        });
+                {
+                    let UpdateRange::From {
+                        start,
+                        len: Some(len),
+                    } = part
+                    else {
+                        continue;
+                    };
+                    assert!(len > 0 && start.checked_add(len).is_some());
+                }
+            },
+        );
     }
 }

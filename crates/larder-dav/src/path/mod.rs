@@ -24,7 +24,8 @@ use crate::{DavSettings, Service};
 use http::Uri;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
-    DrivePath, Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeKind, Result, Role, percent, stop,
+    DrivePath, Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeKind, Result, Role, percent,
+    stop,
 };
 use larder_drive::{Audience, Drive, is_within};
 
@@ -55,7 +56,11 @@ pub(crate) enum ParsedUrl {
     /// The list of projects.
     ProjectList,
     /// A path in the project with this index.
-    InProject { project: usize, path: DrivePath, has_trailing_slash: bool },
+    InProject {
+        project: usize,
+        path: DrivePath,
+        has_trailing_slash: bool,
+    },
 }
 
 /// A resolved URL.
@@ -106,18 +111,24 @@ fn strip_prefix<'a>(uri: &'a Uri, prefix: &str) -> Option<&'a str> {
     while path.starts_with("//") {
         path = &path[1..];
     }
-    path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+    path.strip_prefix(prefix)
+        .filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Parses the path of `uri` below `prefix`.
 ///
 /// # Errors
 /// 400 for an invalid path; 404 outside `prefix` and for unknown projects.
-pub(crate) fn parse(uri: &Uri, prefix: &str, projects: &[DavProject]) -> Result<ParsedUrl, Failure> {
+pub(crate) fn parse(
+    uri: &Uri,
+    prefix: &str,
+    projects: &[DavProject],
+) -> Result<ParsedUrl, Failure> {
     if uri.path() == "/" && !prefix.is_empty() {
         return Ok(ParsedUrl::ServerRoot);
     }
-    let rest = strip_prefix(uri, prefix).ok_or_else(|| Failure::from(Error::not_found(uri.path())))?;
+    let rest =
+        strip_prefix(uri, prefix).ok_or_else(|| Failure::from(Error::not_found(uri.path())))?;
     let mut names = Vec::new();
     for segment in rest.split('/').filter(|segment| !segment.is_empty()) {
         names.push(Name::new(percent::decoded(segment.as_bytes())?)?);
@@ -127,23 +138,39 @@ pub(crate) fn parse(uri: &Uri, prefix: &str, projects: &[DavProject]) -> Result<
     }
     let first = names.remove(0);
     let project = projects.iter().position(|project| project.name == first);
-    let project =
-        project.ok_or_else(|| Failure::from(Error::not_found(format!("project {first} does not exist"))))?;
+    let project = project.ok_or_else(|| {
+        Failure::from(Error::not_found(format!("project {first} does not exist")))
+    })?;
     if names.len() > MAX_PATH_DEPTH {
-        return Err(Failure::bad_request(format!("path has more than {MAX_PATH_DEPTH} components")));
+        return Err(Failure::bad_request(format!(
+            "path has more than {MAX_PATH_DEPTH} components"
+        )));
     }
-    Ok(ParsedUrl::InProject { project, path: names.into(), has_trailing_slash: rest.ends_with('/') })
+    Ok(ParsedUrl::InProject {
+        project,
+        path: names.into(),
+        has_trailing_slash: rest.ends_with('/'),
+    })
 }
 
 impl ParsedUrl {
     /// Returns the URL of the root of the project with this index.
     pub(crate) fn root(project: usize) -> Self {
-        Self::InProject { project, path: DrivePath::default(), has_trailing_slash: true }
+        Self::InProject {
+            project,
+            path: DrivePath::default(),
+            has_trailing_slash: true,
+        }
     }
 
     /// Returns the canonical URL path as clients see it. It ends with a slash if `is_folder` is true.
     pub(crate) fn href(&self, settings: &DavSettings, is_folder: bool) -> Vec<u8> {
-        let DavSettings { base_path, prefix, projects, .. } = settings;
+        let DavSettings {
+            base_path,
+            prefix,
+            projects,
+            ..
+        } = settings;
         let mut out = base_path.as_bytes().to_vec();
         if *self != ParsedUrl::ServerRoot {
             out.extend_from_slice(prefix.as_bytes());
@@ -164,9 +191,12 @@ impl ParsedUrl {
     pub(crate) fn name(&self, projects: &[DavProject]) -> Option<Name> {
         match self {
             ParsedUrl::ServerRoot | ParsedUrl::ProjectList => None,
-            ParsedUrl::InProject { project, path, .. } => {
-                Some(path.names().last().unwrap_or(&projects[*project].name).clone())
-            }
+            ParsedUrl::InProject { project, path, .. } => Some(
+                path.names()
+                    .last()
+                    .unwrap_or(&projects[*project].name)
+                    .clone(),
+            ),
         }
     }
 
@@ -183,7 +213,11 @@ impl ParsedUrl {
         match self {
             ParsedUrl::ServerRoot | ParsedUrl::ProjectList => Ok(Resolved::ProjectList),
             ParsedUrl::InProject { project, path, .. } => {
-                let tree = Tree { drive: &service.drives[*project], root: service.root, budget };
+                let tree = Tree {
+                    drive: &service.drives[*project],
+                    root: service.root,
+                    budget,
+                };
                 tree.walk(service.root, path.names(), final_symlink)
             }
         }
@@ -213,12 +247,20 @@ impl Tree<'_> {
     /// # Errors
     /// `NotFound` for a symlink loop or very long targets; `Invalid` if the budget is exhausted;
     /// `Unavailable` if the request was canceled; errors from the catalog.
-    pub(crate) fn walk(&self, from: NodeId, names: &[Name], final_symlink: FinalSymlink) -> Result<Resolved> {
+    pub(crate) fn walk(
+        &self,
+        from: NodeId,
+        names: &[Name],
+        final_symlink: FinalSymlink,
+    ) -> Result<Resolved> {
         let found = self.find(from, names, final_symlink)?;
         // Check that the result is still inside the shared folder. Otherwise, if a folder is moved out of the
         // shared folder during the walk, a symlink in it could lead outside.
         if self.root != NodeId::ROOT
-            && let Resolved::Found(FoundNode { entry: Some((folder, _)), .. }) = &found
+            && let Resolved::Found(FoundNode {
+                entry: Some((folder, _)),
+                ..
+            }) = &found
             && !is_within(self.drive.catalog(), *folder, self.root)?
         {
             return Ok(Resolved::MissingParent);
@@ -243,7 +285,11 @@ impl Tree<'_> {
                 }
                 Step::Up => {
                     // No link leads above the root.
-                    current = if current == self.root { current } else { catalog.node(current)?.parent };
+                    current = if current == self.root {
+                        current
+                    } else {
+                        catalog.node(current)?.parent
+                    };
                     entry = None;
                     continue;
                 }
@@ -262,12 +308,16 @@ impl Tree<'_> {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     return Ok(not_found(current, name, &pending));
                 }
-                Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(Resolved::MissingParent),
+                Err(error) if error.kind() == ErrorKind::NotADirectory => {
+                    return Ok(Resolved::MissingParent);
+                }
                 Err(error) => return Err(error),
             };
             let is_last = pending.is_empty();
             match &node.content {
-                NodeContent::Target(target) if !is_last || final_symlink == FinalSymlink::Follow => {
+                NodeContent::Target(target)
+                    if !is_last || final_symlink == FinalSymlink::Follow =>
+                {
                     let before = pending.len();
                     push_symlink_target(target, &mut pending)?;
                     (links, link_names) = (links + 1, link_names + pending.len() - before);
@@ -279,7 +329,12 @@ impl Tree<'_> {
                         return Err(Error::not_found(format!("{name}: more than {limits}")));
                     }
                 }
-                _ if is_last => return Ok(Resolved::Found(FoundNode { node, entry: Some((current, name)) })),
+                _ if is_last => {
+                    return Ok(Resolved::Found(FoundNode {
+                        node,
+                        entry: Some((current, name)),
+                    }));
+                }
                 _ if node.kind == NodeKind::Folder => {
                     entry = Some((current, name));
                     current = node.id;
@@ -312,7 +367,11 @@ impl Tree<'_> {
 }
 
 fn not_found(parent: NodeId, name: Name, pending: &[Step]) -> Resolved {
-    if pending.is_empty() { Resolved::Vacant { parent, name } } else { Resolved::MissingParent }
+    if pending.is_empty() {
+        Resolved::Vacant { parent, name }
+    } else {
+        Resolved::MissingParent
+    }
 }
 
 fn push_symlink_target(target: &[u8], pending: &mut Vec<Step>) -> Result<()> {
@@ -336,11 +395,20 @@ mod tests {
 
     fn projects() -> Vec<DavProject> {
         let name = Name::new("home").expect("the name is valid");
-        vec![DavProject { name, role: Role::Owner, id_offset: 0, audience: Audience::Member }]
+        vec![DavProject {
+            name,
+            role: Role::Owner,
+            id_offset: 0,
+            audience: Audience::Member,
+        }]
     }
 
     fn parse_path(path: &str) -> Result<ParsedUrl, Failure> {
-        parse(&path.parse().expect("the URI is valid"), "/dav", &projects())
+        parse(
+            &path.parse().expect("the URI is valid"),
+            "/dav",
+            &projects(),
+        )
     }
 
     #[test]
@@ -356,7 +424,11 @@ mod tests {
             assert_eq!(parse_path(bad).expect_err(bad).status(), 400, "{bad}");
         }
         for outside in ["//", "/x", "/davx/home", "/dav/other/x"] {
-            assert_eq!(parse_path(outside).expect_err(outside).status(), 404, "{outside}");
+            assert_eq!(
+                parse_path(outside).expect_err(outside).status(),
+                404,
+                "{outside}"
+            );
         }
     }
 
@@ -365,13 +437,28 @@ mod tests {
         let name: Vec<u8> = (1..=254).filter(|byte| *byte != b'/').collect();
         let mut encoded = Vec::new();
         percent::encode(&name, &mut encoded);
-        let url = format!("/dav/home/{}/", String::from_utf8(encoded).expect("the URL is ASCII"));
+        let url = format!(
+            "/dav/home/{}/",
+            String::from_utf8(encoded).expect("the URL is ASCII")
+        );
         let parsed = parse_path(&url).expect("the path is valid");
-        assert_eq!(parsed.name(&projects()).expect("the path has a name").as_bytes(), name);
-        let mut settings = DavSettings { projects: projects(), ..DavSettings::home(0, 0, |_| {}) };
+        assert_eq!(
+            parsed
+                .name(&projects())
+                .expect("the path has a name")
+                .as_bytes(),
+            name
+        );
+        let mut settings = DavSettings {
+            projects: projects(),
+            ..DavSettings::home(0, 0, |_| {})
+        };
         assert_eq!(parsed.href(&settings, true), url.as_bytes());
         settings.base_path = "/drive".to_owned();
-        assert_eq!(parsed.href(&settings, true), format!("/drive{url}").as_bytes());
+        assert_eq!(
+            parsed.href(&settings, true),
+            format!("/drive{url}").as_bytes()
+        );
         assert_eq!(ParsedUrl::ServerRoot.href(&settings, true), b"/drive/");
     }
 
@@ -380,7 +467,9 @@ mod tests {
         let settings = DavSettings::home(0, 0, |_| {});
         fuzz(&["/dav/home/a%20b/%C3%A4/", "/dav//home/x?y", "/"], |url| {
             let Ok(url) = Uri::try_from(url) else { return };
-            let Ok(parsed) = parse(&url, "/dav", &settings.projects) else { return };
+            let Ok(parsed) = parse(&url, "/dav", &settings.projects) else {
+                return;
+            };
             let canonical = parsed.href(&settings, true);
             let url = Uri::try_from(&canonical[..]).expect("the URL is valid");
             let again = parse(&url, "/dav", &settings.projects).expect("its own output is valid");

@@ -7,11 +7,16 @@ use unicode_normalization::UnicodeNormalization;
 /// Returns the normalization forms of `name` that differ from it: composed (NFC) and decomposed (NFD, as on
 /// macOS). See Unicode Standard Annex #15.
 pub fn other_normalizations(name: &Name) -> impl Iterator<Item = Name> {
-    let text = std::str::from_utf8(name.as_bytes()).ok().filter(|text| !text.is_ascii());
+    let text = std::str::from_utf8(name.as_bytes())
+        .ok()
+        .filter(|text| !text.is_ascii());
     let composed = |text| normalize_with(text, |part, out| out.extend(part.nfc()));
     let decomposed = |text| normalize_with(text, |part, out| out.extend(part.nfd()));
     let forms = text.map(|text| [composed(text), decomposed(text)]);
-    let names = forms.into_iter().flatten().filter_map(|form| Name::new(form).ok());
+    let names = forms
+        .into_iter()
+        .flatten()
+        .filter_map(|form| Name::new(form).ok());
     names.filter(move |other| other != name)
 }
 
@@ -40,16 +45,27 @@ mod tests {
     fn returns_only_forms_that_differ() {
         let forms = |text: &str| -> Vec<String> {
             let name = Name::new(text).expect("the name is valid");
-            other_normalizations(&name).map(|name| name.to_string_lossy().into_owned()).collect()
+            other_normalizations(&name)
+                .map(|name| name.to_string_lossy().into_owned())
+                .collect()
         };
         assert_eq!(forms("u\u{308}.txt"), ["\u{fc}.txt"]);
         assert_eq!(forms("\u{fc}.txt"), ["u\u{308}.txt"]);
-        assert_eq!(forms("\u{fc}u\u{308}"), ["\u{fc}\u{fc}", "u\u{308}u\u{308}"]);
+        assert_eq!(
+            forms("\u{fc}u\u{308}"),
+            ["\u{fc}\u{fc}", "u\u{308}u\u{308}"]
+        );
         // A Japanese name: macOS decomposes the first character and leaves the second one alone.
-        assert_eq!(forms("\u{304b}\u{3099}\u{fa19}.txt"), ["\u{304c}\u{fa19}.txt"]);
+        assert_eq!(
+            forms("\u{304b}\u{3099}\u{fa19}.txt"),
+            ["\u{304c}\u{fa19}.txt"]
+        );
         for text in ["plain.txt", "\u{20ac}", "\u{65e5}\u{672c}", "\u{212b}"] {
             assert_eq!(forms(text), Vec::<String>::new(), "{text}");
         }
-        assert_eq!(other_normalizations(&Name::new(&b"\xff"[..]).expect("the name is valid")).count(), 0);
+        assert_eq!(
+            other_normalizations(&Name::new(&b"\xff"[..]).expect("the name is valid")).count(),
+            0
+        );
     }
 }

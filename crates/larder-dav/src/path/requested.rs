@@ -35,13 +35,20 @@ impl<'a> RequestedProjects<'a> {
     /// Destination header.
     pub(crate) fn from_request<B>(request: &'a Request<B>, prefix: &str) -> Self {
         let method = request.method().as_str();
-        let is_change = !matches!(method, "GET" | "HEAD" | "OPTIONS" | "PROPFIND" | "REPORT" | "SEARCH");
+        let is_change = !matches!(
+            method,
+            "GET" | "HEAD" | "OPTIONS" | "PROPFIND" | "REPORT" | "SEARCH"
+        );
         let scope = match scope(request.uri(), prefix) {
             RequestScope::List if is_change || method == "OPTIONS" => RequestScope::Nothing,
             scope => scope,
         };
         let has_target = matches!(method, "COPY" | "MOVE");
-        let destination = if has_target { request.headers().get("destination") } else { None };
+        let destination = if has_target {
+            request.headers().get("destination")
+        } else {
+            None
+        };
         let target = destination.and_then(|destination| {
             let destination = encode_url(destination).unwrap_or_else(|| destination.clone());
             let uri: Uri = destination.to_str().ok()?.trim().parse().ok()?;
@@ -50,17 +57,28 @@ impl<'a> RequestedProjects<'a> {
                 RequestScope::List | RequestScope::Nothing => None,
             }
         });
-        Self { scope, target, is_change, changes_source: is_change && method != "COPY" }
+        Self {
+            scope,
+            target,
+            is_change,
+            changes_source: is_change && method != "COPY",
+        }
     }
 }
 
 fn scope<'a>(uri: &'a Uri, prefix: &str) -> RequestScope<'a> {
     let Some(rest) = strip_prefix(uri, prefix) else {
-        return if uri.path() == "/" { RequestScope::List } else { RequestScope::Nothing };
+        return if uri.path() == "/" {
+            RequestScope::List
+        } else {
+            RequestScope::Nothing
+        };
     };
     // Splitting bytes is faster than a `char` search for names this short.
     let mut segments = rest.as_bytes().split(|byte| *byte == b'/');
-    let Some(encoded) = segments.find(|segment| !segment.is_empty()) else { return RequestScope::List };
+    let Some(encoded) = segments.find(|segment| !segment.is_empty()) else {
+        return RequestScope::List;
+    };
     let name = match percent::decoded(encoded) {
         Ok(Cow::Borrowed(name)) => std::str::from_utf8(name).ok().map(Cow::Borrowed),
         Ok(Cow::Owned(name)) => String::from_utf8(name).ok().map(Cow::Owned),
@@ -98,16 +116,26 @@ mod tests {
             encode_url(&value).map(|value| value.to_str().expect("the URL is ASCII").to_owned())
         };
         assert_eq!(encode("http://host/dav/home/a%20b+c;d?e#f"), None);
-        assert_eq!(encode("/dav/home/ü %41").as_deref(), Some("/dav/home/%C3%BC%20%41"));
+        assert_eq!(
+            encode("/dav/home/ü %41").as_deref(),
+            Some("/dav/home/%C3%BC%20%41")
+        );
     }
 
     #[test]
     fn finds_project_names_in_any_encoding() {
         let named = |method: &str, path: &str, destination: &str| {
-            let request = Request::builder().method(method).uri(path).header("Destination", destination);
+            let request = Request::builder()
+                .method(method)
+                .uri(path)
+                .header("Destination", destination);
             let request = request.body(()).expect("the request is valid");
-            let RequestedProjects { scope, target, is_change, .. } =
-                RequestedProjects::from_request(&request, "/dav");
+            let RequestedProjects {
+                scope,
+                target,
+                is_change,
+                ..
+            } = RequestedProjects::from_request(&request, "/dav");
             let scope = match scope {
                 RequestScope::Project(name) => name.into_owned(),
                 scope => format!("{scope:?}"),
@@ -127,9 +155,16 @@ mod tests {
             ("/dav/%zz/x", "Nothing"),
             ("/dav/%FF/x", "Nothing"),
         ] {
-            assert_eq!(named("PROPFIND", path, "/dav/x/"), (scope.to_owned(), None, false), "{path}");
+            assert_eq!(
+                named("PROPFIND", path, "/dav/x/"),
+                (scope.to_owned(), None, false),
+                "{path}"
+            );
         }
-        assert_eq!(named("PUT", "/dav/", "/dav/x/"), ("Nothing".to_owned(), None, true));
+        assert_eq!(
+            named("PUT", "/dav/", "/dav/x/"),
+            ("Nothing".to_owned(), None, true)
+        );
         for (destination, target) in [
             ("http://host/dav/work/x", Some("work")),
             ("/dav/a%20%C3%BC/x", Some("a ü")),
@@ -138,7 +173,11 @@ mod tests {
             ("not a url", None),
         ] {
             let expected = ("home".to_owned(), target.map(str::to_owned), true);
-            assert_eq!(named("COPY", "/dav/home/x", destination), expected, "{destination}");
+            assert_eq!(
+                named("COPY", "/dav/home/x", destination),
+                expected,
+                "{destination}"
+            );
         }
     }
 }

@@ -27,19 +27,43 @@ impl DavService {
     /// can see and that the request needs. If a project appears under two names, both entries must share the
     /// same `Arc`.
     pub fn with_projects(&self, views: Vec<ProjectView>) -> Self {
-        let Service { drive, settings, pool, .. } = &*self.0;
+        let Service {
+            drive,
+            settings,
+            pool,
+            ..
+        } = &*self.0;
         let drives: Arc<[Arc<Drive>]> = views.iter().map(|project| project.drive.clone()).collect();
-        let drive = drives.first().cloned().unwrap_or_else(|| empty_like(drive, settings.random));
-        let project = |ProjectView { name, role, id_offset, audience, .. }| DavProject {
+        let drive = drives
+            .first()
+            .cloned()
+            .unwrap_or_else(|| empty_like(drive, settings.random));
+        let project = |ProjectView {
+                           name,
+                           role,
+                           id_offset,
+                           audience,
+                           ..
+                       }| DavProject {
             name,
             role,
             id_offset,
             audience,
         };
         let projects = views.into_iter().map(project).collect();
-        let settings = Arc::new(DavSettings { projects, ..DavSettings::clone(settings) });
+        let settings = Arc::new(DavSettings {
+            projects,
+            ..DavSettings::clone(settings)
+        });
         let pool = pool.clone();
-        Self(Arc::new(Service { drive, project: 0, drives, root: NodeId::ROOT, settings, pool }))
+        Self(Arc::new(Service {
+            drive,
+            project: 0,
+            drives,
+            root: NodeId::ROOT,
+            settings,
+            pool,
+        }))
     }
 }
 
@@ -49,7 +73,15 @@ fn empty_like(drive: &Drive, random: fn(&mut [u8])) -> Arc<Drive> {
     let clock = drive.clock().clone();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0));
     let catalog = Arc::new(catalog.expect("an empty in-memory index opens"));
-    let deps = DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
-    let settings = larder_drive::DriveSettings { chunk_cache_bytes: 0, ..Default::default() };
+    let deps = DriveDeps {
+        chunks: Arc::new(MemoryChunks::default()),
+        catalog,
+        clock,
+        random,
+    };
+    let settings = larder_drive::DriveSettings {
+        chunk_cache_bytes: 0,
+        ..Default::default()
+    };
     Drive::open(deps, settings).expect("an empty in-memory drive opens")
 }

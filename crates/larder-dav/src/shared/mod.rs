@@ -108,30 +108,53 @@ impl ShareService {
         let request_line = RequestLine::new(head.method.clone(), redact_secret(&head.uri, &shared));
         Box::pin(async move {
             let result = self.read(head, shared).await;
-            let mut response = result.unwrap_or_else(|failure| failure.into_response(&request_line));
+            let mut response =
+                result.unwrap_or_else(|failure| failure.into_response(&request_line));
             if response.status() == StatusCode::SERVICE_UNAVAILABLE {
                 // The real reason may reveal the name of the host device and when it was last used.
                 *response.body_mut() = Body::whole(UNAVAILABLE_MESSAGE.into());
-                response.extensions_mut().insert(Reason(UNAVAILABLE_MESSAGE.trim_end().to_owned()));
+                response
+                    .extensions_mut()
+                    .insert(Reason(UNAVAILABLE_MESSAGE.trim_end().to_owned()));
             }
             larder_http::pages::harden_shared_file(response.headers_mut());
             response
         })
     }
 
-    async fn read(&self, head: request::Parts, shared: SharedNode) -> Result<Response<Body>, Failure> {
+    async fn read(
+        &self,
+        head: request::Parts,
+        shared: SharedNode,
+    ) -> Result<Response<Body>, Failure> {
         let archive = requested_archive(head.uri.query().unwrap_or_default())?;
-        if shared.has_download_limit && archive.as_ref().is_some_and(|archive| archive.selection.is_some()) {
+        if shared.has_download_limit
+            && archive
+                .as_ref()
+                .is_some_and(|archive| archive.selection.is_some())
+        {
             return Err(Error::denied(
                 "this link has a download limit: download one file or the whole folder",
             )
             .into());
         }
         let node = shared.node.clone();
-        let form = if shared.upload_bytes_left > 0 { UPLOAD_FORM } else { "" };
-        let audience = if shared.has_download_limit { PageAudience::Visitors } else { PageAudience::Gallery };
-        let texts =
-            PageTexts { name: shared.name.clone(), description: shared.description.clone(), form, audience };
+        let form = if shared.upload_bytes_left > 0 {
+            UPLOAD_FORM
+        } else {
+            ""
+        };
+        let audience = if shared.has_download_limit {
+            PageAudience::Visitors
+        } else {
+            PageAudience::Gallery
+        };
+        let texts = PageTexts {
+            name: shared.name.clone(),
+            description: shared.description.clone(),
+            form,
+            audience,
+        };
         let call = self.call(head, shared)?;
         if !matches!(call.method(), &Method::GET | &Method::HEAD) {
             let allowed = HeaderValue::from_static("GET, HEAD");
@@ -156,7 +179,10 @@ impl ShareService {
         texts: &PageTexts,
         archive: Option<RequestedArchive>,
     ) -> Result<Response<Body>, Failure> {
-        let found = match call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+        let found = match call
+            .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
+            .await?
+        {
             Resolved::Found(found) if found.node.is_file() => return content(call, found).await,
             Resolved::Found(found) if found.node.is_folder() => found,
             _ => return Err(not_found(call)),
@@ -167,12 +193,20 @@ impl ShareService {
             return archive::response(call, &found.node, name, selection).await;
         }
         // Uploads always go into the shared folder itself, so subfolders get no form.
-        let (parent_link, form) =
-            if names.is_empty() { (String::new(), texts.form) } else { (folder_page::parent_link(call), "") };
+        let (parent_link, form) = if names.is_empty() {
+            (String::new(), texts.form)
+        } else {
+            (folder_page::parent_link(call), "")
+        };
         let description = format!("<small>{}</small>", escape(&texts.description));
         let commands = format!("<a class=\"cta\" href=\"?{ARCHIVE_QUERY}\">Download all</a>{form}");
         let page = || {
-            let head = folder_page::head(&name.to_string_lossy(), &parent_link, &description, &commands);
+            let head = folder_page::head(
+                &name.to_string_lossy(),
+                &parent_link,
+                &description,
+                &commands,
+            );
             folder_page::entries(call, &found.node, head, texts.audience)
         };
         Ok(folder_page::response(call, PageKind::SharedFolder, page))
@@ -184,15 +218,45 @@ impl ShareService {
     /// 400 or 404 for an invalid URL; 400 for invalid preconditions.
     fn call(&self, head: request::Parts, shared: SharedNode) -> Result<Arc<DavCall>, Failure> {
         let uri = redact_secret(&head.uri, &shared);
-        let SharedNode { id, secret, drive, id_offset, node, base_path, account_check, .. } = shared;
-        let projects =
-            vec![DavProject { name: secret, role: Role::Viewer, id_offset, audience: Audience::Member }];
-        let settings = Arc::new(DavSettings { projects, base_path, ..self.settings.clone() });
+        let SharedNode {
+            id,
+            secret,
+            drive,
+            id_offset,
+            node,
+            base_path,
+            account_check,
+            ..
+        } = shared;
+        let projects = vec![DavProject {
+            name: secret,
+            role: Role::Viewer,
+            id_offset,
+            audience: Audience::Member,
+        }];
+        let settings = Arc::new(DavSettings {
+            projects,
+            base_path,
+            ..self.settings.clone()
+        });
         let drives = [drive.clone()].into();
         let pool = self.pool.clone();
-        let service = Service { drive, project: 0, drives, root: node.id, settings, pool };
-        let user = User { name: link_user_name(&id), role: Role::Viewer, may_star: false, device: None };
-        let mut call = DavCall::new(Arc::new(service), user, head)?.with_account_check(account_check);
+        let service = Service {
+            drive,
+            project: 0,
+            drives,
+            root: node.id,
+            settings,
+            pool,
+        };
+        let user = User {
+            name: link_user_name(&id),
+            role: Role::Viewer,
+            may_star: false,
+            device: None,
+        };
+        let mut call =
+            DavCall::new(Arc::new(service), user, head)?.with_account_check(account_check);
         call.head.uri = uri;
         Ok(Arc::new(call))
     }
@@ -211,7 +275,9 @@ fn requested_archive(query: &str) -> Result<Option<RequestedArchive>, Error> {
         names.insert(Name::new(percent::decoded(name.as_bytes())?)?);
     }
     let paths = names.into_iter().map(|name| DrivePath::from(vec![name]));
-    Ok(Some(RequestedArchive { selection: Some(paths.collect()) }))
+    Ok(Some(RequestedArchive {
+        selection: Some(paths.collect()),
+    }))
 }
 
 /// Returns the user name under which a link uses threads, memory and locks. It cannot collide with a real
@@ -223,7 +289,9 @@ fn link_user_name(id: &str) -> String {
 /// Returns a URL with the ID of the link in place of its secret. The query is dropped unless the link serves
 /// thumbnails, because handlers read it only to choose a thumbnail.
 fn redact_secret(uri: &Uri, shared: &SharedNode) -> Uri {
-    let mut url = uri.path().replacen(&*shared.secret.to_string_lossy(), &shared.id, 1);
+    let mut url = uri
+        .path()
+        .replacen(&*shared.secret.to_string_lossy(), &shared.id, 1);
     if let Some(query) = uri.query().filter(|_| !shared.has_download_limit) {
         url = format!("{url}?{query}");
     }
@@ -244,17 +312,23 @@ fn not_found(call: &DavCall) -> Failure {
 
 /// Handles requests for a shared file. The link's root serves a page, and the file's name below the root
 /// serves the content.
-async fn single_file(call: &Arc<DavCall>, texts: &PageTexts, node: Node) -> Result<Response<Body>, Failure> {
+async fn single_file(
+    call: &Arc<DavCall>,
+    texts: &PageTexts,
+    node: Node,
+) -> Result<Response<Body>, Failure> {
     match path_names(call) {
         [] => {
             let drive = call.service.drive.clone();
             let file = node.clone();
             let estimator = AvailabilityEstimator::default();
-            let residency =
-                move || folder_page::residency_text(&drive, &estimator, &file, PageAudience::Visitors);
+            let residency = move || {
+                folder_page::residency_text(&drive, &estimator, &file, PageAudience::Visitors)
+            };
             let residency = call.queue.call(residency).await?;
-            let description =
-                [residency.as_str(), &texts.description].into_iter().filter(|text| !text.is_empty());
+            let description = [residency.as_str(), &texts.description]
+                .into_iter()
+                .filter(|text| !text.is_empty());
             let description = description.collect::<Vec<_>>().join(", ");
             Ok(folder_page::response(call, PageKind::SharedFile, || {
                 folder_page::single_file_page(call, &texts.name, &node, &description)
@@ -267,9 +341,13 @@ async fn single_file(call: &Arc<DavCall>, texts: &PageTexts, node: Node) -> Resu
 
 /// Responds with a file, or ranges of it, as an attachment.
 async fn content(call: &Arc<DavCall>, found: FoundNode) -> Result<Response<Body>, Failure> {
-    call.conditions.check(call, &Resolved::Found(found.clone()))?;
+    call.conditions
+        .check(call, &Resolved::Found(found.clone()))?;
     let name = call.url.name(&call.service.settings.projects);
     let mut response = get::file(call, &found.node, name).await?;
-    response.headers_mut().insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    response.headers_mut().insert(
+        header::CONTENT_DISPOSITION,
+        HeaderValue::from_static("attachment"),
+    );
     Ok(response)
 }

@@ -23,7 +23,8 @@ type Rejection = Box<Response<Body>>;
 
 /// A blocking callback that publishes a file uploaded through a share link. It returns the final name, which
 /// differs from the target's if that name is taken.
-pub type FilePublisher = Arc<dyn Fn(FinalizedUpload, &Actor, WriteTarget) -> Result<Name> + Send + Sync>;
+pub type FilePublisher =
+    Arc<dyn Fn(FinalizedUpload, &Actor, WriteTarget) -> Result<Name> + Send + Sync>;
 
 /// A callback that counts received bytes before they are stored. It returns false to reject the file, and
 /// must not block.
@@ -69,7 +70,9 @@ impl ShareService {
                 _reservation: reservation,
             })
         };
-        prepare.await.map_err(|failure| rejection(failure, &request_line))
+        prepare
+            .await
+            .map_err(|failure| rejection(failure, &request_line))
     }
 }
 
@@ -78,7 +81,11 @@ impl DropFolder {
     /// folder.
     pub fn name(&self) -> Option<&Name> {
         match &self.call.url {
-            ParsedUrl::InProject { path, has_trailing_slash: false, .. } => match path.names() {
+            ParsedUrl::InProject {
+                path,
+                has_trailing_slash: false,
+                ..
+            } => match path.names() {
                 [name] => Some(name),
                 _ => None,
             },
@@ -94,7 +101,11 @@ impl DropFolder {
     ///
     /// # Cancel safety
     /// Nothing is stored if the future is dropped before the end of the body.
-    pub fn add<B>(&self, name: Name, body: B) -> impl Future<Output = Result<Name, Rejection>> + Send
+    pub fn add<B>(
+        &self,
+        name: Name,
+        body: B,
+    ) -> impl Future<Output = Result<Name, Rejection>> + Send
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
@@ -122,7 +133,13 @@ impl DropFolder {
         let publisher = self.publisher.clone();
         let publish = move || {
             let content = received.into_sink()?.finalize()?;
-            let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: FILE_MODE };
+            let target = WriteTarget {
+                parent,
+                name,
+                expect: Vec::new(),
+                mtime: None,
+                mode: FILE_MODE,
+            };
             publisher(content, &call.actor(), target)
         };
         Ok(self.call.queue.call_checked::<_, Error>(publish).await?)
@@ -132,10 +149,12 @@ impl DropFolder {
 /// Rewords errors about size. Visitors must not see the project's quota and usage.
 fn for_visitors(failure: Failure) -> Failure {
     match failure.status() {
-        StatusCode::INSUFFICIENT_STORAGE => failure.with_message("there is not enough space for this file"),
-        StatusCode::PAYLOAD_TOO_LARGE => {
-            failure.with_message("this file exceeds the link's upload limit: ask the sender for a new link")
+        StatusCode::INSUFFICIENT_STORAGE => {
+            failure.with_message("there is not enough space for this file")
         }
+        StatusCode::PAYLOAD_TOO_LARGE => failure.with_message(
+            "this file exceeds the link's upload limit: ask the sender for a new link",
+        ),
         _ => failure,
     }
 }

@@ -26,16 +26,31 @@ const PNG_SIGNATURE: &[u8] = b"\x89PNG";
 pub(crate) fn requested_size(call: &DavCall) -> Result<Option<ThumbnailSize>, Failure> {
     if call.service.is_nextcloud() {
         let sides = ["x", "y"].map(|side| parameter(call, side).and_then(|text| text.parse().ok()));
-        return Ok(sides.into_iter().flatten().max().map(ThumbnailSize::covering));
+        return Ok(sides
+            .into_iter()
+            .flatten()
+            .max()
+            .map(ThumbnailSize::covering));
     }
-    let Some(text) = parameter(call, "thumb") else { return Ok(None) };
+    let Some(text) = parameter(call, "thumb") else {
+        return Ok(None);
+    };
     let size = text.parse().ok().and_then(ThumbnailSize::from_pixels);
-    size.map(Some).ok_or_else(|| Failure::bad_request("thumb: expected 64, 256 or 1024"))
+    size.map(Some)
+        .ok_or_else(|| Failure::bad_request("thumb: expected 64, 256 or 1024"))
 }
 
 fn parameter<'a>(call: &'a DavCall, name: &str) -> Option<&'a str> {
-    let pairs = call.head.uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.into_iter().find(|(key, _)| *key == name).map(|(_, value)| value)
+    let pairs = call
+        .head
+        .uri
+        .query()?
+        .split('&')
+        .filter_map(|pair| pair.split_once('='));
+    pairs
+        .into_iter()
+        .find(|(key, _)| *key == name)
+        .map(|(_, value)| value)
 }
 
 /// Adds the thumbnail to `response`, which already has the file's headers. If there is no thumbnail,
@@ -52,25 +67,48 @@ pub(crate) async fn response(
     let project = call.service.settings.projects[call.service.project].id_offset;
     let user = call.user.name.clone();
     let generate = move || match thumbnails {
-        Some(thumbnails) if may_generate(&drive, &file, size)? => {
-            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, project, file }, size, &user)
-        }
+        Some(thumbnails) if may_generate(&drive, &file, size)? => thumbnails.get(
+            &FileContent {
+                reader: drive.reader(&file)?,
+                drive,
+                project,
+                file,
+            },
+            size,
+            &user,
+        ),
         _ => Ok(None),
     };
     let generated = call.queue.call(generate).await?;
     let Some(thumbnail) = generated else {
         let is_nextcloud = call.service.is_nextcloud();
-        *response.status_mut() = if is_nextcloud { StatusCode::NOT_FOUND } else { StatusCode::NO_CONTENT };
+        *response.status_mut() = if is_nextcloud {
+            StatusCode::NOT_FOUND
+        } else {
+            StatusCode::NO_CONTENT
+        };
         // The file's ETag would keep this response valid even after the missing tool has been installed.
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return Ok(response);
     };
     if parameter(call, "v").is_some() {
-        response.headers_mut().insert(header::CACHE_CONTROL, CACHE_FOREVER);
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, CACHE_FOREVER);
     }
-    let media = if thumbnail.starts_with(PNG_SIGNATURE) { "image/png" } else { "image/jpeg" };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
-    response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(thumbnail.len()));
+    let media = if thumbnail.starts_with(PNG_SIGNATURE) {
+        "image/png"
+    } else {
+        "image/jpeg"
+    };
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_LENGTH, HeaderValue::from(thumbnail.len()));
     if call.method() != Method::HEAD {
         *response.body_mut() = Body::whole(thumbnail.into());
     }
@@ -82,7 +120,10 @@ pub(crate) async fn response(
 /// someone is viewing the file.
 fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<bool> {
     let has_hosts = drive.hosted().is_enabled() && !drive.hosted().is_in_place();
-    let Some(root) = file.manifest_root().filter(|_| size < ThumbnailSize::Preview && has_hosts) else {
+    let Some(root) = file
+        .manifest_root()
+        .filter(|_| size < ThumbnailSize::Preview && has_hosts)
+    else {
         return Ok(true);
     };
     Ok(AvailabilityEstimator::default().estimate(drive.chunks(), root)? == LocalState::Available)
@@ -99,8 +140,16 @@ struct FileContent {
 
 impl ThumbnailSource for FileContent {
     fn key(&self) -> ThumbnailKey {
-        let digest = self.file.manifest_root().map(larder_core::ManifestRoot::digest).unwrap_or_default();
-        ThumbnailKey { project: self.project, node: self.file.id, digest }
+        let digest = self
+            .file
+            .manifest_root()
+            .map(larder_core::ManifestRoot::digest)
+            .unwrap_or_default();
+        ThumbnailKey {
+            project: self.project,
+            node: self.file.id,
+            digest,
+        }
     }
 
     fn size_bytes(&self) -> u64 {

@@ -19,11 +19,18 @@ fn long_listings_are_compressed_on_request() {
     }
     let plain = list(&server, "1", "identity", "");
     assert_eq!(plain.header("content-encoding"), None);
-    assert!(plain.body.len() > 512 << 10, "the listing has several batches");
+    assert!(
+        plain.body.len() > 512 << 10,
+        "the listing has several batches"
+    );
     for (accepted, name) in [("gzip, deflate", "gzip"), ("gzip;q=0.5, zstd", "zstd")] {
         let response = list(&server, "1", accepted, "");
         assert_eq!(response.header("content-encoding"), Some(name));
-        assert!(response.body.len() * 10 < plain.body.len(), "{name}: {} bytes", response.body.len());
+        assert!(
+            response.body.len() * 10 < plain.body.len(),
+            "{name}: {} bytes",
+            response.body.len()
+        );
         let body = match name {
             "gzip" => gunzip(response.body),
             _ => zstd::decode_all(&response.body[..]).expect("the stream is valid"),
@@ -40,9 +47,21 @@ fn short_responses_are_not_compressed() {
     for depth in ["0", "1"] {
         let response = list(&server, depth, "gzip", body);
         assert_eq!(response.header("content-encoding"), None);
-        assert!(response.text().contains("/dav/home/d/"), "{}", response.text());
+        assert!(
+            response.text().contains("/dav/home/d/"),
+            "{}",
+            response.text()
+        );
     }
     server.put("/dav/home/d/f.txt", "text ".repeat(1000));
-    let file = server.send("GET", "/dav/home/d/f.txt", &[("Accept-Encoding", "gzip")], "");
-    assert_eq!((file.header("content-encoding"), file.body.len()), (None, 5000));
+    let file = server.send(
+        "GET",
+        "/dav/home/d/f.txt",
+        &[("Accept-Encoding", "gzip")],
+        "",
+    );
+    assert_eq!(
+        (file.header("content-encoding"), file.body.len()),
+        (None, 5000)
+    );
 }

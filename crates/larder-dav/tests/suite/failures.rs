@@ -8,11 +8,18 @@ use std::collections::HashSet;
 use std::io::Write;
 
 /// A request: method, path, headers.
-type Request = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
+type Request = (
+    &'static str,
+    &'static str,
+    &'static [(&'static str, &'static str)],
+);
 
 /// Store errors and their statuses. Sources: RFC 4918 § 11, RFC 9110 § 15.
-const STATUSES: [(ErrorKind, u16); 3] =
-    [(ErrorKind::NoSpace, 507), (ErrorKind::Unavailable, 503), (ErrorKind::Corrupt, 500)];
+const STATUSES: [(ErrorKind, u16); 3] = [
+    (ErrorKind::NoSpace, 507),
+    (ErrorKind::Unavailable, 503),
+    (ErrorKind::Corrupt, 500),
+];
 /// A PROPFIND body that requests all properties.
 const ALLPROP: &str = "<D:propfind xmlns:D='DAV:'><D:allprop/></D:propfind>";
 const TO_NEW: &[(&str, &str)] = &[("Destination", "/dav/home/new")];
@@ -36,7 +43,12 @@ fn store_errors_map_to_statuses_and_change_nothing() {
             faults.fail(StoreCall::Commit, 0, u64::MAX, kind);
             let response = server.send(method, path, headers, "");
             faults.clear();
-            assert_eq!(response.status, status, "{method} {path}: {}", response.text());
+            assert_eq!(
+                response.status,
+                status,
+                "{method} {path}: {}",
+                response.text()
+            );
             // A 503 response says when to retry. Source: RFC 9110 § 10.2.3.
             assert_eq!(
                 response.header("retry-after").is_some(),
@@ -44,8 +56,16 @@ fn store_errors_map_to_statuses_and_change_nothing() {
                 "{method}: {}",
                 response.head
             );
-            assert_eq!(server.get("/dav/home/f").text(), "content", "{method} {path}, {kind:?}");
-            assert_eq!(server.get("/dav/home/new").status, 404, "{method} {path}, {kind:?}");
+            assert_eq!(
+                server.get("/dav/home/f").text(),
+                "content",
+                "{method} {path}, {kind:?}"
+            );
+            assert_eq!(
+                server.get("/dav/home/new").status,
+                404,
+                "{method} {path}, {kind:?}"
+            );
         }
         let others = [
             ("PROPFIND", StoreCall::Read, ""),
@@ -56,7 +76,12 @@ fn store_errors_map_to_statuses_and_change_nothing() {
             faults.fail(call, 0, u64::MAX, kind);
             let response = server.send(method, "/dav/home/f", &[], body);
             faults.clear();
-            assert_eq!(response.status, status, "{method}, {kind:?}: {}", response.text());
+            assert_eq!(
+                response.status,
+                status,
+                "{method}, {kind:?}: {}",
+                response.text()
+            );
         }
         assert_eq!(server.get("/dav/home/f").text(), "content", "{kind:?}");
     }
@@ -103,7 +128,10 @@ fn damaged_property_does_not_hide_others() {
     let patch = format!(
         "<D:propertyupdate xmlns:D='DAV:'><D:set><D:prop>{props}</D:prop></D:set></D:propertyupdate>"
     );
-    assert_eq!(server.send("PROPPATCH", "/dav/home/f", &[], patch).status, 207);
+    assert_eq!(
+        server.send("PROPPATCH", "/dav/home/f", &[], patch).status,
+        207
+    );
     let mut shown = HashSet::new();
     // Fail each catalog read in turn, including the reads of the two property values.
     for reads_before_failure in 0..50 {
@@ -115,7 +143,10 @@ fn damaged_property_does_not_hide_others() {
             shown.insert(["first", "second"].map(|value| text.contains(value)));
         }
     }
-    assert!(shown.contains(&[false, true]) && shown.contains(&[true, false]), "{shown:?}");
+    assert!(
+        shown.contains(&[false, true]) && shown.contains(&[true, false]),
+        "{shown:?}"
+    );
 }
 
 #[test]
@@ -129,13 +160,25 @@ fn a_disconnect_does_not_interrupt_a_change() {
             "MOVE /dav/home/from HTTP/1.1\r\nHost: {}\r\nDestination: /dav/home/to\r\nOverwrite: T\r\n\r\n",
             server.addr
         );
-        stream.write_all(request.as_bytes()).expect("the data is sent");
+        stream
+            .write_all(request.as_bytes())
+            .expect("the data is sent");
         drop(stream);
         // The move has either completed or not started.
         let to = server.get("/dav/home/to");
         let from = server.get("/dav/home/from");
         let moved = to.text() == format!("new {round}");
-        assert!(moved || to.text() == format!("old {round}"), "{}: {}", to.status, to.text());
-        assert!(from.status == 404 || !moved, "round {round}: {} {}", from.status, from.text());
+        assert!(
+            moved || to.text() == format!("old {round}"),
+            "{}: {}",
+            to.status,
+            to.text()
+        );
+        assert!(
+            from.status == 404 || !moved,
+            "round {round}: {} {}",
+            from.status,
+            from.text()
+        );
     }
 }

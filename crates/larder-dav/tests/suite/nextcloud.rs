@@ -18,7 +18,10 @@ use std::sync::mpsc::channel;
 /// The URL path of the user's files.
 const FILES: &str = "/remote.php/dav/files/ann";
 /// The User-Agent headers of the desktop client and of rclone.
-const DESKTOP: (&str, &str) = ("User-Agent", "Mozilla/5.0 (Linux) mirall/3.7.3git (nextcloudcmd)");
+const DESKTOP: (&str, &str) = (
+    "User-Agent",
+    "Mozilla/5.0 (Linux) mirall/3.7.3git (nextcloudcmd)",
+);
 const RCLONE: (&str, &str) = ("User-Agent", "rclone/v1.75.2");
 /// The PROPFIND body that nextcloudcmd 3.7.3 sends for a folder.
 const PROPFIND_BODY: &str = "<?xml version=\"1.0\" ?>\n\
@@ -40,22 +43,35 @@ impl World {
     fn with_drive(drive: Arc<Drive>) -> Self {
         let service = DavService::new(drive.clone(), DavSettings::home(0, 0, noise));
         let service = service.for_nextcloud(FILES.to_owned(), "first");
-        Self { server: Server::with_service(service.clone(), drive, Role::Owner), service }
+        Self {
+            server: Server::with_service(service.clone(), drive, Role::Owner),
+            service,
+        }
     }
 
     fn list(&self, path: &str) -> TestResponse {
         let headers = [("Depth", "1"), ("Content-Type", "text/xml; charset=utf-8")];
-        self.server.send("PROPFIND", &format!("{FILES}{path}"), &headers, PROPFIND_BODY)
+        self.server.send(
+            "PROPFIND",
+            &format!("{FILES}{path}"),
+            &headers,
+            PROPFIND_BODY,
+        )
     }
 
     fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> TestResponse {
-        self.server.send(method, &format!("{FILES}{path}"), headers, body)
+        self.server
+            .send(method, &format!("{FILES}{path}"), headers, body)
     }
 
     /// Returns the entity tag of a resource.
     fn tag(&self, path: &str) -> String {
-        let response = self.server.propfind(&format!("{FILES}{path}"), "0", PROPFIND_BODY);
-        response.element("d:getetag").unwrap_or_else(|| panic!("{path}: {}", response.text()))
+        let response = self
+            .server
+            .propfind(&format!("{FILES}{path}"), "0", PROPFIND_BODY);
+        response
+            .element("d:getetag")
+            .unwrap_or_else(|| panic!("{path}: {}", response.text()))
     }
 }
 
@@ -66,20 +82,42 @@ fn each_entry_has_what_clients_need_to_sync() {
     world.send("PUT", "/home/a.txt", &[], "12345");
     let list = world.list("/");
     // Clients reject any other spelling of the content type.
-    assert_eq!(list.header("content-type"), Some("application/xml; charset=utf-8"));
-    assert!(list.text().contains("<oc:data-fingerprint>first</oc:data-fingerprint>"), "{}", list.text());
+    assert_eq!(
+        list.header("content-type"),
+        Some("application/xml; charset=utf-8")
+    );
+    assert!(
+        list.text()
+            .contains("<oc:data-fingerprint>first</oc:data-fingerprint>"),
+        "{}",
+        list.text()
+    );
     for listed in [list, world.list("/home"), world.list("/home/sub")] {
         let text = listed.text();
         for response in text.split("<d:response>").skip(1) {
-            assert!(response.starts_with(&format!("<d:href>{FILES}/")), "{response}");
-            let (found, _) = response.split_once("HTTP/1.1 200 OK").expect("the 200 propstat comes first");
-            for name in ["d:getetag", "d:getlastmodified", "d:getcontentlength", "oc:id", "oc:permissions"] {
+            assert!(
+                response.starts_with(&format!("<d:href>{FILES}/")),
+                "{response}"
+            );
+            let (found, _) = response
+                .split_once("HTTP/1.1 200 OK")
+                .expect("the 200 propstat comes first");
+            for name in [
+                "d:getetag",
+                "d:getlastmodified",
+                "d:getcontentlength",
+                "oc:id",
+                "oc:permissions",
+            ] {
                 assert!(found.contains(&format!("<{name}>")), "{name}: {response}");
             }
         }
     }
     let text = world.list("/home").text();
-    assert!(text.contains("<oc:permissions>RGDNVCK<") && text.contains("<oc:permissions>RGDNVW<"), "{text}");
+    assert!(
+        text.contains("<oc:permissions>RGDNVCK<") && text.contains("<oc:permissions>RGDNVW<"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -94,7 +132,11 @@ fn folder_etags_change_with_their_descendants() {
     world.send("PUT", "/home/a/b/f", &[], "new");
     let after = tags();
     for (index, is_changed) in [true, true, true, true, false].into_iter().enumerate() {
-        assert_eq!(after[index] != before[index], is_changed, "{index}: {before:?} {after:?}");
+        assert_eq!(
+            after[index] != before[index],
+            is_changed,
+            "{index}: {before:?} {after:?}"
+        );
     }
 }
 
@@ -106,18 +148,32 @@ fn change_during_a_listing_gives_the_folder_a_new_etag() {
     // Create more entries than the server buffers before the client starts reading.
     for number in 0..1000 {
         let name = Name::new(format!("folder {number}")).expect("the name is valid");
-        drive.make_folder(&actor, NodeId::ROOT, name, 0o755).expect("the folder is created");
+        drive
+            .make_folder(&actor, NodeId::ROOT, name, 0o755)
+            .expect("the folder is created");
     }
     let before = world.tag("/home");
-    let request = Request::builder().method("PROPFIND").uri(format!("{FILES}/home")).header("Depth", "1");
-    let request =
-        request.body(Full::new(Bytes::from_static(PROPFIND_BODY.as_bytes()))).expect("the request is valid");
-    let user = User { name: "ann".to_owned(), role: Role::Owner, may_star: true, device: None };
+    let request = Request::builder()
+        .method("PROPFIND")
+        .uri(format!("{FILES}/home"))
+        .header("Depth", "1");
+    let request = request
+        .body(Full::new(Bytes::from_static(PROPFIND_BODY.as_bytes())))
+        .expect("the request is valid");
+    let user = User {
+        name: "ann".to_owned(),
+        role: Role::Owner,
+        may_star: true,
+        device: None,
+    };
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
     let response = runtime.block_on(world.service.handle(request, user));
     // The listing has already passed this name, so the client will have to list the folder again.
     assert_eq!(world.send("MKCOL", "/home/a", &[], "").status, 201);
-    let listed = runtime.block_on(response.into_body().collect()).expect("the whole body arrives").to_bytes();
+    let listed = runtime
+        .block_on(response.into_body().collect())
+        .expect("the whole body arrives")
+        .to_bytes();
     let listed = String::from_utf8_lossy(&listed);
     assert!(listed.contains("/home/folder%20999/<") && !listed.contains("/home/a/<"));
     assert!(listed.contains(&before) && !listed.contains(&world.tag("/home")));
@@ -127,13 +183,34 @@ fn change_during_a_listing_gives_the_folder_a_new_etag() {
 fn file_etags_change_with_mtime_but_not_on_rename() {
     let world = World::new();
     let stored = world.send("PUT", "/home/f", &[("X-OC-Mtime", "1700000000")], "same");
-    assert_eq!((stored.status, stored.header("x-oc-mtime")), (201, Some("accepted")));
+    assert_eq!(
+        (stored.status, stored.header("x-oc-mtime")),
+        (201, Some("accepted"))
+    );
     let first = world.tag("/home/f");
-    assert_eq!((stored.header("etag"), stored.header("oc-etag")), (Some(&*first), Some(&*first)));
-    assert!(stored.header("oc-fileid").is_some_and(|id| id.ends_with("oclarder")), "{}", stored.head);
+    assert_eq!(
+        (stored.header("etag"), stored.header("oc-etag")),
+        (Some(&*first), Some(&*first))
+    );
+    assert!(
+        stored
+            .header("oc-fileid")
+            .is_some_and(|id| id.ends_with("oclarder")),
+        "{}",
+        stored.head
+    );
     let to = format!("{FILES}/home/g");
-    assert_eq!(world.send("MOVE", "/home/f", &[("Destination", &to)], "").status, 201);
-    assert_eq!(world.tag("/home/g"), first, "clients would download the renamed file again");
+    assert_eq!(
+        world
+            .send("MOVE", "/home/f", &[("Destination", &to)], "")
+            .status,
+        201
+    );
+    assert_eq!(
+        world.tag("/home/g"),
+        first,
+        "clients would download the renamed file again"
+    );
     let newer = [("X-OC-Mtime", "1700000001"), ("If-Match", &*first)];
     assert_eq!(world.send("PUT", "/home/g", &newer, "same").status, 204);
     assert_ne!(world.tag("/home/g"), first);
@@ -153,8 +230,17 @@ fn desktop_clients_see_only_times_that_they_accept() {
         ("4294967295", DESKTOP, last),
     ] {
         world.send("PUT", "/home/f", &[("X-OC-Mtime", sent)], "x");
-        let listed = world.send("PROPFIND", "/home/f", &[("Depth", "0"), agent], PROPFIND_BODY);
-        assert_eq!(listed.element("d:getlastmodified").as_deref(), Some(shown), "{sent}");
+        let listed = world.send(
+            "PROPFIND",
+            "/home/f",
+            &[("Depth", "0"), agent],
+            PROPFIND_BODY,
+        );
+        assert_eq!(
+            listed.element("d:getlastmodified").as_deref(),
+            Some(shown),
+            "{sent}"
+        );
         let read = world.send("GET", "/home/f", &[agent], "");
         assert_eq!(read.header("last-modified"), Some(shown), "{sent}");
     }
@@ -164,10 +250,16 @@ fn desktop_clients_see_only_times_that_they_accept() {
 fn desktop_clients_see_only_names_that_they_can_send() {
     let world = World::new();
     for name in ["%FF", "%C3%BC"] {
-        assert_eq!(world.send("PUT", &format!("/home/{name}"), &[], "x").status, 201, "{name}");
+        assert_eq!(
+            world.send("PUT", &format!("/home/{name}"), &[], "x").status,
+            201,
+            "{name}"
+        );
     }
     for (agent, shows_all) in [(DESKTOP, false), (RCLONE, true)] {
-        let listed = world.send("PROPFIND", "/home", &[("Depth", "1"), agent], PROPFIND_BODY).text();
+        let listed = world
+            .send("PROPFIND", "/home", &[("Depth", "1"), agent], PROPFIND_BODY)
+            .text();
         assert!(listed.contains("/home/%C3%BC<"), "{listed}");
         assert_eq!(listed.contains("/home/%FF<"), shows_all, "{listed}");
     }
@@ -177,16 +269,25 @@ fn desktop_clients_see_only_names_that_they_can_send() {
 /// status.
 fn publish(world: &World, headers: &[(&str, &str)]) -> u16 {
     let request = Request::put(format!("{FILES}/home/big"));
-    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let request = headers.iter().fold(request, |request, (name, value)| {
+        request.header(*name, *value)
+    });
     let (head, ()) = request.body(()).expect("the request is valid").into_parts();
-    let user = User { name: "ann".to_owned(), role: Role::Owner, may_star: true, device: None };
+    let user = User {
+        name: "ann".to_owned(),
+        role: Role::Owner,
+        may_star: true,
+        device: None,
+    };
     let content = Box::new(|drive: &Arc<Drive>| {
         let mut upload = drive.upload();
         upload.write(b"Wikipedia")?;
         upload.finalize()
     });
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
-    let response = world.service.publish(head, user, AccountCheck::default(), content);
+    let response = world
+        .service
+        .publish(head, user, AccountCheck::default(), content);
     runtime.block_on(response).status().as_u16()
 }
 
@@ -203,7 +304,10 @@ fn chunked_upload_is_published_like_a_put() {
     assert_eq!(replace("ADLER32:11e60398", "\"other\""), 412);
     assert_eq!(world.server.get(&format!("{FILES}/home/big")).text(), "old");
     assert_eq!(replace("ADLER32:11e60398", &tag), 204);
-    assert_eq!(world.server.get(&format!("{FILES}/home/big")).text(), "Wikipedia");
+    assert_eq!(
+        world.server.get(&format!("{FILES}/home/big")).text(),
+        "Wikipedia"
+    );
 }
 
 #[test]
@@ -236,41 +340,80 @@ fn abandoned_publish_does_not_overwrite_a_newer_file() {
             let _ = resumed.recv();
             upload.finalize()
         });
-        let request = Request::put(format!("{FILES}/home/f")).body(()).expect("the request is valid");
-        let user = User { name: "ann".to_owned(), role: Role::Owner, may_star: true, device: None };
+        let request = Request::put(format!("{FILES}/home/f"))
+            .body(())
+            .expect("the request is valid");
+        let user = User {
+            name: "ann".to_owned(),
+            role: Role::Owner,
+            may_star: true,
+            device: None,
+        };
         let service = world.service.clone();
         let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
         let publication = runtime.spawn(async move {
             let head = request.into_parts().0;
-            service.publish(head, user, AccountCheck::default(), content).await.status()
+            service
+                .publish(head, user, AccountCheck::default(), content)
+                .await
+                .status()
         });
         started.recv().expect("the publication begins");
         // Simulate a client or proxy that disconnects before the response.
         publication.abort();
-        runtime.block_on(publication).expect_err("the request was dropped");
+        runtime
+            .block_on(publication)
+            .expect_err("the request was dropped");
         if let Some(newer) = newer {
             assert_eq!(world.send("PUT", "/home/f", &[], newer).status, 201);
         }
         drop(resume);
         // Dropping the runtime waits for the publishing thread.
         drop(runtime);
-        assert_eq!(world.server.get(&format!("{FILES}/home/f")).text(), expected);
+        assert_eq!(
+            world.server.get(&format!("{FILES}/home/f")).text(),
+            expected
+        );
     }
 }
 
 #[test]
 fn rclone_can_set_times_and_ask_for_checksums() {
     let world = World::new();
-    world.send("PUT", "/home/f", &[("OC-Checksum", "MD5:9c677286866aad38f8e9b660f5411814")], "Wikipedia");
+    world.send(
+        "PUT",
+        "/home/f",
+        &[("OC-Checksum", "MD5:9c677286866aad38f8e9b660f5411814")],
+        "Wikipedia",
+    );
     let set = "<D:propertyupdate xmlns:D='DAV:'><D:set><D:prop>\
                <lastmodified xmlns='DAV:'>1700000000</lastmodified>\
                <checksums xmlns='http://owncloud.org/ns'><checksum>MD5:x</checksum></checksums>\
                </D:prop></D:set></D:propertyupdate>";
     let patched = world.send("PROPPATCH", "/home/f", &[], set);
-    assert!(patched.status == 207 && !patched.text().contains("HTTP/1.1 4"), "{}", patched.text());
-    assert_eq!(world.send("PATCH", "/home/f", &[("X-Recalculate-Hash", "sha1")], "").status, 204);
-    assert_eq!(world.send("PATCH", "/home/no", &[("X-Recalculate-Hash", "sha1")], "").status, 404);
-    assert!(world.list("/home").text().contains("MD5:9c677286866aad38f8e9b660f5411814"));
+    assert!(
+        patched.status == 207 && !patched.text().contains("HTTP/1.1 4"),
+        "{}",
+        patched.text()
+    );
+    assert_eq!(
+        world
+            .send("PATCH", "/home/f", &[("X-Recalculate-Hash", "sha1")], "")
+            .status,
+        204
+    );
+    assert_eq!(
+        world
+            .send("PATCH", "/home/no", &[("X-Recalculate-Hash", "sha1")], "")
+            .status,
+        404
+    );
+    assert!(
+        world
+            .list("/home")
+            .text()
+            .contains("MD5:9c677286866aad38f8e9b660f5411814")
+    );
 }
 
 #[test]
@@ -283,20 +426,33 @@ fn user_lock_needs_no_token() {
         move |headers: &[(&str, &str)]| {
             let headers = [&[("X-User-Lock", "1")][..], headers].concat();
             let response = world.send(method, "/home/f", &headers, "");
-            (response.status, response.element("nc:lock").unwrap_or_default(), response.text())
+            (
+                response.status,
+                response.element("nc:lock").unwrap_or_default(),
+                response.text(),
+            )
         }
     });
     assert_eq!(lock(&[("If-Match", "\"other\"")]).0, 412);
     let (status, is_locked, text) = lock(&[("If-Match", &tag)]);
     assert_eq!((status, &*is_locked), (200, "1"), "{text}");
-    for property in ["<nc:lock-owner>ann<", "<nc:lock-owner-type>0<", "<nc:lock-timeout>86400<"] {
+    for property in [
+        "<nc:lock-owner>ann<",
+        "<nc:lock-owner-type>0<",
+        "<nc:lock-timeout>86400<",
+    ] {
         assert!(text.contains(property), "{property}: {text}");
     }
     assert_eq!(lock(&[]).0, 200, "it is extended");
     assert_eq!(world.send("PUT", "/home/f", &[], "second").status, 204);
     let propfind_body =
         "<propfind xmlns='DAV:'><prop><lock xmlns='http://nextcloud.org/ns'/></prop></propfind>";
-    let listed = || world.server.propfind(&format!("{FILES}/home/f"), "0", propfind_body).element("nc:lock");
+    let listed = || {
+        world
+            .server
+            .propfind(&format!("{FILES}/home/f"), "0", propfind_body)
+            .element("nc:lock")
+    };
     assert_eq!(listed().as_deref(), Some("1"));
     assert_eq!(unlock(&[]).0, 200);
     assert_eq!(listed().as_deref(), Some(""));
@@ -314,17 +470,27 @@ fn others_see_a_lock_without_downloading_the_file() {
     }
     world.send("PUT", "/home/a/f", &[], "text");
     let permissions = || {
-        let response = world.server.propfind(&format!("{FILES}/home/a/f"), "0", PROPFIND_BODY);
-        response.element("oc:permissions").expect("there are permissions")
+        let response = world
+            .server
+            .propfind(&format!("{FILES}/home/a/f"), "0", PROPFIND_BODY);
+        response
+            .element("oc:permissions")
+            .expect("there are permissions")
     };
     // A client lists a folder again if its ETag changes, and downloads a file again if its ETag changes.
     let tags = || {
         let ancestors = ["/", "/home/", "/home/a"].map(|path| world.tag(path));
-        (ancestors, ["/home/a/f", "/home/b"].map(|path| world.tag(path)))
+        (
+            ancestors,
+            ["/home/a/f", "/home/b"].map(|path| world.tag(path)),
+        )
     };
     let check = |before: &([String; 3], [String; 2])| {
         let after = tags();
-        assert!(before.0.iter().zip(&after.0).all(|(old, new)| old != new), "{before:?} {after:?}");
+        assert!(
+            before.0.iter().zip(&after.0).all(|(old, new)| old != new),
+            "{before:?} {after:?}"
+        );
         assert_eq!(before.1, after.1);
         after
     };
@@ -333,10 +499,16 @@ fn others_see_a_lock_without_downloading_the_file() {
     let file = world.server.node("a/f").id;
     let unlocked_tags = tags();
     assert_eq!(permissions(), "RGDNVW");
-    let lock = drive.locks().acquire_for_user(&other, file, 60).expect("nothing else is locked");
+    let lock = drive
+        .locks()
+        .acquire_for_user(&other, file, 60)
+        .expect("nothing else is locked");
     let locked = check(&unlocked_tags);
     assert_eq!(permissions(), "G");
-    drive.locks().release(&other, &lock.token).expect("the lock is held");
+    drive
+        .locks()
+        .release(&other, &lock.token)
+        .expect("the lock is held");
     check(&locked);
     assert_eq!(permissions(), "RGDNVW");
     // A user's own lock does not reduce that user's permissions.

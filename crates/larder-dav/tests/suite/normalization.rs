@@ -11,7 +11,12 @@ const COMPOSED: &str = "/dav/home/%C3%BC.txt";
 const DECOMPOSED: &str = "/dav/home/u%CC%88.txt";
 
 fn entry_count(server: &Server) -> usize {
-    server.propfind("/dav/home/", "1", "").text().matches("<D:response>").count() - 1
+    server
+        .propfind("/dav/home/", "1", "")
+        .text()
+        .matches("<D:response>")
+        .count()
+        - 1
 }
 
 #[test]
@@ -21,15 +26,31 @@ fn equivalent_names_resolve_to_the_same_file() {
         assert_eq!(server.put(created, "old").status, 201);
         assert_eq!(server.get(requested).text(), "old");
         assert_eq!(server.propfind(requested, "0", "").status, 207);
-        assert_eq!(server.put(requested, "new").status, 204, "the file is replaced");
-        assert_eq!((server.get(created).text().as_str(), entry_count(&server)), ("new", 1));
+        assert_eq!(
+            server.put(requested, "new").status,
+            204,
+            "the file is replaced"
+        );
+        assert_eq!(
+            (server.get(created).text().as_str(), entry_count(&server)),
+            ("new", 1)
+        );
         let token = server.lock(requested, &[]);
         assert_eq!(server.put(created, "x").status, 423);
         let header = format!("<{token}>");
-        assert_eq!(server.status("UNLOCK", created, &[("Lock-Token", &header)]), 204);
+        assert_eq!(
+            server.status("UNLOCK", created, &[("Lock-Token", &header)]),
+            204
+        );
         server.put("/dav/home/a", "moved");
-        assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", requested)]), 204);
-        assert_eq!((server.get(created).text().as_str(), entry_count(&server)), ("moved", 1));
+        assert_eq!(
+            server.status("MOVE", "/dav/home/a", &[("Destination", requested)]),
+            204
+        );
+        assert_eq!(
+            (server.get(created).text().as_str(), entry_count(&server)),
+            ("moved", 1)
+        );
         assert_eq!(server.status("MKCOL", requested, &[]), 405);
         assert_eq!(server.status("DELETE", requested, &[]), 204);
         assert_eq!((server.get(created).status, entry_count(&server)), (404, 0));
@@ -59,7 +80,11 @@ fn exact_name_takes_precedence() {
         let name = Name::new(text).expect("the name is valid");
         let from = (NodeId::ROOT, Name::new("new").expect("the name is valid"));
         let replace = larder_store::catalog::Replace::Nothing;
-        let op = Op::Rename { from, to: (NodeId::ROOT, name), replace };
+        let op = Op::Rename {
+            from,
+            to: (NodeId::ROOT, name),
+            replace,
+        };
         server
             .drive
             .commit(&server.actor(), Vec::new(), vec![op], Durability::Process)
@@ -95,7 +120,11 @@ fn symbolic_links_keep_their_bytes() {
         .drive
         .commit(&server.actor(), Vec::new(), vec![op], Durability::Process)
         .expect("the change is committed");
-    assert_eq!(server.get("/dav/home/link").status, 404, "a mount does not find the target either");
+    assert_eq!(
+        server.get("/dav/home/link").status,
+        404,
+        "a mount does not find the target either"
+    );
 }
 
 #[test]
@@ -104,12 +133,22 @@ fn destination_may_be_unencoded() {
     server.put("/dav/home/a", "x");
     let port = server.addr.port();
     for (to, path) in [
-        ("/dav/home/\u{fc} 1.txt".to_owned(), "/dav/home/%C3%BC%201.txt"),
-        (format!("http://{}/dav/home/b c", server.addr), "/dav/home/b%20c"),
+        (
+            "/dav/home/\u{fc} 1.txt".to_owned(),
+            "/dav/home/%C3%BC%201.txt",
+        ),
+        (
+            format!("http://{}/dav/home/b c", server.addr),
+            "/dav/home/b%20c",
+        ),
         (format!("http://localhost:{port}/dav/home/d"), "/dav/home/d"),
         ("http://127.0.0.1/dav/home/e".to_owned(), "/dav/home/e"),
     ] {
-        assert_eq!(server.status("COPY", "/dav/home/a", &[("Destination", &to)]), 201, "{to}");
+        assert_eq!(
+            server.status("COPY", "/dav/home/a", &[("Destination", &to)]),
+            201,
+            "{to}"
+        );
         assert_eq!(server.get(path).text(), "x", "{path}");
     }
 }

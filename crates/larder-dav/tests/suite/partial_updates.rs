@@ -1,7 +1,9 @@
 //! Tests that partial updates preserve the surrounding bytes, regardless of length.
 
 use crate::support::{Server, TestResponse, noise};
-use larder_core::{ChunkId, Extent, MAX_FILE_BYTES, ManifestRoot, Name, NodeContent, NodeId, NodeKind};
+use larder_core::{
+    ChunkId, Extent, MAX_FILE_BYTES, ManifestRoot, Name, NodeContent, NodeId, NodeKind,
+};
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
 
@@ -13,8 +15,16 @@ fn patch(server: &Server, path: &str, range: &str, body: &[u8]) -> TestResponse 
 
 /// Creates a file that consists of one hole.
 fn create_sparse_file(server: &Server, name: &str, size_bytes: u64) {
-    let extents = vec![Extent { id: ChunkId::HOLE, len_bytes: size_bytes }];
-    let root = ManifestRoot { size_bytes, allocated_bytes: 0, depth: 0, extents };
+    let extents = vec![Extent {
+        id: ChunkId::HOLE,
+        len_bytes: size_bytes,
+    }];
+    let root = ManifestRoot {
+        size_bytes,
+        allocated_bytes: 0,
+        depth: 0,
+        extents,
+    };
     let node = NewNode {
         id: server.drive.catalog().new_id().expect("an id is reserved"),
         kind: NodeKind::File,
@@ -26,7 +36,11 @@ fn create_sparse_file(server: &Server, name: &str, size_bytes: u64) {
         draft: false,
     };
     let name = Name::new(name).expect("the name is valid");
-    let op = Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) };
+    let op = Op::Create {
+        parent: NodeId::ROOT,
+        name,
+        node: Box::new(node),
+    };
     server
         .drive
         .commit(&server.actor(), Vec::new(), vec![op], Durability::Process)
@@ -34,7 +48,12 @@ fn create_sparse_file(server: &Server, name: &str, size_bytes: u64) {
 }
 
 fn extents(server: &Server, path: &str) -> Vec<Extent> {
-    server.node(path).manifest_root().expect("the node is a file").extents.clone()
+    server
+        .node(path)
+        .manifest_root()
+        .expect("the node is a file")
+        .extents
+        .clone()
 }
 
 #[test]
@@ -42,13 +61,39 @@ fn a_hole_of_any_length_is_copied_as_one_extent() {
     let server = Server::start();
     create_sparse_file(&server, "f", 1 << 62);
     assert_eq!(patch(&server, "/dav/home/f", "append", b"tail").status, 204);
-    let parts: Vec<_> = extents(&server, "f").iter().map(|e| (e.id.is_hole(), e.len_bytes)).collect();
+    let parts: Vec<_> = extents(&server, "f")
+        .iter()
+        .map(|e| (e.id.is_hole(), e.len_bytes))
+        .collect();
     assert_eq!(parts, [(true, 1 << 62), (false, 4)]);
-    assert_eq!(patch(&server, "/dav/home/f", "bytes=1048576-1048579", b"head").status, 204);
-    let parts: Vec<_> = extents(&server, "f").iter().map(|e| (e.id.is_hole(), e.len_bytes)).collect();
-    assert_eq!(parts, [(true, 1 << 20), (false, 4), (true, (1 << 62) - (1 << 20) - 4), (false, 4)]);
-    for (range, want) in [("bytes=1048575-1048580", &b"\0head\0"[..]), ("bytes=-5", b"\0tail")] {
-        assert_eq!(server.send("GET", "/dav/home/f", &[("Range", range)], "").body, want, "{range}");
+    assert_eq!(
+        patch(&server, "/dav/home/f", "bytes=1048576-1048579", b"head").status,
+        204
+    );
+    let parts: Vec<_> = extents(&server, "f")
+        .iter()
+        .map(|e| (e.id.is_hole(), e.len_bytes))
+        .collect();
+    assert_eq!(
+        parts,
+        [
+            (true, 1 << 20),
+            (false, 4),
+            (true, (1 << 62) - (1 << 20) - 4),
+            (false, 4)
+        ]
+    );
+    for (range, want) in [
+        ("bytes=1048575-1048580", &b"\0head\0"[..]),
+        ("bytes=-5", b"\0tail"),
+    ] {
+        assert_eq!(
+            server
+                .send("GET", "/dav/home/f", &[("Range", range)], "")
+                .body,
+            want,
+            "{range}"
+        );
     }
 }
 
@@ -79,12 +124,29 @@ fn a_partial_update_reuses_the_chunks_around_it() {
     noise(&mut content);
     server.put("/dav/home/f", &content);
     let before = extents(&server, "f");
-    let new_chunk_count =
-        |server: &Server| extents(server, "f").iter().filter(|e| !before.contains(e)).count();
+    let new_chunk_count = |server: &Server| {
+        extents(server, "f")
+            .iter()
+            .filter(|e| !before.contains(e))
+            .count()
+    };
     assert_eq!(patch(&server, "/dav/home/f", "append", b"tail").status, 204);
-    assert!(new_chunk_count(&server) <= 1, "{} new chunks after {}", new_chunk_count(&server), before.len());
-    assert_eq!(patch(&server, "/dav/home/f", "bytes=6000000-6000003", b"part").status, 204);
-    assert!(new_chunk_count(&server) <= 4, "{} new chunks of {}", new_chunk_count(&server), before.len());
+    assert!(
+        new_chunk_count(&server) <= 1,
+        "{} new chunks after {}",
+        new_chunk_count(&server),
+        before.len()
+    );
+    assert_eq!(
+        patch(&server, "/dav/home/f", "bytes=6000000-6000003", b"part").status,
+        204
+    );
+    assert!(
+        new_chunk_count(&server) <= 4,
+        "{} new chunks of {}",
+        new_chunk_count(&server),
+        before.len()
+    );
     content[6_000_000..6_000_004].copy_from_slice(b"part");
     content.extend_from_slice(b"tail");
     assert!(server.get("/dav/home/f").body == content);
@@ -96,7 +158,9 @@ fn partial_updates_of_any_length_and_position_are_correct() {
     let mut random_below = {
         let mut state = 0x9e37_79b9_u64;
         move |bound: u64| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % bound
         }
     };
@@ -111,9 +175,16 @@ fn partial_updates_of_any_length_and_position_are_correct() {
             noise(&mut part);
         }
         let range = format!("bytes={start}-{}", start + len - 1);
-        assert_eq!(patch(&server, "/dav/home/f", &range, &part).status, 204, "round {round}: {range}");
+        assert_eq!(
+            patch(&server, "/dav/home/f", &range, &part).status,
+            204,
+            "round {round}: {range}"
+        );
         content.resize(content.len().max(start + len), 0);
         content[start..start + len].copy_from_slice(&part);
-        assert!(server.get("/dav/home/f").body == content, "round {round}: {range}");
+        assert!(
+            server.get("/dav/home/f").body == content,
+            "round {round}: {range}"
+        );
     }
 }

@@ -30,30 +30,59 @@ impl World {
         let catalog = KvCatalog::open(kv, clock.now(), (0, 0)).expect("an empty index opens");
         let chunks = Arc::new(MemoryChunks::default());
         let leases = chunks.leases().clone();
-        let projects = Projects::open(Arc::new(catalog), chunks.clone(), leases).expect("the projects open");
+        let projects =
+            Projects::open(Arc::new(catalog), chunks.clone(), leases).expect("the projects open");
         let deps = |number| DriveDeps {
             chunks: projects.chunks(number),
-            catalog: projects.catalog(number, clock.now()).expect("the catalog opens"),
+            catalog: projects
+                .catalog(number, clock.now())
+                .expect("the catalog opens"),
             clock: clock.clone(),
             random: noise,
         };
-        let home = Drive::open(deps(ProjectNumber::HOME), Default::default()).expect("the drive opens");
-        let settings = ProjectSettings { history_ns: home.retention().history_ns(), shared_quota: None };
-        let work = home.open_sibling(deps(ProjectNumber(1)), settings).expect("the drive opens");
+        let home =
+            Drive::open(deps(ProjectNumber::HOME), Default::default()).expect("the drive opens");
+        let settings = ProjectSettings {
+            history_ns: home.retention().history_ns(),
+            shared_quota: None,
+        };
+        let work = home
+            .open_sibling(deps(ProjectNumber(1)), settings)
+            .expect("the drive opens");
         let view = |name: &str, drive: &Arc<Drive>, role| {
             let name = Name::new(name).expect("the name is valid");
-            ProjectView { name, drive: drive.clone(), role, id_offset: 0, audience: Audience::Member }
+            ProjectView {
+                name,
+                drive: drive.clone(),
+                role,
+                id_offset: 0,
+                audience: Audience::Member,
+            }
         };
         let service = DavService::new(home.clone(), DavSettings::home(0, 0, noise));
-        let service =
-            service.with_projects(vec![view("home", &home, Role::Owner), view("work", &work, role_in_work)]);
-        Self { server: Server::with_service(service.clone(), home, Role::Owner), work, service, chunks }
+        let service = service.with_projects(vec![
+            view("home", &home, Role::Owner),
+            view("work", &work, role_in_work),
+        ]);
+        Self {
+            server: Server::with_service(service.clone(), home, Role::Owner),
+            work,
+            service,
+            chunks,
+        }
     }
 
-    fn copy_or_move(&self, method: &str, from: &str, to: &str, extra_headers: &[(&str, &str)]) -> u16 {
+    fn copy_or_move(
+        &self,
+        method: &str,
+        from: &str,
+        to: &str,
+        extra_headers: &[(&str, &str)],
+    ) -> u16 {
         let to = format!("http://{}/dav/{to}", self.server.addr);
         let headers = [&[("Destination", to.as_str())][..], extra_headers].concat();
-        self.server.status(method, &format!("/dav/{from}"), &headers)
+        self.server
+            .status(method, &format!("/dav/{from}"), &headers)
     }
 
     fn text(&self, path: &str) -> String {
@@ -63,7 +92,9 @@ impl World {
 
 #[test]
 fn each_project_is_listed_with_its_own_properties() {
-    let World { server, service, .. } = World::new(Role::Viewer);
+    let World {
+        server, service, ..
+    } = World::new(Role::Viewer);
     server.put("/dav/home/f", "12345");
     let set = "<D:propertyupdate xmlns:D='DAV:'><D:set><D:prop><x xmlns='urn:x'>of home</x></D:prop></D:set>\
                </D:propertyupdate>";
@@ -71,36 +102,74 @@ fn each_project_is_listed_with_its_own_properties() {
     server.lock("/dav/home/", &[]);
     let listed = server.propfind("/dav/", "1", PROPERTIES).text();
     let responses: Vec<&str> = listed.split("<D:response>").skip(1).collect();
-    let [list, home, work] = responses[..] else { panic!("expected three resources: {listed}") };
-    assert!(home.contains("<D:href>/dav/home/</D:href>") && home.contains(">of home</"), "{home}");
-    assert!(home.contains("<D:quota-used-bytes>5<") && home.contains("<D:activelock>"), "{home}");
+    let [list, home, work] = responses[..] else {
+        panic!("expected three resources: {listed}")
+    };
+    assert!(
+        home.contains("<D:href>/dav/home/</D:href>") && home.contains(">of home</"),
+        "{home}"
+    );
+    assert!(
+        home.contains("<D:quota-used-bytes>5<") && home.contains("<D:activelock>"),
+        "{home}"
+    );
     assert!(home.contains("<O:permissions>GCK<"), "{home}");
-    assert!(work.contains("<D:href>/dav/work/</D:href>") && !work.contains("of home"), "{work}");
-    assert!(work.contains("<D:quota-used-bytes>0<") && !work.contains("<D:activelock>"), "{work}");
+    assert!(
+        work.contains("<D:href>/dav/work/</D:href>") && !work.contains("of home"),
+        "{work}"
+    );
+    assert!(
+        work.contains("<D:quota-used-bytes>0<") && !work.contains("<D:activelock>"),
+        "{work}"
+    );
     assert!(work.contains("<O:permissions>G<"), "{work}");
     // Each project has its own free space, so the project list reports no quota.
-    assert!(list.contains("<O:permissions>G<") && !list.contains("<D:quota-used-bytes>"), "{list}");
+    assert!(
+        list.contains("<O:permissions>G<") && !list.contains("<D:quota-used-bytes>"),
+        "{list}"
+    );
     // Nextcloud clients interpret a missing value as a full server.
     let nextcloud = service.for_nextcloud("/dav".to_owned(), "first");
     let nextcloud = Server::with_service(nextcloud, server.drive.clone(), Role::Owner);
-    let space = "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-available-bytes/></D:prop></D:propfind>";
+    let space =
+        "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-available-bytes/></D:prop></D:propfind>";
     let space = nextcloud.propfind("/dav/", "0", space);
-    assert_eq!(space.element("d:quota-available-bytes").as_deref(), Some("-3"), "{}", space.text());
+    assert_eq!(
+        space.element("d:quota-available-bytes").as_deref(),
+        Some("-3"),
+        "{}",
+        space.text()
+    );
     let page = server.get("/dav/").text();
-    assert!(page.contains("href=\"/dav/home/\"") && page.contains("href=\"/dav/work/\""), "{page}");
+    assert!(
+        page.contains("href=\"/dav/home/\"") && page.contains("href=\"/dav/work/\""),
+        "{page}"
+    );
 }
 
 #[test]
 fn a_user_without_projects_gets_an_empty_list() {
     let World { server, .. } = World::new(Role::Owner);
-    let service =
-        DavService::new(server.drive.clone(), DavSettings::home(0, 0, noise)).with_projects(Vec::new());
+    let service = DavService::new(server.drive.clone(), DavSettings::home(0, 0, noise))
+        .with_projects(Vec::new());
     server.put("/dav/home/f", "12345");
     let server = Server::with_service(service, server.drive.clone(), Role::Owner);
     let listed = server.propfind("/dav/", "1", PROPERTIES);
-    assert_eq!((listed.status, listed.text().matches("<D:response>").count()), (207, 1), "{}", listed.text());
+    assert_eq!(
+        (listed.status, listed.text().matches("<D:response>").count()),
+        (207, 1),
+        "{}",
+        listed.text()
+    );
     assert!(server.get("/dav/").text().contains("This folder is empty"));
-    assert_eq!(server.propfind("/", "1", "").text().matches("<D:response>").count(), 2);
+    assert_eq!(
+        server
+            .propfind("/", "1", "")
+            .text()
+            .matches("<D:response>")
+            .count(),
+        2
+    );
     for (method, path, status) in [
         ("GET", "/dav/home/f", 404),
         ("PUT", "/dav/home/f", 404),
@@ -124,7 +193,10 @@ fn a_copy_to_another_project_moves_no_bytes() {
     server.put("/dav/work/d/f", "old");
     server.put("/dav/work/g", "of work");
     let stored = world.chunks.size();
-    assert_eq!(world.copy_or_move("COPY", "home/g", "work/g", &[("Overwrite", "F")]), 412);
+    assert_eq!(
+        world.copy_or_move("COPY", "home/g", "work/g", &[("Overwrite", "F")]),
+        412
+    );
     assert_eq!(world.text("work/g"), "of work");
     assert_eq!(world.copy_or_move("COPY", "home/g", "work/g", &[]), 204);
     assert_eq!(world.copy_or_move("COPY", "home/d", "work/d", &[]), 204);
@@ -134,8 +206,17 @@ fn a_copy_to_another_project_moves_no_bytes() {
     assert_eq!(world.text("work/g"), "of home");
     assert_eq!(world.text("work/d/f").len(), 100_000);
     assert_eq!(world.text("work/new/f"), world.text("home/d/f"));
-    for (to, status) in [("work/no/such", 409), ("work/", 403), ("work", 403), ("other/g", 502)] {
-        assert_eq!(world.copy_or_move("COPY", "home/g", to, &[]), status, "{to}");
+    for (to, status) in [
+        ("work/no/such", 409),
+        ("work/", 403),
+        ("work", 403),
+        ("other/g", 502),
+    ] {
+        assert_eq!(
+            world.copy_or_move("COPY", "home/g", to, &[]),
+            status,
+            "{to}"
+        );
     }
 }
 
@@ -160,14 +241,33 @@ fn nextcloud_clients_can_move_files_between_projects() {
     let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
     for name in ["d", "g"] {
         let to = format!("/files/ann/work/{name}");
-        assert_eq!(server.status("MOVE", &format!("/files/ann/home/{name}"), &[("Destination", &to)]), 201);
-        assert_eq!(world.server.status("PROPFIND", &format!("/dav/home/{name}"), &[("Depth", "0")]), 404);
+        assert_eq!(
+            server.status(
+                "MOVE",
+                &format!("/files/ann/home/{name}"),
+                &[("Destination", &to)]
+            ),
+            201
+        );
+        assert_eq!(
+            world
+                .server
+                .status("PROPFIND", &format!("/dav/home/{name}"), &[("Depth", "0")]),
+            404
+        );
     }
-    assert_eq!((world.text("work/d/f"), world.text("work/g")), ("inside".to_owned(), "alone".to_owned()));
+    assert_eq!(
+        (world.text("work/d/f"), world.text("work/g")),
+        ("inside".to_owned(), "alone".to_owned())
+    );
     // File IDs are unique across projects. The project list has the ID 0.
-    let ids =
-        "<D:propfind xmlns:D='DAV:'><D:prop><fileid xmlns='http://owncloud.org/ns'/></D:prop></D:propfind>";
-    let id = |path: &str| server.propfind(path, "0", ids).element("oc:fileid").expect("there is an id");
+    let ids = "<D:propfind xmlns:D='DAV:'><D:prop><fileid xmlns='http://owncloud.org/ns'/></D:prop></D:propfind>";
+    let id = |path: &str| {
+        server
+            .propfind(path, "0", ids)
+            .element("oc:fileid")
+            .expect("there is an id")
+    };
     assert_eq!(id("/files/ann/"), "0");
     assert_eq!(id("/files/ann/home/"), "1");
 }
@@ -183,15 +283,26 @@ fn move_during_changes(world: &World, changes: usize) -> u16 {
             let mut upload = home.upload();
             upload.write(b"newer").expect("the content is stored");
             let name = Name::new("f").expect("the name is valid");
-            let target =
-                WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-            upload.finish(&Actor::new(Frontend::Dav, 0, 0, "ben"), target).expect("the file is replaced");
+            let target = WriteTarget {
+                parent: NodeId::ROOT,
+                name,
+                expect: Vec::new(),
+                mtime: None,
+                mode: 0o644,
+            };
+            upload
+                .finish(&Actor::new(Frontend::Dav, 0, 0, "ben"), target)
+                .expect("the file is replaced");
         }
     };
     let _subscription = world.work.subscribers().subscribe(Box::new(change), None);
     let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
     let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
-    server.status("MOVE", "/files/ann/home/f", &[("Destination", "/files/ann/work/f"), ("Overwrite", "F")])
+    server.status(
+        "MOVE",
+        "/files/ann/home/f",
+        &[("Destination", "/files/ann/work/f"), ("Overwrite", "F")],
+    )
 }
 
 #[test]
@@ -208,8 +319,17 @@ fn move_gives_up_if_the_source_keeps_changing() {
     assert_eq!(move_during_changes(&world, usize::MAX), 412);
     assert_eq!(world.text("home/f"), "newer");
     assert_eq!(world.server.get("/dav/work/f").status, 404);
-    let deleted = world.work.history().all_deleted(None, 1000).expect("the deleted files are listed").entries;
-    assert!((1..=10).contains(&deleted.len()), "{} copies", deleted.len());
+    let deleted = world
+        .work
+        .history()
+        .all_deleted(None, 1000)
+        .expect("the deleted files are listed")
+        .entries;
+    assert!(
+        (1..=10).contains(&deleted.len()),
+        "{} copies",
+        deleted.len()
+    );
 }
 
 #[test]
@@ -223,7 +343,11 @@ fn copy_needs_write_access_only_at_the_destination() {
         // Permitted, but the file does not exist.
         ("COPY", "work/f", "home/g", 404),
     ] {
-        assert_eq!(world.copy_or_move(method, from, to, &[]), status, "{method} {from} {to}");
+        assert_eq!(
+            world.copy_or_move(method, from, to, &[]),
+            status,
+            "{method} {from} {to}"
+        );
     }
     assert_eq!(world.server.put("/dav/work/f", "x").status, 403);
 }
@@ -242,8 +366,23 @@ fn cross_project_copy_respects_destination_locks() {
     let to = format!("http://{}/dav/work/f", server.addr);
     let rejected = server.send("COPY", "/dav/home/f", &[("Destination", &to)], "");
     assert_eq!(rejected.status, 423);
-    assert!(rejected.text().contains("<D:href>/dav/work/f</D:href>"), "{}", rejected.text());
+    assert!(
+        rejected.text().contains("<D:href>/dav/work/f</D:href>"),
+        "{}",
+        rejected.text()
+    );
     let if_header = format!("<{to}> (<{token}>)");
-    assert_eq!(world.copy_or_move("COPY", "home/f", "work/f", &[("If", &if_header)]), 204);
-    assert_eq!(world.copy_or_move("COPY", "home/f", "work/f", &[("If", &format!("(<{token}>)"))]), 412);
+    assert_eq!(
+        world.copy_or_move("COPY", "home/f", "work/f", &[("If", &if_header)]),
+        204
+    );
+    assert_eq!(
+        world.copy_or_move(
+            "COPY",
+            "home/f",
+            "work/f",
+            &[("If", &format!("(<{token}>)"))]
+        ),
+        412
+    );
 }

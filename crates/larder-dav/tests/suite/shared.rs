@@ -2,7 +2,8 @@
 
 use crate::support::{Server, TestResponse, noise};
 use larder_core::{
-    AccountCheck, ChunkId, DrivePath, Extent, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Role,
+    AccountCheck, ChunkId, DrivePath, Extent, ManifestRoot, Name, Node, NodeContent, NodeId,
+    NodeKind, Role,
 };
 use larder_dav::{DavService, DavSettings, RequestedArchive, ShareService, SharedNode, User};
 use larder_store::catalog::NewNode;
@@ -17,7 +18,10 @@ pub(crate) fn share(server: &Server, node: &Node) -> Server {
 }
 
 fn share_with(server: &Server, node: &Node, has_download_limit: bool) -> Server {
-    let settings = DavSettings { prefix: "/s".to_owned(), ..DavSettings::home(0, 0, noise) };
+    let settings = DavSettings {
+        prefix: "/s".to_owned(),
+        ..DavSettings::home(0, 0, noise)
+    };
     let service = ShareService::new(settings);
     let drive = server.drive.clone();
     let id = node.id;
@@ -42,25 +46,55 @@ fn share_with(server: &Server, node: &Node, has_download_limit: bool) -> Server 
 }
 
 fn create_node(server: &Server, parent: &str, name: &str, content: NodeContent) {
-    let kind = if matches!(content, NodeContent::File(_)) { NodeKind::File } else { NodeKind::Symlink };
+    let kind = if matches!(content, NodeContent::File(_)) {
+        NodeKind::File
+    } else {
+        NodeKind::Symlink
+    };
     let id = server.drive.catalog().new_id().expect("an id is reserved");
-    let node =
-        Box::new(NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false });
-    let parent = if parent.is_empty() { NodeId::ROOT } else { server.node(parent).id };
-    let op = Op::Create { parent, name: Name::new(name).expect("the name is valid"), node };
-    let committed = server.drive.commit(&server.actor(), Vec::new(), vec![op], Durability::Process);
+    let node = Box::new(NewNode {
+        id,
+        kind,
+        mode: 0o644,
+        uid: 0,
+        gid: 0,
+        content,
+        mtime: None,
+        draft: false,
+    });
+    let parent = if parent.is_empty() {
+        NodeId::ROOT
+    } else {
+        server.node(parent).id
+    };
+    let op = Op::Create {
+        parent,
+        name: Name::new(name).expect("the name is valid"),
+        node,
+    };
+    let committed = server
+        .drive
+        .commit(&server.actor(), Vec::new(), vec![op], Durability::Process);
     committed.expect("the change is committed");
 }
 
 fn link(server: &Server, name: &str, target: &str) {
-    create_node(server, "d", name, NodeContent::Target(target.as_bytes().to_vec()));
+    create_node(
+        server,
+        "d",
+        name,
+        NodeContent::Target(target.as_bytes().to_vec()),
+    );
 }
 
 /// Starts a server with several files in the folder `d` and one file outside it.
 fn server() -> Server {
     let server = Server::start();
     for folder in ["d", "d/sub", "d/sub/empty"] {
-        assert_eq!(server.status("MKCOL", &format!("/dav/home/{folder}/"), &[]), 201);
+        assert_eq!(
+            server.status("MKCOL", &format!("/dav/home/{folder}/"), &[]),
+            201
+        );
     }
     server.put("/dav/home/outside", "hidden");
     server.put("/dav/home/d/%3Cb%3E.html", "<script>alert(1)</script>");
@@ -74,7 +108,10 @@ fn server() -> Server {
 /// Verifies all checksums and offsets in a zip archive, and returns its paths and contents.
 fn unpack(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
     let number = |at: usize, len: usize| {
-        archive[at..at + len].iter().rev().fold(0, |number, byte| (number << 8) | usize::from(*byte))
+        archive[at..at + len]
+            .iter()
+            .rev()
+            .fold(0, |number, byte| (number << 8) | usize::from(*byte))
     };
     let end = archive.len() - 22;
     assert_eq!(&archive[end..end + 4], b"PK\x05\x06");
@@ -101,16 +138,27 @@ fn unpack(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
         }
         assert_eq!(block - content, number(start + 18, 4));
         assert_eq!(crc32fast::hash(&bytes) as usize, crc);
-        assert!(size == 0 || number(block + 4, 4) == crc, "the checksum follows the content");
+        assert!(
+            size == 0 || number(block + 4, 4) == crc,
+            "the checksum follows the content"
+        );
         entries.push((String::from_utf8_lossy(name).into_owned(), bytes));
     }
-    assert_eq!(at, end, "the central directory is followed by the end record");
+    assert_eq!(
+        at, end,
+        "the central directory is followed by the end record"
+    );
     entries
 }
 
 fn get_range(share_server: &Server, range: Range<usize>, tag: &str) -> TestResponse {
     let range = format!("bytes={}-{}", range.start, range.end - 1);
-    share_server.send("GET", "/s/secret/?zip", &[("Range", &range), ("If-Range", tag)], "")
+    share_server.send(
+        "GET",
+        "/s/secret/?zip",
+        &[("Range", &range), ("If-Range", tag)],
+        "",
+    )
 }
 
 #[test]
@@ -122,25 +170,61 @@ fn nothing_outside_a_shared_folder_is_reachable() {
     let share_server = share(&server, &server.node("d"));
     for path in ["/s/secret", "/s/secret/", "/s/secret/sub"] {
         let page = share_server.get(path);
-        assert_eq!((page.status, page.header("content-disposition")), (200, None), "{path}");
+        assert_eq!(
+            (page.status, page.header("content-disposition")),
+            (200, None),
+            "{path}"
+        );
         let text = page.text();
-        assert!(text.contains("href=\"?zip\"") && !text.contains("outside"), "{text}");
-        assert_eq!(text.contains("Parent folder"), path.ends_with("sub"), "{path}: {text}");
-        assert!(text.contains("&lt;ann&gt;") && !text.contains("<ann>"), "{text}");
-        let policy = page.header("content-security-policy").expect("there is a policy");
-        assert!(policy.starts_with("default-src 'none';") && !policy.contains("script"), "{policy}");
+        assert!(
+            text.contains("href=\"?zip\"") && !text.contains("outside"),
+            "{text}"
+        );
+        assert_eq!(
+            text.contains("Parent folder"),
+            path.ends_with("sub"),
+            "{path}: {text}"
+        );
+        assert!(
+            text.contains("&lt;ann&gt;") && !text.contains("<ann>"),
+            "{text}"
+        );
+        let policy = page
+            .header("content-security-policy")
+            .expect("there is a policy");
+        assert!(
+            policy.starts_with("default-src 'none';") && !policy.contains("script"),
+            "{policy}"
+        );
     }
     let page = share_server.get("/s/secret").text();
-    assert!(page.contains("&lt;b&gt;.html") && !page.contains("<b>"), "{page}");
+    assert!(
+        page.contains("&lt;b&gt;.html") && !page.contains("<b>"),
+        "{page}"
+    );
     assert_eq!(share_server.get("/s/secret/own").text(), "x");
-    for path in ["/s/secret/up", "/s/secret/root", "/s/secret/outside", "/s/other", "/s/secret/sub/none"] {
+    for path in [
+        "/s/secret/up",
+        "/s/secret/root",
+        "/s/secret/outside",
+        "/s/other",
+        "/s/secret/sub/none",
+    ] {
         assert_eq!(share_server.get(path).status, 404, "{path}");
     }
-    for path in ["/s/secret/../outside", "/s/secret/%2e%2e/outside", "/s/secret/sub%2f..%2f..%2foutside"] {
+    for path in [
+        "/s/secret/../outside",
+        "/s/secret/%2e%2e/outside",
+        "/s/secret/sub%2f..%2f..%2foutside",
+    ] {
         assert_eq!(share_server.get(path).status, 400, "{path}");
     }
     for method in ["PUT", "DELETE", "POST", "PROPFIND", "LOCK", "MOVE"] {
-        assert_eq!(share_server.status(method, "/s/secret/sub/small", &[]), 405, "{method}");
+        assert_eq!(
+            share_server.status(method, "/s/secret/sub/small", &[]),
+            405,
+            "{method}"
+        );
     }
 }
 
@@ -149,19 +233,40 @@ fn shared_files_are_attachments_and_can_be_resumed() {
     let server = server();
     let share_server = share(&server, &server.node("d"));
     let html = share_server.get("/s/secret/%3Cb%3E.html");
-    assert_eq!((html.status, html.header("content-disposition")), (200, Some("attachment")));
-    assert!(html.header("content-security-policy").is_some_and(|policy| policy.starts_with("sandbox")));
+    assert_eq!(
+        (html.status, html.header("content-disposition")),
+        (200, Some("attachment"))
+    );
+    assert!(
+        html.header("content-security-policy")
+            .is_some_and(|policy| policy.starts_with("sandbox"))
+    );
     let tag = html.header("etag").expect("there is an ETag");
-    assert_eq!(share_server.status("GET", "/s/secret/%3Cb%3E.html", &[("If-None-Match", tag)]), 304);
-    let rest =
-        share_server.send("GET", "/s/secret/%3Cb%3E.html", &[("Range", "bytes=16-"), ("If-Range", tag)], "");
+    assert_eq!(
+        share_server.status("GET", "/s/secret/%3Cb%3E.html", &[("If-None-Match", tag)]),
+        304
+    );
+    let rest = share_server.send(
+        "GET",
+        "/s/secret/%3Cb%3E.html",
+        &[("Range", "bytes=16-"), ("If-Range", tag)],
+        "",
+    );
     assert_eq!((rest.status, rest.text().as_str()), (206, "</script>"));
 
     let file = share(&server, &server.node("d/sub/small"));
     let page = file.get("/s/secret");
-    assert!(page.text().contains("href=\"/s/secret/small\""), "{}", page.text());
+    assert!(
+        page.text().contains("href=\"/s/secret/small\""),
+        "{}",
+        page.text()
+    );
     assert_eq!(file.get("/s/secret/small").text(), "x");
-    for path in ["/s/secret/large", "/s/secret/small/", "/s/secret/small/small"] {
+    for path in [
+        "/s/secret/large",
+        "/s/secret/small/",
+        "/s/secret/small/small",
+    ] {
         let expected = if path.ends_with("small/") { 200 } else { 404 };
         assert_eq!(file.get(path).status, expected, "{path}");
     }
@@ -173,12 +278,23 @@ fn an_archive_has_all_files_and_its_announced_length() {
     link(&server, "to-file", "sub/small");
     let share_server = share(&server, &server.node("d"));
     let archive = share_server.get("/s/secret?zip");
-    assert_eq!(archive.header("content-length"), Some(archive.body.len().to_string().as_str()));
+    assert_eq!(
+        archive.header("content-length"),
+        Some(archive.body.len().to_string().as_str())
+    );
     assert_eq!(archive.header("content-type"), Some("application/zip"));
-    let name = archive.header("content-disposition").expect("there is a name");
-    assert_eq!(name, "attachment; filename=\"d.zip\"; filename*=UTF-8''d.zip");
+    let name = archive
+        .header("content-disposition")
+        .expect("there is a name");
+    assert_eq!(
+        name,
+        "attachment; filename=\"d.zip\"; filename*=UTF-8''d.zip"
+    );
     let entries = unpack(&archive.body);
-    let sizes: Vec<(&str, usize)> = entries.iter().map(|(path, bytes)| (&path[..], bytes.len())).collect();
+    let sizes: Vec<(&str, usize)> = entries
+        .iter()
+        .map(|(path, bytes)| (&path[..], bytes.len()))
+        .collect();
     let expected = [
         ("<b>.html", 25),
         ("sub/", 0),
@@ -192,7 +308,10 @@ fn an_archive_has_all_files_and_its_announced_length() {
     assert_eq!(entries[3].1, server.get("/dav/home/d/sub/large").body);
     assert!(unpack(&share_server.get("/s/secret/sub/empty/?zip").body).is_empty());
     let head = share_server.send("HEAD", "/s/secret?zip", &[], "");
-    assert_eq!((head.header("content-length"), head.body.len()), (archive.header("content-length"), 0));
+    assert_eq!(
+        (head.header("content-length"), head.body.len()),
+        (archive.header("content-length"), 0)
+    );
 }
 
 #[test]
@@ -205,29 +324,56 @@ fn members_can_download_folders_and_selections_as_archives() {
         let service = service.clone();
         Server::with_handler(server.drive.clone(), move |mut request| {
             let service = service.clone();
-            request.extensions_mut().insert(RequestedArchive { selection: only.clone() });
-            let user = User { name: "vic".to_owned(), role: Role::Viewer, may_star: true, device: None };
+            request.extensions_mut().insert(RequestedArchive {
+                selection: only.clone(),
+            });
+            let user = User {
+                name: "vic".to_owned(),
+                role: Role::Viewer,
+                may_star: true,
+                device: None,
+            };
             async move { service.handle(request, user).await }
         })
     };
     let without_selection = server_for_selection(None);
     let archive = without_selection.get("/dav/home/d");
-    assert_eq!(archive.body, share(&server, &server.node("d")).get("/s/secret?zip").body);
-    assert_eq!(without_selection.get("/dav/home").header("content-type"), Some("application/zip"));
     assert_eq!(
-        (without_selection.get("/dav/home/outside").status, without_selection.get("/dav/home/none").status),
+        archive.body,
+        share(&server, &server.node("d")).get("/s/secret?zip").body
+    );
+    assert_eq!(
+        without_selection.get("/dav/home").header("content-type"),
+        Some("application/zip")
+    );
+    assert_eq!(
+        (
+            without_selection.get("/dav/home/outside").status,
+            without_selection.get("/dav/home/none").status
+        ),
         (404, 404)
     );
 
     let chosen = unpack(
-        &server_for_selection(Some(&["d/sub/empty", "d/sub/small", "outside"])).get("/dav/home/").body,
+        &server_for_selection(Some(&["d/sub/empty", "d/sub/small", "outside"]))
+            .get("/dav/home/")
+            .body,
     );
     let paths: Vec<&str> = chosen.iter().map(|(path, _)| &path[..]).collect();
     assert_eq!(paths, ["d/sub/empty/", "d/sub/small", "outside"]);
-    let folder = unpack(&server_for_selection(Some(&["sub"])).get("/dav/home/d/").body);
+    let folder = unpack(
+        &server_for_selection(Some(&["sub"]))
+            .get("/dav/home/d/")
+            .body,
+    );
     let paths: Vec<&str> = folder.iter().map(|(path, _)| &path[..]).collect();
     assert_eq!(paths, ["sub/", "sub/empty/", "sub/large", "sub/small"]);
-    assert_eq!(server_for_selection(Some(&["sub", "gone"])).get("/dav/home/d/").status, 404);
+    assert_eq!(
+        server_for_selection(Some(&["sub", "gone"]))
+            .get("/dav/home/d/")
+            .status,
+        404
+    );
 }
 
 #[test]
@@ -237,7 +383,11 @@ fn archive_paths_never_collide() {
     // Two Latin-1 names, and one with a backslash that Windows would treat as a path separator.
     let names = ["a%5Cb", "a_b", "%E4", "%F6"];
     for name in names {
-        assert_eq!(server.put(&format!("/dav/home/d/{name}"), name).status, 201, "{name}");
+        assert_eq!(
+            server.put(&format!("/dav/home/d/{name}"), name).status,
+            201,
+            "{name}"
+        );
     }
     let archive = share(&server, &server.node("d")).get("/s/secret?zip");
     let expected = names.map(|name| (name.to_owned(), name.as_bytes().to_vec()));
@@ -249,7 +399,10 @@ fn an_archive_can_be_resumed_at_any_byte() {
     let server = server();
     let share_server = share(&server, &server.node("d"));
     let full_archive = share_server.get("/s/secret/?zip");
-    let tag = full_archive.header("etag").expect("there is an ETag").to_owned();
+    let tag = full_archive
+        .header("etag")
+        .expect("there is an ETag")
+        .to_owned();
     let len = full_archive.body.len();
     // Offsets around each record boundary, and in the middle of the large file.
     let mut starts: Vec<usize> = (1..len.min(400)).step_by(37).collect();
@@ -260,19 +413,38 @@ fn an_archive_can_be_resumed_at_any_byte() {
         for share_server in [&share_server, &share(&server, &server.node("d"))] {
             let rest = get_range(share_server, start..len, &tag);
             assert_eq!(rest.status, 206, "{start}");
-            assert!(rest.body == full_archive.body[start..], "{start}: the bytes differ");
+            assert!(
+                rest.body == full_archive.body[start..],
+                "{start}: the bytes differ"
+            );
         }
         let end = (start + 100).min(len);
-        assert!(get_range(&share_server, start..end, &tag).body == full_archive.body[start..end], "{start}");
+        assert!(
+            get_range(&share_server, start..end, &tag).body == full_archive.body[start..end],
+            "{start}"
+        );
     }
-    assert_eq!(share_server.status("GET", "/s/secret/?zip", &[("If-None-Match", &tag)]), 304);
-    assert_eq!(share_server.status("GET", "/s/secret/?zip", &[("If-Match", "\"other\"")]), 412);
+    assert_eq!(
+        share_server.status("GET", "/s/secret/?zip", &[("If-None-Match", &tag)]),
+        304
+    );
+    assert_eq!(
+        share_server.status("GET", "/s/secret/?zip", &[("If-Match", "\"other\"")]),
+        412
+    );
     let beyond = format!("bytes={len}-");
-    assert_eq!(share_server.status("GET", "/s/secret/?zip", &[("Range", &beyond)]), 416);
+    assert_eq!(
+        share_server.status("GET", "/s/secret/?zip", &[("Range", &beyond)]),
+        416
+    );
 
     server.put("/dav/home/d/sub/small", "y");
     let changed = get_range(&share_server, 100..len, &tag);
-    assert_eq!((changed.status, changed.body.len()), (200, len), "the whole new archive");
+    assert_eq!(
+        (changed.status, changed.body.len()),
+        (200, len),
+        "the whole new archive"
+    );
     assert_ne!(changed.header("etag"), Some(tag.as_str()));
 }
 
@@ -280,17 +452,33 @@ fn an_archive_can_be_resumed_at_any_byte() {
 fn archives_over_4_gib_use_zip64() {
     let server = server();
     let size_bytes = (1 << 32) + 5;
-    let extents = vec![Extent { id: ChunkId::HOLE, len_bytes: size_bytes }];
-    let hole = ManifestRoot { size_bytes, allocated_bytes: 0, depth: 0, extents };
+    let extents = vec![Extent {
+        id: ChunkId::HOLE,
+        len_bytes: size_bytes,
+    }];
+    let hole = ManifestRoot {
+        size_bytes,
+        allocated_bytes: 0,
+        depth: 0,
+        extents,
+    };
     create_node(&server, "d/sub/empty", "hole", NodeContent::File(hole));
     server.put("/dav/home/d/sub/empty/z", "last");
     let share_server = share(&server, &server.node("d/sub/empty"));
     let head = share_server.send("HEAD", "/s/secret/?zip", &[], "");
-    let len: u64 =
-        head.header("content-length").expect("there is a length").parse().expect("the text is a number");
+    let len: u64 = head
+        .header("content-length")
+        .expect("there is a length")
+        .parse()
+        .expect("the text is a number");
     let start = share_server.send("GET", "/s/secret/?zip", &[("Range", "bytes=0-62")], "");
     let encoded_bytes = size_bytes + 5 * 65_538;
-    let field = [&b"\x01\0\x10\0"[..], &size_bytes.to_le_bytes(), &encoded_bytes.to_le_bytes()].concat();
+    let field = [
+        &b"\x01\0\x10\0"[..],
+        &size_bytes.to_le_bytes(),
+        &encoded_bytes.to_le_bytes(),
+    ]
+    .concat();
     assert!(start.body.ends_with(&field), "{:?}", start.body);
     assert_eq!(len - encoded_bytes, 397, "the records, and the small file");
 }
@@ -301,11 +489,17 @@ fn archive_ranges_can_start_and_end_in_a_block_header() {
     let share_server = share(&server, &server.node("d"));
     let archive = share_server.get("/s/secret?zip");
     let tag = archive.header("etag").expect("there is an ETag");
-    let first = archive.body.windows(5).position(|bytes| bytes == [0, 0xff, 0xff, 0, 0]);
+    let first = archive
+        .body
+        .windows(5)
+        .position(|bytes| bytes == [0, 0xff, 0xff, 0, 0]);
     let second = first.expect("there is a full block") + 65_540;
     for start in second - 4..second + 7 {
         for range in [start..start + 3, start..start + 70_000] {
-            assert!(get_range(&share_server, range.clone(), tag).body == archive.body[range], "from {start}");
+            assert!(
+                get_range(&share_server, range.clone(), tag).body == archive.body[range],
+                "from {start}"
+            );
         }
     }
 }
@@ -313,15 +507,42 @@ fn archive_ranges_can_start_and_end_in_a_block_header() {
 #[test]
 fn page_lists_entries_in_the_order_of_the_web_app() {
     let server = server();
-    for (name, mtime) in [("a10", "1"), ("a9", "1"), ("._a9", "1"), ("1.jpg", "1000"), ("2.jpg", "2000")] {
+    for (name, mtime) in [
+        ("a10", "1"),
+        ("a9", "1"),
+        ("._a9", "1"),
+        ("1.jpg", "1000"),
+        ("2.jpg", "2000"),
+    ] {
         assert_eq!(
-            server.send("PUT", &format!("/dav/home/d/{name}"), &[("X-OC-Mtime", mtime)], "x").status,
+            server
+                .send(
+                    "PUT",
+                    &format!("/dav/home/d/{name}"),
+                    &[("X-OC-Mtime", mtime)],
+                    "x"
+                )
+                .status,
             201
         );
     }
     let page = share(&server, &server.node("d")).get("/s/secret/").text();
-    let links = page.split("<a href=\"/s/secret/").skip(1).filter_map(|rest| rest.split('"').next());
-    assert_eq!(Vec::from_iter(links), ["sub/", "%3Cb%3E.html", "a9", "a10", "%C3%BC", "2.jpg", "1.jpg"]);
+    let links = page
+        .split("<a href=\"/s/secret/")
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next());
+    assert_eq!(
+        Vec::from_iter(links),
+        [
+            "sub/",
+            "%3Cb%3E.html",
+            "a9",
+            "a10",
+            "%C3%BC",
+            "2.jpg",
+            "1.jpg"
+        ]
+    );
 }
 
 #[test]
@@ -331,8 +552,18 @@ fn archive_of_a_selection_stays_inside_the_folder() {
     let share_server = share(&server, &server.node("d"));
     let archive = share_server.get("/s/secret/sub?zip=small/sm%61ll");
     assert_eq!(unpack(&archive.body), [("small".to_owned(), b"x".to_vec())]);
-    for (names, status) in [("..", 400), ("..%2Foutside", 400), ("", 400), ("%", 400), ("up", 404)] {
-        assert_eq!(share_server.get(&format!("/s/secret?zip={names}")).status, status, "{names}");
+    for (names, status) in [
+        ("..", 400),
+        ("..%2Foutside", 400),
+        ("", 400),
+        ("%", 400),
+        ("up", 404),
+    ] {
+        assert_eq!(
+            share_server.get(&format!("/s/secret?zip={names}")).status,
+            status,
+            "{names}"
+        );
     }
 }
 
@@ -340,6 +571,9 @@ fn archive_of_a_selection_stays_inside_the_folder() {
 fn link_with_a_download_limit_rejects_selections() {
     let server = server();
     let share_server = share_with(&server, &server.node("d"), true);
-    assert_eq!(share_server.get("/s/secret/sub?zip=small/large").status, 403);
+    assert_eq!(
+        share_server.get("/s/secret/sub?zip=small/large").status,
+        403
+    );
     assert_eq!(share_server.get("/s/secret/sub?zip").status, 200);
 }

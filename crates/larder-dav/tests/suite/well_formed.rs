@@ -100,24 +100,42 @@ fn text() -> impl Strategy<Value = String> {
 
 /// Lists the folder, which has one file, and checks the response with two parsers. Returns the text of all
 /// elements called `name`.
-fn list_and_check(server: &Server, body: &str, name: (&str, &str)) -> Result<Vec<String>, TestCaseError> {
+fn list_and_check(
+    server: &Server,
+    body: &str,
+    name: (&str, &str),
+) -> Result<Vec<String>, TestCaseError> {
     let response = server.propfind("/dav/home/", "1", body);
     prop_assert_eq!(response.status, 207);
-    let text = String::from_utf8(response.body).map_err(|error| TestCaseError::fail(error.to_string()))?;
-    if let Some(Err(error)) = xml::EventReader::from_str(&text).into_iter().find(Result::is_err) {
+    let text =
+        String::from_utf8(response.body).map_err(|error| TestCaseError::fail(error.to_string()))?;
+    if let Some(Err(error)) = xml::EventReader::from_str(&text)
+        .into_iter()
+        .find(Result::is_err)
+    {
         return Err(TestCaseError::fail(format!("{error}: {text}")));
     }
     let document = roxmltree::Document::parse(&text);
     let document = document.map_err(|error| TestCaseError::fail(format!("{error}: {text}")))?;
-    let hrefs = document.root_element().children().filter(|node| node.has_tag_name(("DAV:", "response")));
-    let hrefs: Vec<_> = hrefs.filter_map(|node| node.first_element_child()?.text()).collect();
+    let hrefs = document
+        .root_element()
+        .children()
+        .filter(|node| node.has_tag_name(("DAV:", "response")));
+    let hrefs: Vec<_> = hrefs
+        .filter_map(|node| node.first_element_child()?.text())
+        .collect();
     prop_assert_eq!(hrefs, ["/dav/home/", "/dav/home/f"]);
-    let named = document.descendants().filter(|node| node.has_tag_name(name));
+    let named = document
+        .descendants()
+        .filter(|node| node.has_tag_name(name));
     Ok(named.map(|node| all_text(node)).collect())
 }
 
 fn all_text(node: roxmltree::Node<'_, '_>) -> String {
-    node.descendants().filter(|node| node.is_text()).filter_map(|node| node.text()).collect()
+    node.descendants()
+        .filter(|node| node.is_text())
+        .filter_map(|node| node.text())
+        .collect()
 }
 
 fn run<T: std::fmt::Debug>(
@@ -126,7 +144,9 @@ fn run<T: std::fmt::Debug>(
     test: impl Fn(T) -> Result<(), TestCaseError>,
 ) {
     // A failure prints its seed and the smallest input.
-    TestRunner::new(property_config(cases)).run(&strategy, test).unwrap_or_else(|error| panic!("{error}"));
+    TestRunner::new(property_config(cases))
+        .run(&strategy, test)
+        .unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]
@@ -146,9 +166,11 @@ fn accepted_properties_are_listed_as_xml_with_the_same_text() {
             // in `&amp;\r`.
             let body = body.replace("\r\n", "\n").replace('\r', "\n");
             let document = roxmltree::Document::parse(&body);
-            let document =
-                document.map_err(|error| TestCaseError::fail(format!("accepted, though {error}")))?;
-            let sent = document.descendants().find(|node| node.has_tag_name(("urn:p", "p")));
+            let document = document
+                .map_err(|error| TestCaseError::fail(format!("accepted, though {error}")))?;
+            let sent = document
+                .descendants()
+                .find(|node| node.has_tag_name(("urn:p", "p")));
             prop_assert_eq!(values.first().cloned(), sent.map(all_text));
         }
         list_and_check(&server, PROPNAME, PROPERTY).map(drop)
@@ -177,15 +199,26 @@ fn listings_are_valid_xml_whatever_the_store_contains() {
                    <Z:Win32FileAttributes/><O:checksums/><p xmlns='urn:p'/><D:lockdiscovery/></D:prop>\
                    </D:propfind>";
     run(150, (key, value), |(key, value)| {
-        let set = |value| Op::SetXattr { node, name: key.clone().into_bytes(), value, mode: XattrMode::Any };
-        let commit = |op| server.drive.commit(&server.actor(), Vec::new(), vec![op], Durability::Process);
+        let set = |value| Op::SetXattr {
+            node,
+            name: key.clone().into_bytes(),
+            value,
+            mode: XattrMode::Any,
+        };
+        let commit = |op| {
+            server
+                .drive
+                .commit(&server.actor(), Vec::new(), vec![op], Durability::Process)
+        };
         if commit(set(Some(value))).is_err() {
             return Ok(());
         }
         for body in [ALLPROP, PROPNAME, windows] {
             list_and_check(&server, body, PROPERTY)?;
         }
-        commit(set(None)).map(drop).map_err(|error| TestCaseError::fail(error.to_string()))
+        commit(set(None))
+            .map(drop)
+            .map_err(|error| TestCaseError::fail(error.to_string()))
     });
 }
 
@@ -199,18 +232,29 @@ fn listings_are_valid_xml_for_any_lock_owner() {
              </D:locktype><D:owner>{inner}</D:owner></D:lockinfo>"
         );
         let locked = server.send("LOCK", "/dav/home/f", &[], &body);
-        prop_assert!(matches!(locked.status, 200 | 400), "{}: {}", locked.status, locked.text());
+        prop_assert!(
+            matches!(locked.status, 200 | 400),
+            "{}: {}",
+            locked.status,
+            locked.text()
+        );
         if locked.status == 400 {
             return Ok(());
         }
         let lock_response = locked.text();
         let document = roxmltree::Document::parse(&lock_response);
-        let document = document.map_err(|error| TestCaseError::fail(format!("{error}: {lock_response}")))?;
-        let sent = document.descendants().find(|node| node.has_tag_name(("DAV:", "owner")));
+        let document =
+            document.map_err(|error| TestCaseError::fail(format!("{error}: {lock_response}")))?;
+        let sent = document
+            .descendants()
+            .find(|node| node.has_tag_name(("DAV:", "owner")));
         let sent = sent.map(all_text).into_iter().collect::<Vec<_>>();
         prop_assert_eq!(list_and_check(&server, ALLPROP, ("DAV:", "owner"))?, sent);
         let token = locked.header("lock-token").unwrap_or_default();
-        prop_assert_eq!(server.status("UNLOCK", "/dav/home/f", &[("Lock-Token", token)]), 204);
+        prop_assert_eq!(
+            server.status("UNLOCK", "/dav/home/f", &[("Lock-Token", token)]),
+            204
+        );
         Ok(())
     });
 }
@@ -220,7 +264,10 @@ fn listings_are_valid_xml_for_any_file_name() {
     let server = Server::start();
     let name: Vec<u8> = (1..=254).filter(|byte| *byte != b'/').collect();
     let name = larder_core::Name::new(name).expect("the name is valid");
-    server.drive.make_folder(&server.actor(), NodeId::ROOT, name, 0o755).expect("the folder was created");
+    server
+        .drive
+        .make_folder(&server.actor(), NodeId::ROOT, name, 0o755)
+        .expect("the folder was created");
     for body in [ALLPROP, PROPNAME] {
         let text = server.propfind("/dav/home/", "1", body).text();
         roxmltree::Document::parse(&text).unwrap_or_else(|error| panic!("{error}: {text}"));

@@ -25,8 +25,12 @@ pub(crate) async fn register(
     let register = move || {
         let request: WireHostedFiles =
             serde_json::from_slice(&body).map_err(|error| Failure::invalid("body", error))?;
-        let files = request.decode().map_err(|error| Failure::invalid("files", error.message()))?;
-        services.drives().register_hosted(&caller, project, &files, request.keep)?;
+        let files = request
+            .decode()
+            .map_err(|error| Failure::invalid("files", error.message()))?;
+        services
+            .drives()
+            .register_hosted(&caller, project, &files, request.keep)?;
         Ok::<_, Failure>(response::empty(StatusCode::NO_CONTENT))
     };
     service.queue.call_checked(register).await

@@ -56,9 +56,15 @@ pub(crate) async fn open(
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let hosts = service.services().hosts();
     let (slot, (connection, calls)) = if is_cache {
-        (service.api.acquire_peer_slot(&caller)?, hosts.connect_cache(&caller, service.number)?)
+        (
+            service.api.acquire_peer_slot(&caller)?,
+            hosts.connect_cache(&caller, service.number)?,
+        )
     } else {
-        (service.api.acquire_slot(&caller)?, hosts.connect(&caller, service.number)?)
+        (
+            service.api.acquire_slot(&caller)?,
+            hosts.connect(&caller, service.number)?,
+        )
     };
     let announced_at = Instant::now() - MIN_ANNOUNCE_INTERVAL;
     let session = Session {
@@ -70,14 +76,26 @@ pub(crate) async fn open(
         announced_at,
         _slot: slot,
     };
-    Ok(upgrade.open(&service.api, MAX_HOST_MESSAGE_BYTES, |socket| session.run(socket)))
+    Ok(
+        upgrade.open(&service.api, MAX_HOST_MESSAGE_BYTES, |socket| {
+            session.run(socket)
+        }),
+    )
 }
 
 impl Session {
     async fn run(mut self, mut socket: Socket) {
-        update_transfers(&self.service, self.connection.device(), self.connection.cache().is_none());
+        update_transfers(
+            &self.service,
+            self.connection.device(),
+            self.connection.cache().is_none(),
+        );
         let Err(close_reason) = self.serve(&mut socket).await;
-        let Self { service, connection, .. } = self;
+        let Self {
+            service,
+            connection,
+            ..
+        } = self;
         let device = connection.device().to_owned();
         let is_host = connection.cache().is_none();
         // From here on, the device counts as offline.
@@ -112,30 +130,46 @@ impl Session {
     /// Returns the limits that currently apply to the device.
     fn limits(&self) -> WireLimits {
         let limits = self.service.limits.as_ref();
-        limits.map(|limits| limits.current(&self.user, self.connection.device())).unwrap_or_default()
+        limits
+            .map(|limits| limits.current(&self.user, self.connection.device()))
+            .unwrap_or_default()
     }
 
     /// Sends the peers and limits if they have changed. Ends the session if the device has lost access.
     async fn send_peers(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
-        self.service.queue.check_account().map_err(|_| CloseReason::Close(CloseCode::Policy))?;
-        let Some(cache) = self.connection.cache().cloned() else { return Ok(()) };
+        self.service
+            .queue
+            .check_account()
+            .map_err(|_| CloseReason::Close(CloseCode::Policy))?;
+        let Some(cache) = self.connection.cache().cloned() else {
+            return Ok(());
+        };
         let services = self.service.services().clone();
         let project = self.service.number;
         let list = move || {
-            services
-                .hosts()
-                .caches()
-                .introduce(&cache, &|id| services.access().device_with_read_access(id, project))
-        };
-        let peers = self.service.queue.call(list).await.map_err(|error: Error| {
-            CloseReason::Close(if error.kind() == ErrorKind::Denied {
-                CloseCode::Policy
-            } else {
-                CloseCode::Error
+            services.hosts().caches().introduce(&cache, &|id| {
+                services.access().device_with_read_access(id, project)
             })
-        })?;
-        let list = peers.map(|peers| WirePeers { peers, limits: self.limits() });
-        let Some(list) = list.filter(|list| self.peers.as_ref() != Some(list)) else { return Ok(()) };
+        };
+        let peers = self
+            .service
+            .queue
+            .call(list)
+            .await
+            .map_err(|error: Error| {
+                CloseReason::Close(if error.kind() == ErrorKind::Denied {
+                    CloseCode::Policy
+                } else {
+                    CloseCode::Error
+                })
+            })?;
+        let list = peers.map(|peers| WirePeers {
+            peers,
+            limits: self.limits(),
+        });
+        let Some(list) = list.filter(|list| self.peers.as_ref() != Some(list)) else {
+            return Ok(());
+        };
         let text = serde_json::to_string(&list).expect("plain values serialize to JSON");
         self.peers = Some(list);
         socket.send(Message::text(text)).await
@@ -144,14 +178,18 @@ impl Session {
     /// Handles a message from the device. Ends the session if the message violates the protocol.
     async fn handle_message(&mut self, received: Received) -> Result<(), CloseReason> {
         match received {
-            Received::Heartbeat => {
-                self.service.queue.check_account().map_err(|_| CloseReason::Close(CloseCode::Policy))
-            }
+            Received::Heartbeat => self
+                .service
+                .queue
+                .check_account()
+                .map_err(|_| CloseReason::Close(CloseCode::Policy)),
             Received::Binary(bytes) => {
                 let reply = ChunkReply::decode(bytes).map_err(invalid_message)?;
                 // Backpressure: stop reading until there is memory for this reply.
                 let slot = self.connection.acquire_slot().await;
-                self.connection.receive(reply, slot).map_err(invalid_message)
+                self.connection
+                    .receive(reply, slot)
+                    .map_err(invalid_message)
             }
             Received::Text(text) => {
                 // An unrecognized state comes from a newer version, and is treated as the default.

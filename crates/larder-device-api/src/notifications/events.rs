@@ -16,19 +16,38 @@ const HEARTBEAT: &str = ":\n\n";
 pub(super) fn response(listener: Listener) -> Response<Body> {
     let events = stream::unfold(listener, |mut listener| async {
         let event = listener.next().await.transpose()?;
-        Some((event.map(|event| Frame::data(Bytes::from(format_event(&event)))), listener))
+        Some((
+            event.map(|event| Frame::data(Bytes::from(format_event(&event)))),
+            listener,
+        ))
     });
     let mut response = Response::new(StreamBody::new(events).boxed_unsync());
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("text/event-stream"),
+    );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
 fn format_event(event: &WireNotification) -> String {
-    let notifications = event.notifications.iter().map(|cursor| format!("event: news\ndata: {cursor}\n\n"));
-    let rules = event.rules.iter().map(|version| format!("event: rules\ndata: {version}\n\n"));
-    let report = event.report.iter().map(|number| format!("event: report\ndata: {number}\n\n"));
+    let notifications = event
+        .notifications
+        .iter()
+        .map(|cursor| format!("event: news\ndata: {cursor}\n\n"));
+    let rules = event
+        .rules
+        .iter()
+        .map(|version| format!("event: rules\ndata: {version}\n\n"));
+    let report = event
+        .report
+        .iter()
+        .map(|number| format!("event: report\ndata: {number}\n\n"));
     let events: String = notifications.chain(rules).chain(report).collect();
-    if events.is_empty() { HEARTBEAT.to_owned() } else { events }
+    if events.is_empty() {
+        HEARTBEAT.to_owned()
+    } else {
+        events
+    }
 }

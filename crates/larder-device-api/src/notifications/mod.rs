@@ -43,22 +43,35 @@ pub(crate) async fn open(
         check_feed(&shared.drive, cursor.as_ref())?;
         Ok(cursor)
     };
-    let cursor = service.queue.call(resolve_cursor).await.map_err(|error| match error.kind() {
-        ErrorKind::Invalid => Failure::invalid_cursor("after"),
-        _ => error.into(),
-    })?;
+    let cursor = service
+        .queue
+        .call(resolve_cursor)
+        .await
+        .map_err(|error| match error.kind() {
+            ErrorKind::Invalid => Failure::invalid_cursor("after"),
+            _ => error.into(),
+        })?;
     let transfers = wants_transfers.then(|| TransferFeed::for_device(&service, &caller));
     let listener = Listener::new(
         service.project.clone(),
         caller.clone(),
-        ResumePoint { cursor, rules_version },
+        ResumePoint {
+            cursor,
+            rules_version,
+        },
         slot.into(),
     );
     // A mount of the past must not report or take commands as if it were the device's mount of the project.
-    let listener =
-        if service.drive.past_time().is_some() { listener } else { listener.with_report_requests() };
+    let listener = if service.drive.past_time().is_some() {
+        listener
+    } else {
+        listener.with_report_requests()
+    };
     let project = service.clone();
-    service.queue.call(move || announce_wanted_files(&project, &caller)).await?;
+    service
+        .queue
+        .call(move || announce_wanted_files(&project, &caller))
+        .await?;
     Ok(match upgrade {
         Some(upgrade) => listener.serve(upgrade, DeviceNotifications, transfers),
         None => events::response(listener),
@@ -68,9 +81,18 @@ pub(crate) async fn open(
 /// Makes a device pick up the files that were requested for it while it was offline.
 fn announce_wanted_files(service: &Service, caller: &Caller) -> Result<()> {
     if let Some(device) = caller.token()
-        && !service.api.services().transfers().wanted_by(caller, service.number)?.is_empty()
+        && !service
+            .api
+            .services()
+            .transfers()
+            .wanted_by(caller, service.number)?
+            .is_empty()
     {
-        service.api.streams().devices.request_report(&device.id, service.number);
+        service
+            .api
+            .streams()
+            .devices
+            .request_report(&device.id, service.number);
     }
     Ok(())
 }
@@ -84,12 +106,17 @@ impl EventSource for DeviceNotifications {
         listener: &mut Listener,
         socket: &mut Socket,
     ) -> Result<(), CloseReason> {
-        let Some(event) = listener.notifications().await.map_err(|error| listener.close_on_error(&error))?
+        let Some(event) = listener
+            .notifications()
+            .await
+            .map_err(|error| listener.close_on_error(&error))?
         else {
             return Ok(());
         };
         socket
-            .send(Message::text(serde_json::to_string(&event).expect("plain values serialize to JSON")))
+            .send(Message::text(
+                serde_json::to_string(&event).expect("plain values serialize to JSON"),
+            ))
             .await
     }
 

@@ -40,8 +40,15 @@ impl Gap {
     ///
     /// # Errors
     /// `Corrupt` if the record is damaged, and catalog errors.
-    pub(crate) fn find(drive: &Drive, record: Option<&[u8]>, unused: Range<u32>) -> Result<Option<Self>> {
-        let Range { start: lowest, end: last } = unused;
+    pub(crate) fn find(
+        drive: &Drive,
+        record: Option<&[u8]>,
+        unused: Range<u32>,
+    ) -> Result<Option<Self>> {
+        let Range {
+            start: lowest,
+            end: last,
+        } = unused;
         if last.saturating_sub(lowest) < MIN_GAP_RANGES {
             return Ok(None);
         }
@@ -66,9 +73,12 @@ impl Gap {
     }
 
     fn decode(record: &[u8]) -> Result<Self> {
-        let parts = std::str::from_utf8(record).ok().and_then(|text| text.split_once(' '));
+        let parts = std::str::from_utf8(record)
+            .ok()
+            .and_then(|text| text.split_once(' '));
         let numbers = parts.and_then(|(next, end)| Some((next.parse().ok()?, end.parse().ok()?)));
-        let (next, end) = numbers.ok_or_else(|| Error::corrupt("damaged record of skipped id ranges"))?;
+        let (next, end) =
+            numbers.ok_or_else(|| Error::corrupt("damaged record of skipped id ranges"))?;
         Ok(Self { next, end })
     }
 }
@@ -78,7 +88,10 @@ fn first_gap(from: u32, in_use: BTreeSet<u32>) -> Option<Gap> {
     let mut previous = from;
     for range in in_use {
         if range.saturating_sub(previous) >= MIN_GAP_RANGES {
-            return Some(Gap { next: previous + MARGIN_RANGES, end: range - MARGIN_RANGES });
+            return Some(Gap {
+                next: previous + MARGIN_RANGES,
+                end: range - MARGIN_RANGES,
+            });
         }
         previous = previous.max(range);
     }
@@ -88,7 +101,10 @@ fn first_gap(from: u32, in_use: BTreeSet<u32>) -> Option<Gap> {
 /// Returns the ranges in `span`, including its end, that are used by a node or a device. Returns `None` if
 /// there are too many to examine.
 fn in_use(drive: &Drive, span: Range<u32>) -> Result<Option<BTreeSet<u32>>> {
-    let Range { start: from, end: last } = span;
+    let Range {
+        start: from,
+        end: last,
+    } = span;
     let mut in_use = BTreeSet::from([last]);
     let device_prefix = settings::device_range("");
     for record in records(drive.catalog(), RawTable::Settings) {
@@ -113,7 +129,9 @@ fn in_use(drive: &Drive, span: Range<u32>) -> Result<Option<BTreeSet<u32>>> {
 /// # Errors
 /// `Corrupt` for damaged data, and catalog errors.
 pub(crate) fn next_used_range(drive: &Drive, from: u32) -> Result<Option<u32>> {
-    let found = drive.catalog().first_node_from(NodeId(u64::from(from) << RANGE_BITS))?;
+    let found = drive
+        .catalog()
+        .first_node_from(NodeId(u64::from(from) << RANGE_BITS))?;
     // The range is the upper 24 bits of an id.
     Ok(found.map(|id| (id.0 >> RANGE_BITS) as u32))
 }

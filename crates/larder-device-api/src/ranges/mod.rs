@@ -57,7 +57,9 @@ struct RangeRequest {}
 
 /// Validates the body of a range request.
 pub(crate) async fn read_request(head: &request::Parts, body: Incoming) -> Result<(), Failure> {
-    response::read_json(&head.headers, body, MAX_BODY_BYTES).await.map(|RangeRequest {}| ())
+    response::read_json(&head.headers, body, MAX_BODY_BYTES)
+        .await
+        .map(|RangeRequest {}| ())
 }
 
 /// Grants a range to the calling device.
@@ -67,8 +69,10 @@ pub(crate) async fn grant(
     caller: Caller,
 ) -> Result<Response<Body>, Failure> {
     let shared = service.clone();
-    let range =
-        service.queue.call_checked::<_, Error>(move || reuse_or_grant(&shared, &quotas, &caller)).await?;
+    let range = service
+        .queue
+        .call_checked::<_, Error>(move || reuse_or_grant(&shared, &quotas, &caller))
+        .await?;
     Ok(response::json(StatusCode::OK, &WireIdRange { range }))
 }
 
@@ -92,14 +96,22 @@ impl RangeQuotas {
         if windows.len() >= PRUNE_THRESHOLD {
             windows.retain(|_, window| now.saturating_sub(window.started_at) < HOUR);
         }
-        let window =
-            windows.entry((project, user.to_owned())).or_insert(QuotaWindow { started_at: now, granted: 0 });
+        let window = windows
+            .entry((project, user.to_owned()))
+            .or_insert(QuotaWindow {
+                started_at: now,
+                granted: 0,
+            });
         let elapsed = now.saturating_sub(window.started_at);
         if elapsed >= HOUR {
-            *window = QuotaWindow { started_at: now, granted: 0 };
+            *window = QuotaWindow {
+                started_at: now,
+                granted: 0,
+            };
         } else if window.granted >= RANGES_PER_HOUR {
-            let message =
-                format!("{user}'s devices have used all {RANGES_PER_HOUR} id ranges allowed per hour");
+            let message = format!(
+                "{user}'s devices have used all {RANGES_PER_HOUR} id ranges allowed per hour"
+            );
             return Err(Error::unavailable(message).with_retry_after(Some(HOUR - elapsed)));
         }
         window.granted += 1;
@@ -119,9 +131,14 @@ impl RangeQuotas {
 fn reuse_or_grant(service: &Service, quotas: &RangeQuotas, caller: &Caller) -> Result<u32> {
     let drive = &service.drive;
     if let Some(device) = caller.token() {
-        let record = drive.catalog().record(RawTable::Settings, &settings::device_range(&device.id))?;
+        let record = drive
+            .catalog()
+            .record(RawTable::Settings, &settings::device_range(&device.id))?;
         let range = parse_range(record.as_deref())?;
-        if range > 0 && range >= min_range_now(drive) && next_used_range(drive, range)? != Some(range) {
+        if range > 0
+            && range >= min_range_now(drive)
+            && next_used_range(drive, range)? != Some(range)
+        {
             return Ok(range);
         }
     }
@@ -133,21 +150,37 @@ fn reuse_or_grant(service: &Service, quotas: &RangeQuotas, caller: &Caller) -> R
 
 fn next(drive: &Drive, caller: &Caller) -> Result<u32> {
     let actor = Actor::new(Frontend::Api, 0, 0, caller.user.as_str());
-    let device_key = caller.token().map(|device| settings::device_range(&device.id));
+    let device_key = caller
+        .token()
+        .map(|device| settings::device_range(&device.id));
     for _ in 0..MAX_ATTEMPTS {
         let grant = Grant::next(drive)?;
-        let record = |key, value| Op::SetRecord { table: RawTable::Settings, key, value: Some(value) };
-        let device_record =
-            device_key.clone().map(|device_key| record(device_key, grant.range.to_string().into_bytes()));
-        let ops = [record(grant.key.to_vec(), grant.new_value)].into_iter().chain(device_record).collect();
-        let expect = vec![Expect::Record(RawTable::Settings, grant.key.to_vec(), grant.old_value)];
+        let record = |key, value| Op::SetRecord {
+            table: RawTable::Settings,
+            key,
+            value: Some(value),
+        };
+        let device_record = device_key
+            .clone()
+            .map(|device_key| record(device_key, grant.range.to_string().into_bytes()));
+        let ops = [record(grant.key.to_vec(), grant.new_value)]
+            .into_iter()
+            .chain(device_record)
+            .collect();
+        let expect = vec![Expect::Record(
+            RawTable::Settings,
+            grant.key.to_vec(),
+            grant.old_value,
+        )];
         match drive.commit(&actor, expect, ops, Durability::Power) {
             Ok(_) => return Ok(grant.range),
             Err(error) if error.kind() == ErrorKind::Conflict => {}
             Err(error) => return Err(error),
         }
     }
-    Err(Error::unavailable("too many devices are requesting id ranges at the same time"))
+    Err(Error::unavailable(
+        "too many devices are requesting id ranges at the same time",
+    ))
 }
 
 /// Parses a record that contains a range of ids. Returns 0 if the record is missing.
@@ -156,7 +189,9 @@ fn next(drive: &Drive, caller: &Caller) -> Result<u32> {
 /// `Corrupt` if it is not a number.
 fn parse_range(record: Option<&[u8]>) -> Result<u32> {
     let Some(record) = record else { return Ok(0) };
-    let number = std::str::from_utf8(record).ok().and_then(|text| text.parse().ok());
+    let number = std::str::from_utf8(record)
+        .ok()
+        .and_then(|text| text.parse().ok());
     number.ok_or_else(|| Error::corrupt("damaged record of granted id ranges"))
 }
 
@@ -191,9 +226,17 @@ impl Grant {
             range += 1;
         }
         if range >= RANGE_COUNT {
-            return Err(Error::new(ErrorKind::NoSpace, "no id ranges are left: all have been granted"));
+            return Err(Error::new(
+                ErrorKind::NoSpace,
+                "no id ranges are left: all have been granted",
+            ));
         }
-        Ok(Self { range, key: settings::LAST_RANGE, old_value, new_value: range.to_string().into_bytes() })
+        Ok(Self {
+            range,
+            key: settings::LAST_RANGE,
+            old_value,
+            new_value: range.to_string().into_bytes(),
+        })
     }
 }
 
@@ -208,7 +251,10 @@ fn min_range_now(drive: &Drive) -> u32 {
 /// Returns the lowest range that may be granted at `now`, or 0 if the clock is out of bounds.
 fn min_range_at(now: Timestamp) -> u32 {
     let range = (now.0 / 1_000_000_000 - EPOCH_SECS) / SECS_PER_RANGE;
-    u32::try_from(range).ok().filter(|range| *range < RANGE_COUNT).unwrap_or(0)
+    u32::try_from(range)
+        .ok()
+        .filter(|range| *range < RANGE_COUNT)
+        .unwrap_or(0)
 }
 
 /// The ID ranges that have been granted, as far as the server can tell.
@@ -221,7 +267,12 @@ impl GrantedRanges {
     /// `Corrupt` if the record is damaged; errors from the catalog.
     pub(crate) fn load(drive: &Drive) -> Result<Self> {
         // A server restored from a backup does not remember the ranges that it granted after the backup.
-        let last = parse_range(drive.catalog().record(RawTable::Settings, settings::LAST_RANGE)?.as_deref())?;
+        let last = parse_range(
+            drive
+                .catalog()
+                .record(RawTable::Settings, settings::LAST_RANGE)?
+                .as_deref(),
+        )?;
         Ok(GrantedRanges(last.max(min_range_now(drive))))
     }
 

@@ -11,10 +11,10 @@ use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_policy::selective_sync::FolderRules;
 use larder_store::Op;
 use larder_store::catalog::{
-    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
-    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location, OldVersion, Outbox,
-    PAGE_SIZE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, Replace,
-    SizeEstimate, Unlink, VersionedRecord,
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview,
+    CatalogRecords, Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location,
+    OldVersion, Outbox, PAGE_SIZE, PastChangeVisitor, RawRecord, RawTable, RecordCursor,
+    RecordScan, RecordTable, Replace, SizeEstimate, Unlink, VersionedRecord,
 };
 use larder_store::locks::LockTable;
 use parking_lot::Mutex;
@@ -31,14 +31,22 @@ pub struct FilteredCatalog {
 impl FilteredCatalog {
     /// Filters `inner` by `placements`.
     pub fn new(inner: Arc<dyn Catalog>, placements: Arc<Placements>) -> Self {
-        Self { inner, placements, match_cache: None }
+        Self {
+            inner,
+            placements,
+            match_cache: None,
+        }
     }
 
     /// Like [`FilteredCatalog::new`], but scoped to one request. Rule matches are cached on the assumption
     /// that folders do not move during the request. Commits recheck the rules.
     pub(crate) fn for_request(inner: Arc<dyn Catalog>, placements: Arc<Placements>) -> Self {
         let match_cache = Some(Mutex::new(MatchCache::new(placements.current())));
-        Self { inner, placements, match_cache }
+        Self {
+            inner,
+            placements,
+            match_cache,
+        }
     }
 
     /// Returns the rules as they apply in `parent`; `None` if they cannot hide anything there.
@@ -71,7 +79,11 @@ impl FilteredCatalog {
     }
 
     fn name_check(&self, device_rules: Arc<DeviceRules>, is_applying: bool) -> NameCheck<'_> {
-        NameCheck { catalog: &*self.inner, match_cache: MatchCache::new(device_rules), is_applying }
+        NameCheck {
+            catalog: &*self.inner,
+            match_cache: MatchCache::new(device_rules),
+            is_applying,
+        }
     }
 
     /// Lists the entries that are visible under the current rules. `list` returns a page of all entries.
@@ -82,7 +94,9 @@ impl FilteredCatalog {
         limit: usize,
         list: impl Fn(Option<&Name>, usize) -> Result<Vec<DirEntry>>,
     ) -> Result<Vec<DirEntry>> {
-        let Some(rules) = self.hiding_rules(parent)? else { return list(after, limit) };
+        let Some(rules) = self.hiding_rules(parent)? else {
+            return list(after, limit);
+        };
         let mut visible: Vec<DirEntry> = Vec::new();
         let mut after = after.cloned();
         // Fill the page, because callers treat a short page as the last one.
@@ -111,15 +125,23 @@ impl Catalog for FilteredCatalog {
         self.require_visible(parent, name, self.inner.lookup_local(parent, name)?)
     }
 
-    fn list_local(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
-        self.list_visible(parent, after, limit, |after, limit| self.inner.list_local(parent, after, limit))
+    fn list_local(
+        &self,
+        parent: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<Vec<DirEntry>> {
+        self.list_visible(parent, after, limit, |after, limit| {
+            self.inner.list_local(parent, after, limit)
+        })
     }
 
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         loop {
             let device_rules = self.placements.current();
-            let visible = self
-                .list_visible(parent, after, limit, |after, limit| self.inner.list(parent, after, limit))?;
+            let visible = self.list_visible(parent, after, limit, |after, limit| {
+                self.inner.list(parent, after, limit)
+            })?;
             // The rules may have changed while the listing was waiting for the server. A rule change only
             // notifies clients about names that the device already knew, so it may have missed the names
             // listed here. List again unless the rules are still the same.
@@ -139,10 +161,16 @@ impl Catalog for FilteredCatalog {
         let mut check = self.name_check(device_rules, false);
         check.check_all(ops)?;
         ops.iter().try_for_each(|op| match op {
-            Op::Unlink { parent, name, mode: Unlink::Tree }
-            | Op::Rename { to: (parent, name), replace: Replace::Tree, .. } => {
-                check.check_tree(*parent, name)
+            Op::Unlink {
+                parent,
+                name,
+                mode: Unlink::Tree,
             }
+            | Op::Rename {
+                to: (parent, name),
+                replace: Replace::Tree,
+                ..
+            } => check.check_tree(*parent, name),
             _ => Ok(()),
         })
     }

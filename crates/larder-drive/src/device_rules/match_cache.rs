@@ -37,7 +37,11 @@ struct CachedMatch {
 
 impl MatchCache {
     pub(super) fn new(device_rules: Arc<DeviceRules>) -> Self {
-        Self { device_rules, cached: HashMap::new(), pending_folders: HashMap::new() }
+        Self {
+            device_rules,
+            cached: HashMap::new(),
+            pending_folders: HashMap::new(),
+        }
     }
 
     pub(super) fn device_rules(&self) -> &Arc<DeviceRules> {
@@ -59,7 +63,11 @@ impl MatchCache {
     ///
     /// # Errors
     /// Index errors; `Unavailable` if the request was abandoned.
-    pub(super) fn rules_in(&mut self, catalog: &dyn Catalog, folder: NodeId) -> Result<Arc<FolderRules>> {
+    pub(super) fn rules_in(
+        &mut self,
+        catalog: &dyn Catalog,
+        folder: NodeId,
+    ) -> Result<Arc<FolderRules>> {
         let mut uncached = Vec::new();
         let mut rules_in = folder;
         while !self.cached.contains_key(&rules_in)
@@ -76,7 +84,10 @@ impl MatchCache {
         });
         while let Some((id, name)) = uncached.pop() {
             stop::check()?;
-            state = CachedMatch { depth: state.depth + 1, rules: Arc::new(state.rules.enter(&name)) };
+            state = CachedMatch {
+                depth: state.depth + 1,
+                rules: Arc::new(state.rules.enter(&name)),
+            };
             if uncached.is_empty() || state.depth.is_multiple_of(LANDMARK_INTERVAL) {
                 self.insert(id, state.clone());
             }
@@ -111,7 +122,8 @@ impl MatchCache {
 
     fn insert(&mut self, folder: NodeId, state: CachedMatch) {
         if self.cached.len() >= MAX_CACHED_FOLDERS {
-            self.cached.retain(|_, state| state.depth.is_multiple_of(LANDMARK_INTERVAL));
+            self.cached
+                .retain(|_, state| state.depth.is_multiple_of(LANDMARK_INTERVAL));
             if self.cached.len() > MAX_CACHED_FOLDERS / 2 {
                 // The cache is filled with landmarks from many different paths.
                 self.cached.clear();

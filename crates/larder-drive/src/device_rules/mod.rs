@@ -118,7 +118,10 @@ impl Placements {
     /// Creates a rule set that stays in effect until it is updated.
     pub fn fixed(record: RulesRecord) -> Self {
         let current = RwLock::new(Arc::new(DeviceRules::parse(record, &Rules::default())));
-        Self { current, unreported: Mutex::default() }
+        Self {
+            current,
+            unreported: Mutex::default(),
+        }
     }
 
     /// Loads the rules that the device stored.
@@ -126,7 +129,9 @@ impl Placements {
     /// # Errors
     /// Errors from the index; `Corrupt` if the record cannot be read.
     pub fn load(catalog: &dyn Catalog) -> Result<Self> {
-        Ok(Self::fixed(RulesRecord::decode(catalog.record(RawTable::Rules, rules::LOCAL)?.as_deref())?))
+        Ok(Self::fixed(RulesRecord::decode(
+            catalog.record(RawTable::Rules, rules::LOCAL)?.as_deref(),
+        )?))
     }
 
     /// Returns the current rules.
@@ -143,7 +148,9 @@ impl Placements {
     /// Returns the rule behind a decision, as text for users.
     pub fn explain(&self, decision: Decision) -> String {
         let device_rules = self.current();
-        let rule = decision.rule.and_then(|index| Some((index, device_rules.rules.rules().get(index)?)));
+        let rule = decision
+            .rule
+            .and_then(|index| Some((index, device_rules.rules.rules().get(index)?)));
         rule.map_or_else(
             || "no rule: fetched on demand".to_owned(),
             |(index, rule)| format!("rule {}: {rule}", index + 1),
@@ -173,7 +180,10 @@ impl Placements {
 
     /// Starts a rule update, waiting for any update in progress to finish.
     pub(crate) fn update(&self) -> PlacementsUpdate<'_> {
-        PlacementsUpdate { placements: self, unreported: self.unreported.lock() }
+        PlacementsUpdate {
+            placements: self,
+            unreported: self.unreported.lock(),
+        }
     }
 }
 
@@ -197,7 +207,8 @@ impl PlacementsUpdate<'_> {
     /// Makes `record` the current rules.
     pub(crate) fn apply(&mut self, record: &RulesRecord) {
         let previous = self.placements.current();
-        *self.placements.current.write() = Arc::new(DeviceRules::parse(record.clone(), &previous.rules));
+        *self.placements.current.write() =
+            Arc::new(DeviceRules::parse(record.clone(), &previous.rules));
         self.unreported.push(previous.rules.clone());
     }
 

@@ -34,16 +34,24 @@ impl NameCheck<'_> {
             Ok(node) => Some(node.kind),
             // Leave it to the operation itself, which reports a more specific error if it needs the name or
             // the parent to exist.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                None
+            }
             Err(error) => return Err(error),
         };
         for kind in [Some(kind), existing_kind].into_iter().flatten() {
             let decision = folder_rules.placement(name, kind);
             if !decision.is_shown() {
                 let rules = self.match_cache.device_rules().rules.rules();
-                let rule = decision.rule.map_or_else(String::new, |rule| rules[rule].to_string());
+                let rule = decision
+                    .rule
+                    .map_or_else(String::new, |rule| rules[rule].to_string());
                 let path = self.match_cache.path(self.catalog, parent, name);
-                return Err(Error::denied(format!("{path} is hidden on this device by the rule {rule:?}")));
+                return Err(Error::denied(format!(
+                    "{path} is hidden on this device by the rule {rule:?}"
+                )));
             }
         }
         Ok(())
@@ -66,8 +74,9 @@ impl NameCheck<'_> {
                 let decision = folder_rules.placement(&name, node.kind);
                 if !decision.is_shown() || decision.is_passage {
                     let hidden_path = self.match_cache.path(self.catalog, folder, &name);
-                    let message =
-                        format!("the folder contains {hidden_path}, which is hidden on this device");
+                    let message = format!(
+                        "the folder contains {hidden_path}, which is hidden on this device"
+                    );
                     return Err(Error::new(ErrorKind::NotEmpty, message));
                 }
                 folders.extend(node.is_folder().then_some(node.id));
@@ -78,14 +87,22 @@ impl NameCheck<'_> {
 
     fn kind_of(&self, parent: NodeId, name: &Name) -> NodeKind {
         // The operation itself fails if the name is missing.
-        self.lookup(parent, name).map_or(NodeKind::File, |node| node.kind)
+        self.lookup(parent, name)
+            .map_or(NodeKind::File, |node| node.kind)
     }
 
     fn check(&mut self, op: &Op) -> Result<()> {
         match op {
             Op::Create { parent, name, node } => self.check_name(*parent, name, node.kind),
-            Op::Link { node, parent, name } | Op::Undelete { node, to: (parent, name) } => {
-                let kind = self.catalog.node(*node).map_or(NodeKind::File, |node| node.kind);
+            Op::Link { node, parent, name }
+            | Op::Undelete {
+                node,
+                to: (parent, name),
+            } => {
+                let kind = self
+                    .catalog
+                    .node(*node)
+                    .map_or(NodeKind::File, |node| node.kind);
                 self.check_name(*parent, name, kind)
             }
             Op::Rename { from, to, .. } => {
@@ -97,7 +114,9 @@ impl NameCheck<'_> {
                 self.check_name(a.0, &a.1, self.kind_of(b.0, &b.1))?;
                 self.check_name(b.0, &b.1, self.kind_of(a.0, &a.1))
             }
-            Op::Unlink { parent, name, .. } => self.check_name(*parent, name, self.kind_of(*parent, name)),
+            Op::Unlink { parent, name, .. } => {
+                self.check_name(*parent, name, self.kind_of(*parent, name))
+            }
             // Other operations are not checked. That includes `Op::Revive`, because writes to a file that the
             // server deleted must be saved even if the rules hide every name that the file could get.
             _ => Ok(()),

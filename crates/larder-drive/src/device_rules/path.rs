@@ -10,7 +10,12 @@ pub struct NodePath(Vec<Name>);
 impl NodePath {
     /// Returns the path of `folder`. For a deleted folder, returns only the components that still exist.
     pub fn for_folder(catalog: &dyn Catalog, folder: NodeId) -> Result<Self> {
-        Ok(Self(Self::folders(catalog, folder)?.into_iter().map(|(_, name)| name).collect()))
+        Ok(Self(
+            Self::folders(catalog, folder)?
+                .into_iter()
+                .map(|(_, name)| name)
+                .collect(),
+        ))
     }
 
     /// Returns the id and name of each folder from just below the root down to `folder`.
@@ -18,7 +23,9 @@ impl NodePath {
         let mut folders = Vec::new();
         let mut current = folder;
         while current != NodeId::ROOT && folders.len() < MAX_PATH_DEPTH {
-            let Some(node) = existing(catalog.node(current))? else { break };
+            let Some(node) = existing(catalog.node(current))? else {
+                break;
+            };
             let Some(name) = node.name else { break };
             folders.push((current, name));
             current = node.parent;

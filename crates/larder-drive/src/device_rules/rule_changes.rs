@@ -25,7 +25,10 @@ pub(super) fn report_changes(
             let name = entry.name;
             let node = entry.node.id;
             let kind = entry.node.kind;
-            match (old.placement(&child_path, kind).is_shown(), new.placement(&child_path, kind).is_shown()) {
+            match (
+                old.placement(&child_path, kind).is_shown(),
+                new.placement(&child_path, kind).is_shown(),
+            ) {
                 (true, false) => report(CatalogChange::Unlinked { parent, name, node }),
                 (false, true) => report(CatalogChange::Linked { parent, name, node }),
                 (true, true) if entry.node.is_folder() => folders.push((node, child_path)),

@@ -37,15 +37,24 @@ pub(super) fn check(catalog: &dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<
             Op::Create { node, .. } => {
                 created.insert(node.id);
             }
-            Op::SetXattr { node, name, value, .. } if !created.contains(node) => {
-                changed.entry(*node).or_default().insert(name, value.as_ref().map(Vec::len));
+            Op::SetXattr {
+                node, name, value, ..
+            } if !created.contains(node) => {
+                changed
+                    .entry(*node)
+                    .or_default()
+                    .insert(name, value.as_ref().map(Vec::len));
             }
             _ => {}
         }
     }
     for (node, changed) in changed {
         if !fits(catalog, node, &changed)? {
-            let kind = if actor.frontend == Frontend::Api { ErrorKind::Invalid } else { ErrorKind::NoSpace };
+            let kind = if actor.frontend == Frontend::Api {
+                ErrorKind::Invalid
+            } else {
+                ErrorKind::NoSpace
+            };
             let message = format!(
                 "node {node} would have more than {MAX_XATTRS} extended attributes, or more than \
                  {MAX_BYTES_PER_NODE} bytes of them"
@@ -62,7 +71,9 @@ fn fits(catalog: &dyn Catalog, node: NodeId, changed: &AttributeChanges<'_>) -> 
     if names.len() + changed.len() <= ALWAYS_FITTING_COUNT {
         return Ok(true);
     }
-    let new_sizes = changed.iter().filter_map(|(name, value)| Some(name.len() + (*value)?));
+    let new_sizes = changed
+        .iter()
+        .filter_map(|(name, value)| Some(name.len() + (*value)?));
     let mut count = new_sizes.clone().count();
     let mut bytes: usize = new_sizes.sum();
     let mut before_bytes = 0;

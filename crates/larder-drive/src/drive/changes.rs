@@ -22,7 +22,11 @@ pub struct Destination {
 /// Creates a destination that replaces nothing and has no additional preconditions.
 impl From<Location> for Destination {
     fn from(to: Location) -> Self {
-        Self { to, replace: Replace::Nothing, expect: Vec::new() }
+        Self {
+            to,
+            replace: Replace::Nothing,
+            expect: Vec::new(),
+        }
     }
 }
 
@@ -40,8 +44,20 @@ impl Drive {
     ///
     /// # Errors
     /// Same as [`Drive::make_folder_at`].
-    pub fn make_folder(&self, actor: &Actor, parent: NodeId, name: Name, mode: u16) -> Result<Node> {
-        let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode };
+    pub fn make_folder(
+        &self,
+        actor: &Actor,
+        parent: NodeId,
+        name: Name,
+        mode: u16,
+    ) -> Result<Node> {
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime: None,
+            mode,
+        };
         self.node(self.make_folder_at(actor, target)?)
     }
 
@@ -79,7 +95,13 @@ impl Drive {
                 parent = node.id;
                 continue;
             }
-            let target = WriteTarget { parent, name: name.clone(), expect: Vec::new(), mtime: None, mode };
+            let target = WriteTarget {
+                parent,
+                name: name.clone(),
+                expect: Vec::new(),
+                mtime: None,
+                mode,
+            };
             parent = match self.make_folder_at(actor, target) {
                 // A concurrent request created the folder first.
                 Err(error) if error.kind() == ErrorKind::Exists => self.lookup(parent, name)?.id,
@@ -98,8 +120,13 @@ impl Drive {
         retry_on_conflict(is_concurrent_change, || {
             let node = self.catalog().lookup(parent, name)?;
             let expect = vec![Expect::Name(parent, name.clone(), Some(node.id))];
-            let op = Op::Unlink { parent, name: name.clone(), mode };
-            self.commit(actor, expect, vec![op], Durability::Power).map(drop)
+            let op = Op::Unlink {
+                parent,
+                name: name.clone(),
+                mode,
+            };
+            self.commit(actor, expect, vec![op], Durability::Power)
+                .map(drop)
         })
     }
 
@@ -117,16 +144,40 @@ impl Drive {
     ///
     /// # Errors
     /// Same as [`Drive::rename`].
-    pub fn rename_node(&self, actor: &Actor, node: NodeId, from: Location, to: Destination) -> Result<()> {
-        let Destination { to, replace, mut expect } = to;
+    pub fn rename_node(
+        &self,
+        actor: &Actor,
+        node: NodeId,
+        from: Location,
+        to: Destination,
+    ) -> Result<()> {
+        let Destination {
+            to,
+            replace,
+            mut expect,
+        } = to;
         let replaced = self.catalog().lookup(to.0, &to.1).ok();
         // A rename that replaces nothing is cheaper to check and can run concurrently with other commits.
-        let replace = if replaced.is_some() { replace } else { Replace::Nothing };
+        let replace = if replaced.is_some() {
+            replace
+        } else {
+            Replace::Nothing
+        };
         // Require both names to be unchanged. Otherwise the rename could replace a draft that is created
         // after this point, and the draft would be lost permanently.
         expect.push(Expect::Name(from.0, from.1.clone(), Some(node)));
-        expect.push(Expect::Name(to.0, to.1.clone(), replaced.map(|node| node.id)));
-        self.commit(actor, expect, vec![Op::Rename { from, to, replace }], Durability::Power).map(drop)
+        expect.push(Expect::Name(
+            to.0,
+            to.1.clone(),
+            replaced.map(|node| node.id),
+        ));
+        self.commit(
+            actor,
+            expect,
+            vec![Op::Rename { from, to, replace }],
+            Durability::Power,
+        )
+        .map(drop)
     }
 
     /// Moves one hard link of `file` onto another hard link of the same file, if the preconditions of `to`
@@ -147,8 +198,16 @@ impl Drive {
         expect.push(Expect::Name(from.0, from.1.clone(), Some(file)));
         expect.push(Expect::Name(to.0, to.1.clone(), Some(file)));
         let ops = vec![
-            Op::Unlink { parent: to.0, name: to.1.clone(), mode: Unlink::File },
-            Op::Rename { from, to, replace: Replace::Nothing },
+            Op::Unlink {
+                parent: to.0,
+                name: to.1.clone(),
+                mode: Unlink::File,
+            },
+            Op::Rename {
+                from,
+                to,
+                replace: Replace::Nothing,
+            },
         ];
         self.commit(actor, expect, ops, Durability::Power).map(drop)
     }

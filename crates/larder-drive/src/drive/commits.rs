@@ -8,8 +8,8 @@ use crate::actor::Authors;
 use crate::horizon::Horizon;
 use crate::privileges::{Privileges, RestoredPrivileges};
 use crate::{
-    Actor, Clock, CommitEvent, DriveDeps, Frontend, HostedContents, KeyedLock, KeyedLocks, Locks, Quota,
-    SnapshotPin, Subscribers,
+    Actor, Clock, CommitEvent, DriveDeps, Frontend, HostedContents, KeyedLock, KeyedLocks, Locks,
+    Quota, SnapshotPin, Subscribers,
 };
 use larder_core::{Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
@@ -72,21 +72,34 @@ impl Commits {
 
     /// Returns a clone that commits through the catalog of a view of the drive.
     pub(super) fn for_view(&self, catalog: Arc<dyn Catalog>) -> Self {
-        Self { locks: self.locks.for_view(catalog.clone()), catalog, ..self.clone() }
+        Self {
+            locks: self.locks.for_view(catalog.clone()),
+            catalog,
+            ..self.clone()
+        }
     }
 
     /// Returns the commit path of a view of the past, whose catalog rejects every commit. The view has its
     /// own `locks`, and its subscribers hear nothing about the present.
     pub(super) fn for_past(&self, catalog: Arc<dyn Catalog>, locks: Locks) -> Self {
         let subscribers = Subscribers::default();
-        Self { catalog, locks, subscribers, pending_rollbacks: Arc::default(), ..self.clone() }
+        Self {
+            catalog,
+            locks,
+            subscribers,
+            pending_rollbacks: Arc::default(),
+            ..self.clone()
+        }
     }
 
     /// Returns a clone whose commits fail with `Conflict` unless `folder` still has this change token. The
     /// check is atomic only for a commit that removes a folder recursively, because such a commit runs
     /// exclusively.
     pub(crate) fn if_unchanged(&self, folder: NodeId, token: Vec<u64>) -> Self {
-        Self { expected_token: Some((folder, token)), ..self.clone() }
+        Self {
+            expected_token: Some((folder, token)),
+            ..self.clone()
+        }
     }
 
     pub(super) fn locks(&self) -> &Locks {
@@ -194,7 +207,9 @@ impl Commits {
     /// Commits one batch of a copy or restore, which refers only to content that this server has or once had.
     pub(super) fn commit_copies(&self, actor: &Actor, ops: Vec<Op>) -> Result<Committed> {
         self.hosted
-            .with_host_records_for_copies(ops, |expect, ops| self.commit_checked(actor, None, expect, ops))
+            .with_host_records_for_copies(ops, |expect, ops| {
+                self.commit_checked(actor, None, expect, ops)
+            })
     }
 
     /// Checks `ops` against locks, privileges and limits, commits them, and notifies all mounts.
@@ -218,13 +233,20 @@ impl Commits {
         if let Some((folder, token)) = &self.expected_token
             && self.catalog.change_tokens(&[*folder], self.now())? != *token
         {
-            return Err(Error::conflict("the folder changed while it was being copied"));
+            return Err(Error::conflict(
+                "the folder changed while it was being copied",
+            ));
         }
         expect.extend(permit.precondition(actor));
         let (guard, ops) = self.privileges.filter_ops(actor, restored, ops)?;
-        let _pending = (actor.frontend != Frontend::Mount).then(|| self.subscribers.pending_notification());
-        let committed =
-            self.apply(op_id, expect, self.authors.append_author(actor, ops), Durability::Process)?;
+        let _pending =
+            (actor.frontend != Frontend::Mount).then(|| self.subscribers.pending_notification());
+        let committed = self.apply(
+            op_id,
+            expect,
+            self.authors.append_author(actor, ops),
+            Durability::Process,
+        )?;
         drop((guard, permit));
         // Notify at once: the commit is already visible.
         self.notify_commit(actor, &committed.changes);
@@ -269,8 +291,14 @@ impl Commits {
         expect.extend(self.quota.size_precondition(&ops)?);
         self.subscribers.expect_attrs(actor.mount, &ops);
         let losses = self.find_overwrites(actor, &ops);
-        let commit =
-            |expect, ops| self.apply(None, expect, self.authors.append_author(actor, ops), durability);
+        let commit = |expect, ops| {
+            self.apply(
+                None,
+                expect,
+                self.authors.append_author(actor, ops),
+                durability,
+            )
+        };
         let committed = self.hosted.with_host_records(expect, ops, commit)?;
         self.notify_commit(actor, &committed.changes);
         self.report_losses(losses, &committed.changes);
@@ -280,7 +308,9 @@ impl Commits {
     /// Returns the old files that `ops` are about to overwrite, or `None` if the commit is not observed.
     fn find_overwrites(&self, actor: &Actor, ops: &[Op]) -> Option<Losses> {
         let is_observed = self.loss_observer.get().is_some() && !actor.is_restoring;
-        is_observed.then(|| Losses::before_commit(&*self.catalog, self.authors.get(actor), self.now(), ops))
+        is_observed.then(|| {
+            Losses::before_commit(&*self.catalog, self.authors.get(actor), self.now(), ops)
+        })
     }
 
     fn report_losses(&self, losses: Option<Losses>, changes: &[CatalogChange]) {
@@ -293,7 +323,11 @@ impl Commits {
     }
 
     fn notify_commit(&self, actor: &Actor, changes: &[CatalogChange]) {
-        self.subscribers.notify_commit(CommitEvent { frontend: actor.frontend, mount: actor.mount, changes });
+        self.subscribers.notify_commit(CommitEvent {
+            frontend: actor.frontend,
+            mount: actor.mount,
+            changes,
+        });
     }
 
     fn apply(
@@ -308,7 +342,13 @@ impl Commits {
         self.known_time.record_commit(pending.at());
         self.quota.commit_within_quota(
             &*self.catalog,
-            Commit { at: pending.at(), op_id, preconditions, ops, durability },
+            Commit {
+                at: pending.at(),
+                op_id,
+                preconditions,
+                ops,
+                durability,
+            },
         )
     }
 
@@ -336,7 +376,9 @@ impl Commits {
     /// Retries the rollback of failed copies and restores. A partly restored folder returns to the history.
     pub(crate) fn retry_rollbacks(&self) {
         let folders = std::mem::take(&mut *self.pending_rollbacks.lock());
-        folders.into_iter().for_each(|folder| self.discard_hidden(folder));
+        folders
+            .into_iter()
+            .for_each(|folder| self.discard_hidden(folder));
     }
 
     /// Rolls back a copy or restore whose folder is still hidden from all frontends.

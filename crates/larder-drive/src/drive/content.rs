@@ -6,8 +6,8 @@ use crate::{HostedContents, Tree};
 use bytes::Bytes;
 use larder_core::manifest::LocatedExtent;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Extent, LazyManifest, ManifestCursor, ManifestEntry, ManifestRoot, Node,
-    NodeId, PageWalk, Result, chunker,
+    ChunkId, Error, ErrorKind, Extent, LazyManifest, ManifestCursor, ManifestEntry, ManifestRoot,
+    Node, NodeId, PageWalk, Result, chunker,
 };
 use larder_store::ChunkStore;
 use std::collections::HashMap;
@@ -46,13 +46,16 @@ pub struct Contents {
 impl Contents {
     /// Returns the fetcher for remote chunks, or `None` if all chunks are local.
     pub(crate) fn fetcher(&self) -> Option<&Fetcher> {
-        self.server_fetcher.as_ref().or_else(|| self.hosted.fetcher())
+        self.server_fetcher
+            .as_ref()
+            .or_else(|| self.hosted.fetcher())
     }
 
     /// Prefetch hint: a reader of `file` will probably need `upcoming` next.
     pub(crate) fn read_ahead(&self, file: NodeId, upcoming: Chunks, context: ReadContext) {
         if self.server_fetcher.is_none() {
-            self.chunks.prefetch(&upcoming.iter().map(|(id, _)| *id).collect::<Vec<_>>());
+            self.chunks
+                .prefetch(&upcoming.iter().map(|(id, _)| *id).collect::<Vec<_>>());
         }
         if let Some(fetcher) = self.fetcher() {
             fetcher.read_ahead(file, upcoming, context);
@@ -62,7 +65,11 @@ impl Contents {
     /// Looks up a chunk in the cache. The cache is shared between projects, so a chunk is returned only if
     /// this project possesses it.
     fn cached(&self, id: &ChunkId) -> Option<Bytes> {
-        if self.hosted.possesses(id) { self.caches.peek(id) } else { None }
+        if self.hosted.possesses(id) {
+            self.caches.peek(id)
+        } else {
+            None
+        }
     }
 
     /// Returns the fetcher to fall back to after reading a chunk of `file` from the store failed with
@@ -70,7 +77,8 @@ impl Contents {
     fn fallback_fetcher(&self, error: &Error, file: NodeId) -> Option<&Fetcher> {
         // The remote source may still have an intact copy of a chunk that is missing or damaged locally.
         let is_recoverable = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt);
-        self.fetcher().filter(|fetcher| is_recoverable && fetcher.source().may_have(file))
+        self.fetcher()
+            .filter(|fetcher| is_recoverable && fetcher.source().may_have(file))
     }
 
     /// Reads a chunk or page of `file` from the store. On a server, tries to recover a lost chunk from a
@@ -90,12 +98,24 @@ impl Contents {
     }
 
     /// Returns a verified chunk of `file` if it is stored locally, or `None` if it must be fetched.
-    pub(crate) fn local_chunk(&self, file: NodeId, id: &ChunkId, usage: ChunkUse) -> Result<Option<Bytes>> {
+    pub(crate) fn local_chunk(
+        &self,
+        file: NodeId,
+        id: &ChunkId,
+        usage: ChunkUse,
+    ) -> Result<Option<Bytes>> {
         let Some(fetcher) = self.fetcher() else {
-            let chunk = if usage.should_cache { self.chunk(file, id) } else { self.chunk_uncached(file, id) };
+            let chunk = if usage.should_cache {
+                self.chunk(file, id)
+            } else {
+                self.chunk_uncached(file, id)
+            };
             return chunk.map(Some);
         };
-        if let Some(chunk) = self.cached(id).or_else(|| fetcher.take_fetched(id, usage.bytes)) {
+        if let Some(chunk) = self
+            .cached(id)
+            .or_else(|| fetcher.take_fetched(id, usage.bytes))
+        {
             return Ok(Some(chunk));
         }
         self.caches.count_miss();
@@ -122,7 +142,10 @@ impl Contents {
         // Do not coalesce loads here. A reader should not have to wait for another reader's fetch to fail
         // before starting its own.
         let cached = self.cached(id).map(Ok);
-        cached.unwrap_or_else(|| self.load(file, id).inspect(|chunk| self.caches.insert(id, chunk)))
+        cached.unwrap_or_else(|| {
+            self.load(file, id)
+                .inspect(|chunk| self.caches.insert(id, chunk))
+        })
     }
 
     /// Takes a just-fetched chunk from memory, for a caller that consumes or caches all of it. Reading it
@@ -137,19 +160,24 @@ impl Contents {
             return Ok(body);
         }
         self.caches.count_miss();
-        self.read_stored(file, id).or_else(|error| match self.fallback_fetcher(&error, file) {
-            // A remote error does not indicate local damage, so it is not logged as such.
-            Some(fetcher) => fetcher.chunk(file, id),
-            None => {
-                self.log_damage(file, &error);
-                Err(error)
-            }
-        })
+        self.read_stored(file, id)
+            .or_else(|error| match self.fallback_fetcher(&error, file) {
+                // A remote error does not indicate local damage, so it is not logged as such.
+                Some(fetcher) => fetcher.chunk(file, id),
+                None => {
+                    self.log_damage(file, &error);
+                    Err(error)
+                }
+            })
     }
 
     /// Like `load`, but returns `None` instead of blocking.
     fn try_load(&self, id: &ChunkId) -> Option<Bytes> {
-        self.take_fetched(id).or_else(|| self.chunks.try_get(id).inspect(|_| self.caches.count_miss()))
+        self.take_fetched(id).or_else(|| {
+            self.chunks
+                .try_get(id)
+                .inspect(|_| self.caches.count_miss())
+        })
     }
 
     /// Logs the path of a damaged file, because the error names only a chunk.
@@ -157,23 +185,35 @@ impl Contents {
         if error.kind() != ErrorKind::Corrupt {
             return;
         }
-        let path = self.tree.path_of(file).map_or_else(|_| "a deleted file".into(), |path| path.to_string());
+        let path = self
+            .tree
+            .path_of(file)
+            .map_or_else(|_| "a deleted file".into(), |path| path.to_string());
         tracing::error!(path, node = %file, %error, "file is damaged; run `larder admin scrub` to list all damaged files");
     }
 
     /// Like [`Contents::chunk`], but returns `None` instead of blocking.
     pub fn try_chunk(&self, id: &ChunkId) -> Option<Bytes> {
         let cached = self.cached(id);
-        cached.or_else(|| self.try_load(id).inspect(|chunk| self.caches.insert(id, chunk)))
+        cached.or_else(|| {
+            self.try_load(id)
+                .inspect(|chunk| self.caches.insert(id, chunk))
+        })
     }
 
     /// Returns the content of a single-chunk file if that is possible without blocking. This fast path avoids
     /// creating a [`FileReader`](crate::FileReader).
     pub fn try_content(&self, file: &Node) -> Option<Bytes> {
         let root = file.manifest_root().filter(|root| root.depth == 0)?;
-        let [Extent { id, .. }] = &root.extents[..] else { return None };
+        let [Extent { id, .. }] = &root.extents[..] else {
+            return None;
+        };
         // Anything unusual is left to the reader, which also reports damage.
-        let chunk = if id.is_hole() { None } else { self.try_chunk(id) };
+        let chunk = if id.is_hole() {
+            None
+        } else {
+            self.try_chunk(id)
+        };
         chunk.filter(|chunk| chunk.len() as u64 == root.size_bytes)
     }
 
@@ -208,7 +248,10 @@ impl Contents {
         let ids = lazy_manifest.unread_pages(range, MAX_PAGES_PER_REQUEST);
         // Cache the pages of files up to a few GB, since they are likely to be needed again. The pages of a
         // larger file would evict everything else.
-        let usage = ChunkUse { bytes: usize::MAX, should_cache: ids.len() < MAX_PAGES_PER_REQUEST };
+        let usage = ChunkUse {
+            bytes: usize::MAX,
+            should_cache: ids.len() < MAX_PAGES_PER_REQUEST,
+        };
         let mut pages = HashMap::new();
         let mut missing = Chunks::new();
         for id in ids {
@@ -218,17 +261,24 @@ impl Contents {
             }
         }
         if let Some(fetcher) = self.fetcher().filter(|_| !missing.is_empty()) {
-            pages.extend(fetcher.wait_for(MissingChunks { context, ..MissingChunks::new(file, missing) })?);
+            pages.extend(fetcher.wait_for(MissingChunks {
+                context,
+                ..MissingChunks::new(file, missing)
+            })?);
         }
         Ok(pages)
     }
 
     /// Returns how much of `node` is stored locally. Fetches nothing.
     pub fn residency(&self, node: &Node) -> Result<FileResidency> {
-        let fully_local =
-            FileResidency { bytes: node.size_bytes(), ranges: u64::from(node.size_bytes() > 0) };
+        let fully_local = FileResidency {
+            bytes: node.size_bytes(),
+            ranges: u64::from(node.size_bytes() > 0),
+        };
         match node.manifest_root().zip(self.fetcher()) {
-            Some((root, fetcher)) => fetch::file_residency(&*self.chunks, root, &fetcher.unstored()),
+            Some((root, fetcher)) => {
+                fetch::file_residency(&*self.chunks, root, &fetcher.unstored())
+            }
             None => Ok(fully_local),
         }
     }
@@ -243,7 +293,10 @@ impl Contents {
         let read = |page: &ChunkId| fetch::local_page(&*self.chunks, page);
         PageWalk::default().visit(root, read, |extents, levels| {
             if levels == 0 {
-                let ids = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole());
+                let ids = extents
+                    .iter()
+                    .map(|extent| extent.id)
+                    .filter(|id| !id.is_hole());
                 visit(&ids.collect::<Vec<ChunkId>>())?;
             }
             Ok(true)
@@ -257,7 +310,9 @@ impl Contents {
     pub fn local_manifest(&self, root: &ManifestRoot) -> Result<LazyManifest> {
         let mut manifest = LazyManifest::new(root)?;
         for _ in 0..root.depth {
-            manifest.expand_pages(&(0..root.size_bytes), |page| fetch::local_page(&*self.chunks, page))?;
+            manifest.expand_pages(&(0..root.size_bytes), |page| {
+                fetch::local_page(&*self.chunks, page)
+            })?;
         }
         Ok(manifest)
     }
@@ -281,9 +336,14 @@ pub(super) fn read_extent(
         return Ok(Some(ZEROS.slice(..len)));
     }
     let needs_whole_chunk = skip == 0 && rest <= max_bytes;
-    let Some(chunk) = chunk(&located.extent.id, needs_whole_chunk)? else { return Ok(None) };
+    let Some(chunk) = chunk(&located.extent.id, needs_whole_chunk)? else {
+        return Ok(None);
+    };
     if chunk.len() as u64 != located.extent.len_bytes {
-        let message = format!("the length of chunk {} does not match its extent", located.extent.id);
+        let message = format!(
+            "the length of chunk {} does not match its extent",
+            located.extent.id
+        );
         return Err(Error::corrupt(message));
     }
     let len = rest.min(max_bytes) as usize;
@@ -297,7 +357,11 @@ pub(super) fn read_next_block(
     get: impl Fn(&ChunkId) -> Result<Bytes>,
 ) -> Result<Option<Bytes>> {
     let read = |id: &ChunkId| get(id).map(Some);
-    let Some(located) = cursor.locate(offset, read)?.map(ManifestEntry::located) else { return Ok(None) };
+    let Some(located) = cursor.locate(offset, read)?.map(ManifestEntry::located) else {
+        return Ok(None);
+    };
     let bytes = read_extent(located, offset, u64::MAX, |id, _| read(id))?;
-    bytes.map(Some).ok_or_else(|| Error::corrupt("a part of the content is empty"))
+    bytes
+        .map(Some)
+        .ok_or_else(|| Error::corrupt("a part of the content is empty"))
 }

@@ -64,7 +64,11 @@ impl Drive {
     /// actor must have read access to `from`.
     pub fn copier_from<'a>(&'a self, from: &'a Drive, actor: &'a Actor) -> Copier<'a> {
         let cross_project = (!self.is_same_project(from)).then(|| (from, self.chunks()));
-        Copier { source_tree: from.tree(), cross_project, ..Copier::new(self.tree(), self.commits(), actor) }
+        Copier {
+            source_tree: from.tree(),
+            cross_project,
+            ..Copier::new(self.tree(), self.commits(), actor)
+        }
     }
 
     /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners, modes,
@@ -77,8 +81,14 @@ impl Drive {
     pub fn fill_from(&self, actor: &Actor, from: &Drive, folder: NodeId) -> Result<()> {
         let _pin = from.commits().pin_snapshot();
         // Content and owners stay the same, so nobody gains a privilege.
-        let actor = Actor { keeps_privileges: true, ..actor.clone() };
-        let copier = Copier { is_move: true, ..self.copier_from(from, &actor) };
+        let actor = Actor {
+            keeps_privileges: true,
+            ..actor.clone()
+        };
+        let copier = Copier {
+            is_move: true,
+            ..self.copier_from(from, &actor)
+        };
         let mut copy = copier.new_job(NodeId::ROOT, None);
         let folder = from.node(folder)?;
         let attrs = Attrs {
@@ -87,14 +97,26 @@ impl Drive {
             gid: Some(folder.gid),
             ..Attrs::default()
         };
-        copy.draft.push(Op::SetAttrs { node: NodeId::ROOT, attrs });
+        copy.draft.push(Op::SetAttrs {
+            node: NodeId::ROOT,
+            attrs,
+        });
         for name in from.catalog().xattrs(folder.id)? {
             let value = Some(from.catalog().xattr(folder.id, &name)?);
-            copy.draft.push(Op::SetXattr { node: NodeId::ROOT, name, value, mode: XattrMode::Any });
+            copy.draft.push(Op::SetXattr {
+                node: NodeId::ROOT,
+                name,
+                value,
+                mode: XattrMode::Any,
+            });
         }
-        copier.add_members(&mut copy, &folder, |node| match from.hosted().record(node)? {
-            Some(_) => Err(Error::unsupported("the folder contains files that a device has published")),
-            None => Ok(()),
+        copier.add_members(&mut copy, &folder, |node| {
+            match from.hosted().record(node)? {
+                Some(_) => Err(Error::unsupported(
+                    "the folder contains files that a device has published",
+                )),
+                None => Ok(()),
+            }
         })?;
         copy.commit_batch()?;
         self.commits().wait_durable()
@@ -140,7 +162,9 @@ impl CopyJob<'_> {
 
     /// Records possession of the source project's chunks, so that the next commit may reference them.
     fn record_possession(&mut self) -> Result<()> {
-        self.shared_chunks.as_mut().map_or(Ok(()), SharedChunks::record_possession)
+        self.shared_chunks
+            .as_mut()
+            .map_or(Ok(()), SharedChunks::record_possession)
     }
 }
 
@@ -161,11 +185,15 @@ impl<'a> Copier<'a> {
 
     /// Calls `permission_check` before each commit. An error aborts the copy and leaves nothing behind.
     pub fn with_permission_check(self, permission_check: &'a dyn Fn() -> Result<()>) -> Self {
-        Self { permission_check: Some(permission_check), ..self }
+        Self {
+            permission_check: Some(permission_check),
+            ..self
+        }
     }
 
     fn check_permission(&self) -> Result<()> {
-        self.permission_check.map_or(Ok(()), |permission_check| permission_check())
+        self.permission_check
+            .map_or(Ok(()), |permission_check| permission_check())
     }
 
     /// Copies `source` to `to`, provided that the preconditions of `to` hold at the final commit. That commit
@@ -180,17 +208,32 @@ impl<'a> Copier<'a> {
     /// over a folder that contains the source; `NotFound` for a missing parent; `Conflict` if a precondition
     /// fails, in which case a retry may succeed; `Locked`; `QuotaExceeded`; errors from the callback passed
     /// to [`Copier::with_permission_check`].
-    pub fn copy(&mut self, source: NodeId, depth: CopyDepth, to: impl Into<Destination>) -> Result<Node> {
-        let Destination { to, replace, mut expect } = to.into();
-        let _pin =
-            self.cross_project.map_or(self.commits, |(source_tree, _)| source_tree.commits()).pin_snapshot();
+    pub fn copy(
+        &mut self,
+        source: NodeId,
+        depth: CopyDepth,
+        to: impl Into<Destination>,
+    ) -> Result<Node> {
+        let Destination {
+            to,
+            replace,
+            mut expect,
+        } = to.into();
+        let _pin = self
+            .cross_project
+            .map_or(self.commits, |(source_tree, _)| source_tree.commits())
+            .pin_snapshot();
         let source = self.source_tree.node(source)?;
         let replaced = self.tree.catalog().lookup(to.0, &to.1).ok();
         if self.cross_project.is_none() {
             self.check_no_overlap(&source, to.0, replaced.as_ref())?;
         }
         if replaced.is_none() {
-            self.commits.quota().check_room(source.manifest_root().map_or(0, |root| root.allocated_bytes))?;
+            self.commits.quota().check_room(
+                source
+                    .manifest_root()
+                    .map_or(0, |root| root.allocated_bytes),
+            )?;
         }
         let mut ops = Vec::new();
         if let Some(replaced) = &replaced {
@@ -198,12 +241,21 @@ impl<'a> Copier<'a> {
             // Fail early, before making a large copy. The final commit checks again.
             self.commits.locks().check_early(self.actor, &ops)?;
         }
-        expect.push(Expect::Name(to.0, to.1.clone(), replaced.map(|node| node.id)));
+        expect.push(Expect::Name(
+            to.0,
+            to.1.clone(),
+            replaced.map(|node| node.id),
+        ));
         let request = (source.id, to.clone(), depth);
         // Drop an unfinished copy from a different request first, or the new copy could block on its lock.
-        let unfinished = self.unfinished.take().filter(|(earlier, _)| *earlier == request);
-        let mut copy =
-            unfinished.map_or_else(|| self.build(&source, to.clone(), depth), |(_, copy)| Ok(copy))?;
+        let unfinished = self
+            .unfinished
+            .take()
+            .filter(|(earlier, _)| *earlier == request);
+        let mut copy = unfinished.map_or_else(
+            || self.build(&source, to.clone(), depth),
+            |(_, copy)| Ok(copy),
+        )?;
         self.check_permission()?;
         if let Err(error) = copy.draft.publish(to, ops, expect) {
             self.unfinished = copy.draft.is_hidden().then_some((request, copy));
@@ -213,7 +265,12 @@ impl<'a> Copier<'a> {
     }
 
     /// Rejects copying a folder into itself, or over a folder that contains the source.
-    fn check_no_overlap(&self, source: &Node, parent: NodeId, replaced: Option<&Node>) -> Result<()> {
+    fn check_no_overlap(
+        &self,
+        source: &Node,
+        parent: NodeId,
+        replaced: Option<&Node>,
+    ) -> Result<()> {
         let catalog = &**self.tree.catalog();
         let overwrites_source = match replaced {
             Some(replaced) => is_within(catalog, source.id, replaced.id)?,
@@ -240,9 +297,16 @@ impl<'a> Copier<'a> {
 
     fn new_job(&self, root: NodeId, default_acl: Option<Vec<u8>>) -> CopyJob<'a> {
         let draft = DraftFolder::new(self.commits, self.actor, root);
-        let shared_chunks =
-            self.cross_project.map(|(source_folder, chunks)| SharedChunks::new(source_folder, chunks));
-        CopyJob { draft, default_acl, ids_without_xattrs: 0..0, shared_chunks, lock: None }
+        let shared_chunks = self
+            .cross_project
+            .map(|(source_folder, chunks)| SharedChunks::new(source_folder, chunks));
+        CopyJob {
+            draft,
+            default_acl,
+            ids_without_xattrs: 0..0,
+            shared_chunks,
+            lock: None,
+        }
     }
 
     /// Copies everything below the folder `source`, and stops if `check` rejects a node.
@@ -261,7 +325,11 @@ impl<'a> Copier<'a> {
                 check(&entry.node)?;
                 self.commit_if_full(copy)?;
                 if let Some(&node) = linked.get(&entry.node.id) {
-                    copy.draft.push(Op::Link { node, parent: to, name: entry.name });
+                    copy.draft.push(Op::Link {
+                        node,
+                        parent: to,
+                        name: entry.name,
+                    });
                     continue;
                 }
                 let id = self.tree.catalog().new_id()?;
@@ -269,7 +337,10 @@ impl<'a> Copier<'a> {
                 if entry.node.is_folder() {
                     folders.push((entry.node.id, times_of(&entry.node), id));
                 } else if self.is_move {
-                    copy.draft.push(Op::SetAttrs { node: id, attrs: times_of(&entry.node) });
+                    copy.draft.push(Op::SetAttrs {
+                        node: id,
+                        attrs: times_of(&entry.node),
+                    });
                     if entry.node.nlink > 1 {
                         linked.insert(entry.node.id, id);
                     }
@@ -278,7 +349,10 @@ impl<'a> Copier<'a> {
             // A folder's times come last, because adding entries changes them.
             if self.is_move {
                 self.commit_if_full(copy)?;
-                copy.draft.push(Op::SetAttrs { node: to, attrs: times });
+                copy.draft.push(Op::SetAttrs {
+                    node: to,
+                    attrs: times,
+                });
             }
         }
         Ok(())
@@ -296,7 +370,13 @@ impl<'a> Copier<'a> {
     }
 
     /// Adds the operations that copy one node, without its members, as node `id`.
-    fn add_node(&self, copy: &mut CopyJob<'_>, source: &Node, id: NodeId, to: Location) -> Result<()> {
+    fn add_node(
+        &self,
+        copy: &mut CopyJob<'_>,
+        source: &Node,
+        id: NodeId,
+        to: Location,
+    ) -> Result<()> {
         stop::step()?;
         if let Some(shared_chunks) = &mut copy.shared_chunks {
             shared_chunks.add(source)?;
@@ -318,15 +398,29 @@ impl<'a> Copier<'a> {
             draft: false,
         };
         if self.is_move {
-            let node = Box::new(NewNode { uid: source.uid, gid: source.gid, ..node });
-            copy.draft.push(Op::Create { parent: to.0, name: to.1, node });
+            let node = Box::new(NewNode {
+                uid: source.uid,
+                gid: source.gid,
+                ..node
+            });
+            copy.draft.push(Op::Create {
+                parent: to.0,
+                name: to.1,
+                node,
+            });
         } else {
             // Every node in the copy inherits the same default ACL.
-            let creation = acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?;
+            let creation =
+                acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?;
             creation.into_iter().for_each(|op| copy.draft.push(op));
         }
         for (name, value) in xattrs {
-            copy.draft.push(Op::SetXattr { node: id, name, value: Some(value), mode: XattrMode::Any });
+            copy.draft.push(Op::SetXattr {
+                node: id,
+                name,
+                value: Some(value),
+                mode: XattrMode::Any,
+            });
         }
         // Within a project the stored content hash is already shared, so only cross-project copies need it
         // stored.
@@ -334,14 +428,21 @@ impl<'a> Copier<'a> {
             && let Some(root) = source.manifest_root()
             && let Some(hash) = source_tree.hashes().verified(root)?
         {
-            store_hash_op(root, hash).into_iter().for_each(|op| copy.draft.push(op));
+            store_hash_op(root, hash)
+                .into_iter()
+                .for_each(|op| copy.draft.push(op));
         }
         Ok(())
     }
 }
 
 fn times_of(node: &Node) -> Attrs {
-    Attrs { atime: Some(node.atime), mtime: Some(node.mtime), btime: Some(node.btime), ..Attrs::default() }
+    Attrs {
+        atime: Some(node.atime),
+        mtime: Some(node.mtime),
+        btime: Some(node.btime),
+        ..Attrs::default()
+    }
 }
 
 /// Returns the operation that removes `replaced`, which the copy replaces.
@@ -352,5 +453,9 @@ fn removal_op(replaced: &Node, (parent, name): &Location, replace: Replace) -> R
         Replace::Posix if replaced.is_folder() => Unlink::EmptyFolder,
         Replace::Posix => Unlink::File,
     };
-    Ok(Op::Unlink { parent: *parent, name: name.clone(), mode })
+    Ok(Op::Unlink {
+        parent: *parent,
+        name: name.clone(),
+        mode,
+    })
 }

@@ -20,7 +20,13 @@ pub(super) struct SharedChunks<'a> {
 
 impl<'a> SharedChunks<'a> {
     pub(super) fn new(from: &'a Drive, to: &'a dyn ChunkStore) -> Self {
-        Self { from, to, lease: to.lease(), pending_ids: Vec::new(), file: NodeId::ROOT }
+        Self {
+            from,
+            to,
+            lease: to.lease(),
+            pending_ids: Vec::new(),
+            file: NodeId::ROOT,
+        }
     }
 
     /// Adds the chunks and manifest pages of a node's content. The caller must hold a snapshot pin on the
@@ -29,7 +35,8 @@ impl<'a> SharedChunks<'a> {
     /// # Errors
     /// Errors from reading the pages and from [`SharedChunks::record_possession`].
     pub(super) fn add(&mut self, node: &Node) -> Result<()> {
-        node.manifest_root().map_or(Ok(()), |root| self.add_content(node.id, root))
+        node.manifest_root()
+            .map_or(Ok(()), |root| self.add_content(node.id, root))
     }
 
     /// Like `add`, for the content under `root`, which belongs to node `file`.
@@ -40,7 +47,9 @@ impl<'a> SharedChunks<'a> {
         }
         let from = self.from;
         let read = |page: &ChunkId| from.contents().chunk_uncached(file, page).map(Some);
-        PageWalk::default().visit(root, read, |extents, _| self.add_extents(extents).map(|()| true))
+        PageWalk::default().visit(root, read, |extents, _| {
+            self.add_extents(extents).map(|()| true)
+        })
     }
 
     /// Leases the chunks or pages of `extents`, and adds them to the batch whose possession is recorded next.

@@ -24,7 +24,13 @@ pub(crate) struct DraftFolder<'a> {
 impl<'a> DraftFolder<'a> {
     /// Creates an empty batch of operations for building the folder `root`.
     pub(crate) fn new(commits: &'a Commits, actor: &'a Actor, root: NodeId) -> Self {
-        Self { commits, actor, root, ops: Vec::new(), is_hidden: false }
+        Self {
+            commits,
+            actor,
+            root,
+            ops: Vec::new(),
+            is_hidden: false,
+        }
     }
 
     /// Returns the id of the folder.
@@ -59,12 +65,17 @@ impl<'a> DraftFolder<'a> {
             Some(_) if self.is_hidden => {}
             // A root folder cannot be a draft. The caller hides the whole project instead.
             Some(_) if self.root == NodeId::ROOT => {
-                return self.commits.commit_copies(self.actor, std::mem::take(&mut self.ops)).map(drop);
+                return self
+                    .commits
+                    .commit_copies(self.actor, std::mem::take(&mut self.ops))
+                    .map(drop);
             }
             Some(Op::Create { node, .. }) => node.draft = true,
             Some(_) => self.ops.push(Op::Conceal { node: self.root }),
         }
-        let result = self.commits.commit_copies(self.actor, std::mem::take(&mut self.ops));
+        let result = self
+            .commits
+            .commit_copies(self.actor, std::mem::take(&mut self.ops));
         if result.is_err() {
             self.discard();
         }
@@ -94,11 +105,16 @@ impl<'a> DraftFolder<'a> {
     ) -> Result<()> {
         if self.is_hidden {
             self.commit_batch()?;
-            leading_ops.push(Op::Link { node: self.root, parent: to.0, name: to.1 });
+            leading_ops.push(Op::Link {
+                node: self.root,
+                parent: to.0,
+                name: to.1,
+            });
         } else {
             leading_ops.append(&mut self.ops);
         }
-        self.commits.commit(self.actor, expect, leading_ops, Durability::Power)?;
+        self.commits
+            .commit(self.actor, expect, leading_ops, Durability::Power)?;
         self.is_hidden = false;
         Ok(())
     }

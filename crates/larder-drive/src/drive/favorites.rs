@@ -35,23 +35,38 @@ impl Favorites<'_> {
     pub fn all_document_ids(&self) -> Result<Vec<NodeId>> {
         let mut ids = Vec::new();
         for record in records(self.catalog, RawTable::Favorites) {
-            ids.extend(record?.0.last_chunk().map(|id| NodeId(u64::from_be_bytes(*id))));
+            ids.extend(
+                record?
+                    .0
+                    .last_chunk()
+                    .map(|id| NodeId(u64::from_be_bytes(*id))),
+            );
         }
         Ok(ids)
     }
 
     fn document_ids(&self, user: &str) -> Result<Vec<NodeId>> {
         let prefix = key_prefix(user);
-        let favorites =
-            self.catalog.records_page(RawTable::Favorites, Some(prefix.as_slice()), MAX_FAVORITES)?;
-        let ids = favorites.iter().map_while(|(key, _)| key.strip_prefix(&prefix[..])?.first_chunk());
+        let favorites = self.catalog.records_page(
+            RawTable::Favorites,
+            Some(prefix.as_slice()),
+            MAX_FAVORITES,
+        )?;
+        let ids = favorites
+            .iter()
+            .map_while(|(key, _)| key.strip_prefix(&prefix[..])?.first_chunk());
         Ok(ids.map(|id| NodeId(u64::from_be_bytes(*id))).collect())
     }
 
     /// Returns true if `node` is a favorite of `user`.
     pub fn contains(&self, user: &str, node: NodeId) -> Result<bool> {
-        let Some(document) = documents::document_id(self.catalog, node)? else { return Ok(false) };
-        Ok(self.catalog.record(RawTable::Favorites, &key(user, document))?.is_some())
+        let Some(document) = documents::document_id(self.catalog, node)? else {
+            return Ok(false);
+        };
+        Ok(self
+            .catalog
+            .record(RawTable::Favorites, &key(user, document))?
+            .is_some())
     }
 
     /// Returns the operations that add `node` to, or remove it from, the favorites of `user`.
@@ -77,8 +92,9 @@ impl Favorites<'_> {
                 }
             }
             if ops.len() == op_count {
-                let message =
-                    format!("{user} already has {MAX_FAVORITES} favorites in this project: remove one first");
+                let message = format!(
+                    "{user} already has {MAX_FAVORITES} favorites in this project: remove one first"
+                );
                 return Err(Error::denied(message));
             }
         }
@@ -92,9 +108,13 @@ impl Favorites<'_> {
             if favorites.is_empty() {
                 return Ok(());
             }
-            let ops = favorites.into_iter().map(|node| set_favorite_op(user, node, false)).collect();
+            let ops = favorites
+                .into_iter()
+                .map(|node| set_favorite_op(user, node, false))
+                .collect();
             // Concurrent requests may have exceeded the limit, so there can be more than one page.
-            self.catalog.commit(Commit::new(self.clock.now(), ops, Durability::Power))?;
+            self.catalog
+                .commit(Commit::new(self.clock.now(), ops, Durability::Power))?;
         }
     }
 }
@@ -110,7 +130,11 @@ fn key(user: &str, node: NodeId) -> Vec<u8> {
 
 fn set_favorite_op(user: &str, node: NodeId, is_favorite: bool) -> Op {
     let value = is_favorite.then(Vec::new);
-    Op::SetRecord { table: RawTable::Favorites, key: key(user, node), value }
+    Op::SetRecord {
+        table: RawTable::Favorites,
+        key: key(user, node),
+        value,
+    }
 }
 
 #[cfg(test)]
@@ -126,38 +150,93 @@ mod tests {
     #[test]
     fn limit_is_per_user_and_deleted_favorites_make_room() {
         let clock = Clock::manual(Timestamp(0));
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let random = |bytes: &mut [u8]| bytes.fill(7);
         let chunks = Arc::new(MemoryChunks::default());
-        let deps = DriveDeps { chunks, catalog: Arc::new(catalog), clock, random };
+        let deps = DriveDeps {
+            chunks,
+            catalog: Arc::new(catalog),
+            clock,
+            random,
+        };
         let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
         let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
         let name = |number: usize| Name::new(number.to_string()).expect("the name is valid");
-        let folder =
-            |number| drive.make_folder(&actor, NodeId::ROOT, name(number), 0o755).expect("it is created").id;
+        let folder = |number| {
+            drive
+                .make_folder(&actor, NodeId::ROOT, name(number), 0o755)
+                .expect("it is created")
+                .id
+        };
         let folders: Vec<NodeId> = (0..=MAX_FAVORITES).map(folder).collect();
         let add_favorite = |user: &str, number: usize| {
             let ops = drive.favorites().set_ops(user, folders[number], true)?;
-            drive.commit(&actor, Vec::new(), ops, Durability::Process).map(drop)
+            drive
+                .commit(&actor, Vec::new(), ops, Durability::Process)
+                .map(drop)
         };
 
         for number in 0..MAX_FAVORITES {
             add_favorite("ann", number).expect("there is room");
         }
         let last = folders[MAX_FAVORITES];
-        assert_eq!(add_favorite("ann", MAX_FAVORITES).map_err(|error| error.kind()), Err(ErrorKind::Denied));
+        assert_eq!(
+            add_favorite("ann", MAX_FAVORITES).map_err(|error| error.kind()),
+            Err(ErrorKind::Denied)
+        );
         add_favorite("an", MAX_FAVORITES).expect("another user has room");
-        drive.remove(&actor, NodeId::ROOT, &name(5), Unlink::Tree).expect("the folder is removed");
+        drive
+            .remove(&actor, NodeId::ROOT, &name(5), Unlink::Tree)
+            .expect("the folder is removed");
         add_favorite("ann", MAX_FAVORITES).expect("there is space again");
-        assert!(drive.favorites().contains("ann", last).expect("the mark is readable"));
-        assert!(!drive.favorites().contains("ann", folders[5]).expect("the mark is readable"));
-        assert_eq!(drive.favorites().list("ann").expect("the favorites are readable").len(), MAX_FAVORITES);
+        assert!(
+            drive
+                .favorites()
+                .contains("ann", last)
+                .expect("the mark is readable")
+        );
+        assert!(
+            !drive
+                .favorites()
+                .contains("ann", folders[5])
+                .expect("the mark is readable")
+        );
+        assert_eq!(
+            drive
+                .favorites()
+                .list("ann")
+                .expect("the favorites are readable")
+                .len(),
+            MAX_FAVORITES
+        );
 
         // Simulate two requests that took the last slot at the same time.
-        let ops = vec![super::set_favorite_op("ann", folder(MAX_FAVORITES + 1), true)];
-        drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("the favorite is stored");
-        drive.favorites().remove_all("ann").expect("the marks are removed");
-        assert_eq!(drive.favorites().list("ann").expect("the favorites are readable"), []);
-        assert_eq!(drive.favorites().list("an").expect("the favorites are readable"), [last]);
+        let ops = vec![super::set_favorite_op(
+            "ann",
+            folder(MAX_FAVORITES + 1),
+            true,
+        )];
+        drive
+            .commit(&actor, Vec::new(), ops, Durability::Process)
+            .expect("the favorite is stored");
+        drive
+            .favorites()
+            .remove_all("ann")
+            .expect("the marks are removed");
+        assert_eq!(
+            drive
+                .favorites()
+                .list("ann")
+                .expect("the favorites are readable"),
+            []
+        );
+        assert_eq!(
+            drive
+                .favorites()
+                .list("an")
+                .expect("the favorites are readable"),
+            [last]
+        );
     }
 }

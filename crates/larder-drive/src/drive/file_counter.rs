@@ -27,7 +27,11 @@ struct CountQueue {
 impl FileCounter {
     /// Queues a count of the files in `catalog`, unless it is already queued.
     pub(super) fn schedule(&self, catalog: &Arc<dyn Catalog>) {
-        if self.worker.get_or_init(|| CountQueue::start(&self.queue)).is_none() {
+        if self
+            .worker
+            .get_or_init(|| CountQueue::start(&self.queue))
+            .is_none()
+        {
             return;
         }
         let mut catalogs = self.queue.catalogs.lock();
@@ -59,7 +63,9 @@ impl CountQueue {
     /// Waits for the next catalog. Returns `None` when the thread should exit.
     fn next(&self) -> Option<Arc<dyn Catalog>> {
         let mut catalogs = self.catalogs.lock();
-        self.changed.wait_while(&mut catalogs, |catalogs| catalogs.is_empty() && !self.stop.is_set());
+        self.changed.wait_while(&mut catalogs, |catalogs| {
+            catalogs.is_empty() && !self.stop.is_set()
+        });
         catalogs.front().filter(|_| !self.stop.is_set()).cloned()
     }
 }

@@ -32,6 +32,9 @@ impl FolderSize {
                 folders.extend(node.is_folder().then_some(node.id));
             }
         }
-        Ok(Self { is_complete: true, ..size })
+        Ok(Self {
+            is_complete: true,
+            ..size
+        })
     }
 }

@@ -48,14 +48,22 @@ impl HistoryHolds {
         let mut table = self.0.lock();
         table.holds.retain(|_, hold| hold.strong_count() > 0);
         let oldest_protected = Timestamp(wanted.0.saturating_sub(MAX_PURGE_DELAY_NS));
-        let cutoff = table.holds.range(oldest_protected..wanted).next().map_or(wanted, |(time, _)| *time);
+        let cutoff = table
+            .holds
+            .range(oldest_protected..wanted)
+            .next()
+            .map_or(wanted, |(time, _)| *time);
         table.purge_cutoff = table.purge_cutoff.max(Some(cutoff));
         cutoff
     }
 
     /// Checks that no purge has begun to remove history that a view of `time` needs.
     pub(crate) fn check_complete(&self, time: Timestamp) -> Result<()> {
-        if Some(time) < self.0.lock().purge_cutoff { Err(expired_history_error()) } else { Ok(()) }
+        if Some(time) < self.0.lock().purge_cutoff {
+            Err(expired_history_error())
+        } else {
+            Ok(())
+        }
     }
 }
 

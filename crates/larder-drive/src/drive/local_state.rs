@@ -6,7 +6,9 @@ use larder_core::{Error, ErrorKind, Node, NodeId, Result};
 impl Drive {
     /// Returns true if this device's outbox contains changes to the node.
     pub fn is_unsent(&self, id: NodeId) -> Result<bool> {
-        self.catalog().outbox().map_or(Ok(false), |outbox| outbox.is_queued(id))
+        self.catalog()
+            .outbox()
+            .map_or(Ok(false), |outbox| outbox.is_queued(id))
     }
 
     /// Checks that files may be modified. On a device, the user may have read-only access to the project.
@@ -17,12 +19,16 @@ impl Drive {
         if self.past_time().is_some() {
             return Err(Error::new(ErrorKind::ReadOnly, "the past is read-only"));
         }
-        self.catalog().outbox().map_or(Ok(()), |outbox| outbox.check_writable())
+        self.catalog()
+            .outbox()
+            .map_or(Ok(()), |outbox| outbox.check_writable())
     }
 
     /// Returns true if the node's last name was removed on the server rather than on this device.
     pub(crate) fn is_removed_on_server(&self, id: NodeId) -> Result<bool> {
-        self.catalog().outbox().map_or(Ok(false), |outbox| outbox.was_removed_on_server(id))
+        self.catalog()
+            .outbox()
+            .map_or(Ok(false), |outbox| outbox.was_removed_on_server(id))
     }
 
     /// Returns the state of `node` and the percentage of its bytes that are local, rounded down.
@@ -58,9 +64,20 @@ impl Drive {
     /// file, this queries the server, which may take a few seconds. The result is also empty if the server
     /// does not respond.
     pub fn host_names(&self, file: &Node) -> Result<Vec<String>> {
-        let Some(fetcher) = self.fetcher() else { return self.hosted().device_names(file) };
-        let is_incomplete = matches!(self.local_state(file)?.0, LocalState::Partial | LocalState::OnlineOnly);
-        let path = if is_incomplete { self.path_of(file.id).ok() } else { None };
-        Ok(path.map(|path| fetcher.source().host_names(&path)).unwrap_or_default())
+        let Some(fetcher) = self.fetcher() else {
+            return self.hosted().device_names(file);
+        };
+        let is_incomplete = matches!(
+            self.local_state(file)?.0,
+            LocalState::Partial | LocalState::OnlineOnly
+        );
+        let path = if is_incomplete {
+            self.path_of(file.id).ok()
+        } else {
+            None
+        };
+        Ok(path
+            .map(|path| fetcher.source().host_names(&path))
+            .unwrap_or_default())
     }
 }

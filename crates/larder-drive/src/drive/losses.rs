@@ -29,8 +29,17 @@ pub type LossObserver = Box<dyn Fn(Losses) + Send + Sync>;
 
 impl Losses {
     /// Finds the old files that `ops` are about to overwrite. Afterward, those files are no longer old.
-    pub(super) fn before_commit(catalog: &dyn Catalog, author: Author, at: Timestamp, ops: &[Op]) -> Self {
-        let mut losses = Self { author, at, files: Vec::new() };
+    pub(super) fn before_commit(
+        catalog: &dyn Catalog,
+        author: Author,
+        at: Timestamp,
+        ops: &[Op],
+    ) -> Self {
+        let mut losses = Self {
+            author,
+            at,
+            files: Vec::new(),
+        };
         for op in ops {
             if let Op::SetContent { node, root, .. } = op
                 && !losses.is_full()

@@ -61,27 +61,52 @@ impl Retention {
         }
         self.known_time.store()?;
         // Add an hour, because commits made while the clock is behind are recorded at most once an hour.
-        let postponed_until =
-            Timestamp(self.known_time.last_slow_commit().0.saturating_add(age_ns).saturating_add(HOUR_NS));
+        let postponed_until = Timestamp(
+            self.known_time
+                .last_slow_commit()
+                .0
+                .saturating_add(age_ns)
+                .saturating_add(HOUR_NS),
+        );
         if age_ns > 0 && accepted_time < postponed_until {
             tracing::warn!(
                 until_s = postponed_until.secs(),
                 "clock was behind during a commit; postponing the purge"
             );
-            return Ok(Purged { count: 0, clock_ahead, postponed_until: Some(postponed_until) });
+            return Ok(Purged {
+                count: 0,
+                clock_ahead,
+                postponed_until: Some(postponed_until),
+            });
         }
         // An age of 0 purges all history, even if known time is behind the clock.
-        let time = if age_ns == 0 { accepted_time.max(self.clock.now()) } else { accepted_time };
-        let before = self.commits.cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
+        let time = if age_ns == 0 {
+            accepted_time.max(self.clock.now())
+        } else {
+            accepted_time
+        };
+        let before = self
+            .commits
+            .cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
         let before = self.holds.begin_purge(before);
         let interim_before = self.commits.cap_at_oldest_reader(time);
         let mut count = 0;
         loop {
-            let ops = vec![Op::PurgeHistory { before, interim_before, limit: PURGE_BATCH_SIZE }];
+            let ops = vec![Op::PurgeHistory {
+                before,
+                interim_before,
+                limit: PURGE_BATCH_SIZE,
+            }];
             // Idempotency keys expire based on the commit time, so use the accepted time even for an age of
             // 0.
             match self.commit_purge(accepted_time, ops)? {
-                0 => return Ok(Purged { count, clock_ahead, postponed_until: None }),
+                0 => {
+                    return Ok(Purged {
+                        count,
+                        clock_ahead,
+                        postponed_until: None,
+                    });
+                }
                 purged => {
                     if count == 0 {
                         self.record_cutoff(accepted_time, before)?;
@@ -99,7 +124,11 @@ impl Retention {
             return Ok(());
         }
         let value = Some(cutoff.0.to_be_bytes().to_vec());
-        let op = Op::SetRecord { table: RawTable::Settings, key: PURGED_BEFORE.to_vec(), value };
+        let op = Op::SetRecord {
+            table: RawTable::Settings,
+            key: PURGED_BEFORE.to_vec(),
+            value,
+        };
         match self.commit_purge(at, vec![op]) {
             // A full disk must not stop the purge, which frees space. The next purge records a later cutoff.
             Err(error) if error.kind().is_full() => Ok(()),
@@ -109,7 +138,11 @@ impl Retention {
 
     fn recorded_cutoff(&self) -> Result<Timestamp> {
         let bytes = self.catalog.record(RawTable::Settings, PURGED_BEFORE)?;
-        Ok(Timestamp(bytes.and_then(|bytes| bytes.try_into().ok()).map_or(i64::MIN, i64::from_be_bytes)))
+        Ok(Timestamp(
+            bytes
+                .and_then(|bytes| bytes.try_into().ok())
+                .map_or(i64::MIN, i64::from_be_bytes),
+        ))
     }
 
     /// Returns the time before which history has expired under the current retention period.
@@ -180,8 +213,13 @@ impl Retention {
     }
 
     fn commit_purge(&self, at: Timestamp, ops: Vec<Op>) -> Result<usize> {
-        let commit =
-            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        };
         Ok(self.catalog.commit(commit)?.purged)
     }
 }

@@ -122,7 +122,11 @@ impl Quota {
 
     /// Returns true if a quota may apply, in which case [`Quota::check_room`] can be slow.
     pub fn may_limit(&self) -> bool {
-        self.own_limit() != NO_QUOTA || self.shared.as_ref().is_some_and(|shared| shared.may_limit())
+        self.own_limit() != NO_QUOTA
+            || self
+                .shared
+                .as_ref()
+                .is_some_and(|shared| shared.may_limit())
     }
 
     /// Returns true if [`Usage::used_bytes`] includes deleted files that are still in the history. Excluding
@@ -134,7 +138,10 @@ impl Quota {
     /// Returns the effective size limit in bytes, or [`NO_QUOTA`]. Can take minutes (see
     /// [`SharedQuota::limit`]).
     pub fn size_limit(&self) -> Result<u64> {
-        let shared = self.shared.as_ref().map_or(Ok(NO_QUOTA), |shared| shared.limit())?;
+        let shared = self
+            .shared
+            .as_ref()
+            .map_or(Ok(NO_QUOTA), |shared| shared.limit())?;
         Ok(shared.min(self.own_limit()))
     }
 
@@ -149,7 +156,10 @@ impl Quota {
     /// Returns the total size of all files without blocking. If the total may still include deleted files,
     /// schedules a background count to exclude them.
     pub fn estimated_used_bytes(&self) -> Result<u64> {
-        let SizeEstimate { used_bytes, is_exact } = self.catalog.estimate_size()?;
+        let SizeEstimate {
+            used_bytes,
+            is_exact,
+        } = self.catalog.estimate_size()?;
         if let Some(file_counter) = self.file_counter.as_ref().filter(|_| !is_exact) {
             file_counter.schedule(&self.catalog);
         }
@@ -173,7 +183,10 @@ impl Quota {
             return Ok(None);
         }
         let used_bytes = self.estimated_used_bytes()?;
-        Ok(Some(QuotaSpace { used_bytes, available_bytes: limit.saturating_sub(used_bytes) }))
+        Ok(Some(QuotaSpace {
+            used_bytes,
+            available_bytes: limit.saturating_sub(used_bytes),
+        }))
     }
 
     /// Returns the used and available space as shown to project members.
@@ -184,7 +197,10 @@ impl Quota {
     /// Returns the used and available space as shown to `audience`. The available quota (see
     /// [`Quota::space`]) is capped at the free disk space.
     pub fn usage_for(&self, audience: Audience) -> Result<Usage> {
-        let Counts { nodes, allocated_bytes } = self.catalog.counts()?;
+        let Counts {
+            nodes,
+            allocated_bytes,
+        } = self.catalog.counts()?;
         let free_bytes = self.free_bytes()?;
         let (used_bytes, available_bytes) = match self.space(audience)? {
             Some(space) => (space.used_bytes, space.available_bytes.min(free_bytes)),
@@ -192,7 +208,11 @@ impl Quota {
             None if self.may_limit() => (self.estimated_used_bytes()?, free_bytes),
             None => (allocated_bytes, free_bytes),
         };
-        Ok(Usage { used_bytes, available_bytes, nodes })
+        Ok(Usage {
+            used_bytes,
+            available_bytes,
+            nodes,
+        })
     }
 
     /// Checks that the catalog and the disk are responsive.
@@ -207,7 +227,9 @@ impl Quota {
     pub fn free_bytes(&self) -> Result<u64> {
         match self.chunks.available_bytes()? {
             Some(available_bytes) => Ok(available_bytes),
-            None => Ok(MEMORY_STORE_CAPACITY.saturating_sub(self.catalog.counts()?.allocated_bytes)),
+            None => {
+                Ok(MEMORY_STORE_CAPACITY.saturating_sub(self.catalog.counts()?.allocated_bytes))
+            }
         }
     }
 
@@ -217,7 +239,8 @@ impl Quota {
     /// # Errors
     /// `QuotaExceeded`; store errors.
     pub fn check_room(&self, len: u64) -> Result<()> {
-        self.excess(len)?.map_or(Ok(()), |excess| Err(excess.rejection))
+        self.excess(len)?
+            .map_or(Ok(()), |excess| Err(excess.rejection))
     }
 
     /// Returns by how much `len` more bytes would exceed the quota, or `None` if they fit.
@@ -233,9 +256,14 @@ impl Quota {
         if bytes <= limit {
             return Ok(None);
         }
-        let message = format!("the files would take up {bytes} bytes, but the quota is {limit} bytes");
-        let rejection = self.redact_shared_limit(limit, Error::new(ErrorKind::QuotaExceeded, message));
-        Ok(Some(QuotaExcess { bytes: bytes - limit, rejection }))
+        let message =
+            format!("the files would take up {bytes} bytes, but the quota is {limit} bytes");
+        let rejection =
+            self.redact_shared_limit(limit, Error::new(ErrorKind::QuotaExceeded, message));
+        Ok(Some(QuotaExcess {
+            bytes: bytes - limit,
+            rejection,
+        }))
     }
 
     /// Checks that a chunk of `len` bytes could fit in the quota if its file replaced other files. No
@@ -259,7 +287,11 @@ impl Quota {
     }
 
     /// Applies a commit. If it exceeds a shared quota, the error reveals nothing about other projects.
-    pub(super) fn commit_within_quota(&self, catalog: &dyn Catalog, commit: Commit) -> Result<Committed> {
+    pub(super) fn commit_within_quota(
+        &self,
+        catalog: &dyn Catalog,
+        commit: Commit,
+    ) -> Result<Committed> {
         let limit = commit.preconditions.iter().find_map(|expect| match expect {
             Expect::WithinQuota(limit) => Some(*limit),
             _ => None,
@@ -284,7 +316,9 @@ impl Quota {
     }
 
     fn require_storage(&self) -> Result<()> {
-        self.shared.as_ref().map_or(Ok(()), |shared| shared.require_storage())
+        self.shared
+            .as_ref()
+            .map_or(Ok(()), |shared| shared.require_storage())
     }
 
     /// Returns the quota precondition for committing `ops`. Can take minutes, so callers must not hold locks.
@@ -296,14 +330,25 @@ impl Quota {
         if ops.iter().any(|op| matches!(op, Op::Create { .. })) {
             self.require_storage()?;
         }
-        let mut growth_bytes = ops.iter().map(Op::content_bytes).fold(0, u64::saturating_add);
+        let mut growth_bytes = ops
+            .iter()
+            .map(Op::content_bytes)
+            .fold(0, u64::saturating_add);
         if ops.iter().any(|op| op.restored_node().is_some()) {
             // A restore can bring back at most everything that is deleted.
             let estimated_used_bytes = self.catalog.estimate_size()?.used_bytes;
-            let deleted_bytes = self.catalog.counts()?.allocated_bytes.saturating_sub(estimated_used_bytes);
+            let deleted_bytes = self
+                .catalog
+                .counts()?
+                .allocated_bytes
+                .saturating_sub(estimated_used_bytes);
             growth_bytes = growth_bytes.saturating_add(deleted_bytes);
         }
-        let limit = if growth_bytes > 0 { self.limit_for(growth_bytes)? } else { NO_QUOTA };
+        let limit = if growth_bytes > 0 {
+            self.limit_for(growth_bytes)?
+        } else {
+            NO_QUOTA
+        };
         Ok((limit != NO_QUOTA).then_some(Expect::WithinQuota(limit)))
     }
 
@@ -313,7 +358,12 @@ impl Quota {
     fn limit_for(&self, growth_bytes: u64) -> Result<u64> {
         let lower_bound = self.size_limit_lower_bound(Audience::Payer)?;
         if lower_bound == NO_QUOTA
-            || self.catalog.estimate_size()?.used_bytes.saturating_add(growth_bytes) <= lower_bound
+            || self
+                .catalog
+                .estimate_size()?
+                .used_bytes
+                .saturating_add(growth_bytes)
+                <= lower_bound
         {
             return Ok(self.own_limit());
         }

@@ -44,7 +44,11 @@ impl Drive {
         // Pin before the manifest is read, so that none of it can be purged from here on.
         let pin = self.commits().pin_snapshot();
         let root = node.manifest_root().ok_or_else(|| {
-            let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
+            let kind = if node.is_folder() {
+                ErrorKind::IsADirectory
+            } else {
+                ErrorKind::Invalid
+            };
             Error::new(kind, format!("node {} is not a file", node.id))
         })?;
         let cursor = Mutex::new(ManifestCursor::new(root)?);
@@ -74,15 +78,24 @@ impl FileReader {
     /// Returns `None` at or after the end of the file.
     pub fn extent(&self, offset: u64) -> Result<Option<LocatedExtent>> {
         let load_page = |id: &ChunkId| {
-            self.charge_read(Extent { id: *id, len_bytes: PAGE_BYTES.into() })?;
+            self.charge_read(Extent {
+                id: *id,
+                len_bytes: PAGE_BYTES.into(),
+            })?;
             self.drive.contents().chunk(self.node.id, id).map(Some)
         };
-        Ok(self.cursor.lock().locate(offset, load_page)?.map(ManifestEntry::located))
+        Ok(self
+            .cursor
+            .lock()
+            .locate(offset, load_page)?
+            .map(ManifestEntry::located))
     }
 
     /// Like [`FileReader::extent`], but returns `None` instead of blocking.
     fn try_extent(&self, offset: u64) -> Option<LocatedExtent> {
-        match self.cursor.try_lock()?.locate(offset, |id: &ChunkId| Ok(self.drive.contents().try_chunk(id))) {
+        match self.cursor.try_lock()?.locate(offset, |id: &ChunkId| {
+            Ok(self.drive.contents().try_chunk(id))
+        }) {
             Ok(Some(ManifestEntry::Extent(located))) => Some(located),
             _ => None,
         }
@@ -92,8 +105,18 @@ impl FileReader {
     ///
     /// # Errors
     /// Same as [`FileReader::read`].
-    pub(crate) fn read_fragment(&self, id: &ChunkId, part: Fragment, buffer: &mut Vec<u8>) -> Result<()> {
-        append_fragment(id, &self.drive.contents().chunk(self.node.id, id)?, part, buffer)
+    pub(crate) fn read_fragment(
+        &self,
+        id: &ChunkId,
+        part: Fragment,
+        buffer: &mut Vec<u8>,
+    ) -> Result<()> {
+        append_fragment(
+            id,
+            &self.drive.contents().chunk(self.node.id, id)?,
+            part,
+            buffer,
+        )
     }
 
     /// Reads between 1 and `max_bytes` bytes at `offset` without copying, stopping at a chunk boundary. The
@@ -102,7 +125,9 @@ impl FileReader {
     /// # Errors
     /// `Corrupt` if the stored data is damaged; errors from the [meter](Drive::metered).
     pub fn read(&self, offset: u64, max_bytes: usize) -> Result<Bytes> {
-        let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
+        let Some(located) = self.extent(offset)? else {
+            return Ok(Bytes::new());
+        };
         self.charge_read(located.extent)?;
         let load_chunk = |id: &ChunkId, _| self.drive.contents().chunk(self.node.id, id).map(Some);
         Ok(read_extent(located, offset, max_bytes as u64, load_chunk)?.unwrap_or_default())
@@ -113,9 +138,12 @@ impl FileReader {
         if offset >= self.size_bytes {
             return Some(Bytes::new());
         }
-        read_extent(self.try_extent(offset)?, offset, max_bytes as u64, |id, _| {
-            Ok(self.drive.contents().try_chunk(id))
-        })
+        read_extent(
+            self.try_extent(offset)?,
+            offset,
+            max_bytes as u64,
+            |id, _| Ok(self.drive.contents().try_chunk(id)),
+        )
         .ok()?
     }
 
@@ -127,14 +155,22 @@ impl FileReader {
     pub fn stream(&self, offset: u64, end: u64) -> Result<Bytes> {
         let load_chunk = |id: &ChunkId, needs_whole_chunk| {
             if needs_whole_chunk {
-                self.drive.contents().chunk_uncached(self.node.id, id).map(Some)
+                self.drive
+                    .contents()
+                    .chunk_uncached(self.node.id, id)
+                    .map(Some)
             } else {
                 self.drive.contents().chunk(self.node.id, id).map(Some)
             }
         };
-        let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
+        let Some(located) = self.extent(offset)? else {
+            return Ok(Bytes::new());
+        };
         self.charge_read(located.extent)?;
-        Ok(read_extent(located, offset, end.saturating_sub(offset), load_chunk)?.unwrap_or_default())
+        Ok(
+            read_extent(located, offset, end.saturating_sub(offset), load_chunk)?
+                .unwrap_or_default(),
+        )
     }
 
     /// Like [`FileReader::stream`], but returns `None` instead of blocking.
@@ -149,13 +185,23 @@ impl FileReader {
         if offset >= self.size_bytes {
             return Some(Bytes::new());
         }
-        read_extent(self.try_extent(offset)?, offset, end.saturating_sub(offset), load_chunk).ok()?
+        read_extent(
+            self.try_extent(offset)?,
+            offset,
+            end.saturating_sub(offset),
+            load_chunk,
+        )
+        .ok()?
     }
 
     /// Fetches the start of `range` from a device or the backup without blocking a thread, then calls
     /// `on_done`. Returns false without calling `on_done` if the bytes are already readable, or if a read
     /// would report an error itself.
-    pub fn fetch_next(&self, range: Range<u64>, on_done: impl FnOnce(Result<()>) + Send + 'static) -> bool {
+    pub fn fetch_next(
+        &self,
+        range: Range<u64>,
+        on_done: impl FnOnce(Result<()>) + Send + 'static,
+    ) -> bool {
         if !self.drive.hosted().may_fetch() {
             return false;
         }
@@ -169,7 +215,9 @@ impl FileReader {
         {
             // The later chunks are fetched from the backup only if one of the first chunks is.
             if offset < range.start + WAKE_BYTES || needs_backup {
-                let Ok(is_charged) = self.charge(extent) else { break };
+                let Ok(is_charged) = self.charge(extent) else {
+                    break;
+                };
                 needs_backup |= is_charged;
             }
             if !extent.id.is_hole() {
@@ -181,7 +229,9 @@ impl FileReader {
             offset = start + extent.len_bytes;
         }
         let (next, upcoming) = ids.split_at(needed_count);
-        self.drive.hosted().fetch_missing(self.node.id, next, upcoming, on_done)
+        self.drive
+            .hosted()
+            .fetch_missing(self.node.id, next, upcoming, on_done)
     }
 
     /// Loads the chunks of `range` in the background, up to the first manifest page that is not in memory.
@@ -191,12 +241,24 @@ impl FileReader {
         let mut offset = range.start;
         while offset < range.end && upcoming.len() < MAX_PREFETCH_CHUNKS {
             let load_page = |id: &ChunkId| Ok(self.drive.contents().try_chunk(id));
-            let Ok(Some(entry)) = self.cursor.lock().locate(offset, load_page) else { break };
+            let Ok(Some(entry)) = self.cursor.lock().locate(offset, load_page) else {
+                break;
+            };
             let Extent { id, len_bytes } = entry.located().extent;
             let is_page = matches!(entry, ManifestEntry::Page(_));
             if !id.is_hole() && upcoming.iter().all(|(other, _)| *other != id) {
-                let bytes = if is_page { PAGE_BYTES } else { u32::try_from(len_bytes).unwrap_or(u32::MAX) };
-                if self.charge(Extent { id, len_bytes: bytes.into() }).is_err() {
+                let bytes = if is_page {
+                    PAGE_BYTES
+                } else {
+                    u32::try_from(len_bytes).unwrap_or(u32::MAX)
+                };
+                if self
+                    .charge(Extent {
+                        id,
+                        len_bytes: bytes.into(),
+                    })
+                    .is_err()
+                {
                     break;
                 }
                 upcoming.push((id, bytes));
@@ -206,13 +268,17 @@ impl FileReader {
             }
             offset = entry.located().start + len_bytes;
         }
-        self.drive.contents().read_ahead(self.node.id, upcoming, ReadContext::default());
+        self.drive
+            .contents()
+            .read_ahead(self.node.id, upcoming, ReadContext::default());
     }
 
     /// Charges an offloaded chunk to the drive's meter, unless the chunk is prepaid. Returns false if there
     /// is no meter or the chunk is local.
     fn charge(&self, Extent { id, len_bytes }: Extent) -> Result<bool> {
-        let Some(meter) = self.drive.fetch_meter() else { return Ok(false) };
+        let Some(meter) = self.drive.fetch_meter() else {
+            return Ok(false);
+        };
         if id.is_hole() || !self.drive.chunks().is_offloaded(&id) {
             return Ok(false);
         }
@@ -247,9 +313,16 @@ pub(super) fn append_fragment(
     fragment: Fragment,
     buffer: &mut Vec<u8>,
 ) -> Result<()> {
-    let BackingStore::Chunk { skip, chunk_len, .. } = fragment.backing else { return Ok(()) };
+    let BackingStore::Chunk {
+        skip, chunk_len, ..
+    } = fragment.backing
+    else {
+        return Ok(());
+    };
     if body.len() != chunk_len as usize {
-        return Err(Error::corrupt(format!("the length of chunk {id} does not match its extent")));
+        return Err(Error::corrupt(format!(
+            "the length of chunk {id} does not match its extent"
+        )));
     }
     buffer.extend_from_slice(&body[skip as usize..skip as usize + fragment.len as usize]);
     Ok(())

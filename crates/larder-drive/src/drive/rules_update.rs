@@ -25,9 +25,12 @@ impl RulesUpdate<'_> {
     /// notifies the mounts.
     pub fn apply(mut self, record: &RulesRecord, local_catalog: &dyn Catalog) -> Result<()> {
         let subscribers = self.subscribers;
-        let Some(update) = &mut self.update else { return Ok(()) };
+        let Some(update) = &mut self.update else {
+            return Ok(());
+        };
         if let Some(op) = update.store_op(record) {
-            self.catalog.commit(Commit::new(self.clock.now(), vec![op], Durability::Power))?;
+            self.catalog
+                .commit(Commit::new(self.clock.now(), vec![op], Durability::Power))?;
             update.apply(record);
         }
         let has_changed = update.report(local_catalog, |changes| subscribers.notify(changes))?;

@@ -23,8 +23,8 @@ use crate::removed_names::{RemovedNames, RemovedNamesMemory};
 use crate::runs::{RunWriter, Runs};
 use crate::{
     Actor, Clock, Commits, Contents, DriveDeps, DriveSettings, Favorites, Fetcher, FilesInUse,
-    FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, Placements, Quota, Retention,
-    RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
+    FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, Placements, Quota,
+    Retention, RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
 };
 use larder_core::{DrivePath, Name, Node, NodeId, Result, Timestamp};
 use larder_store::{Catalog, ChunkStore, Committed, Durability, Expect, Op};
@@ -149,7 +149,12 @@ pub struct Drive {
 impl Drive {
     /// Opens a drive over `deps`.
     pub fn open(deps: DriveDeps, settings: DriveSettings) -> Result<Arc<Self>> {
-        Self::new(ServerState::new(&deps, &settings)?, deps, settings, DriveRole::Server(None))
+        Self::new(
+            ServerState::new(&deps, &settings)?,
+            deps,
+            settings,
+            DriveRole::Server(None),
+        )
     }
 
     /// Opens a drive whose catalog may refer to chunks that its chunk store lacks; `fetcher` fetches those.
@@ -160,7 +165,12 @@ impl Drive {
         fetcher: Fetcher,
         placements: Arc<Placements>,
     ) -> Result<Arc<Self>> {
-        Self::new(ServerState::new(&deps, &settings)?, deps, settings, DriveRole::Device(fetcher, placements))
+        Self::new(
+            ServerState::new(&deps, &settings)?,
+            deps,
+            settings,
+            DriveRole::Device(fetcher, placements),
+        )
     }
 
     /// Opens another project's drive on the same server. Call this on the drive of the server's first
@@ -170,9 +180,20 @@ impl Drive {
     /// budgets for sorted listings, search and views of the past. Locks, files in use and subscribers are per
     /// drive, so each project must be opened only once. A second drive would not know which files are in use.
     pub fn open_sibling(&self, deps: DriveDeps, settings: ProjectSettings) -> Result<Arc<Self>> {
-        let ProjectSettings { history_ns, shared_quota } = settings;
-        let settings = DriveSettings { history_ns, ..self.project.settings.clone() };
-        Self::new(self.project.server.clone(), deps, settings, DriveRole::Server(shared_quota))
+        let ProjectSettings {
+            history_ns,
+            shared_quota,
+        } = settings;
+        let settings = DriveSettings {
+            history_ns,
+            ..self.project.settings.clone()
+        };
+        Self::new(
+            self.project.server.clone(),
+            deps,
+            settings,
+            DriveRole::Server(shared_quota),
+        )
     }
 
     fn new(
@@ -195,7 +216,12 @@ impl Drive {
             search_memory,
             ..
         } = server.clone();
-        let DriveDeps { catalog, chunks, clock, .. } = deps.clone();
+        let DriveDeps {
+            catalog,
+            chunks,
+            clock,
+            ..
+        } = deps.clone();
         Locks::load(&deps, known_time.compare(settings.history_ns).0)?;
         let is_server = catalog.outbox().is_none();
         if is_server {
@@ -203,7 +229,11 @@ impl Drive {
         }
         let tree = Tree::new(catalog.clone(), placements);
         let files_in_use = Arc::<FilesInUse>::default();
-        let quota = Arc::new(Quota::new(&deps, shared_quota, is_server.then_some(file_counter)));
+        let quota = Arc::new(Quota::new(
+            &deps,
+            shared_quota,
+            is_server.then_some(file_counter),
+        ));
         let hosted = Arc::new(HostedContents::new(deps.clone()));
         let commit_deps = CommitDeps {
             locks: Locks::new(deps.clone(), files_in_use.clone()),
@@ -220,11 +250,26 @@ impl Drive {
             clock: clock.clone(),
             hosted: Some(hosted.clone()),
         });
-        let timeline = Timeline::new(catalog.clone(), media.clone(), server.timeline_memory.clone());
-        let listing = Listing::new(tree.clone(), is_server.then(|| catalog.clone()), folder_indexes, &media);
+        let timeline = Timeline::new(
+            catalog.clone(),
+            media.clone(),
+            server.timeline_memory.clone(),
+        );
+        let listing = Listing::new(
+            tree.clone(),
+            is_server.then(|| catalog.clone()),
+            folder_indexes,
+            &media,
+        );
         let search = Search::new(tree.clone(), search_memory);
         let hashes = Hashes::new(deps.clone(), hosted.clone(), background_hasher);
-        let contents = Contents { chunks, caches, tree: tree.clone(), server_fetcher, hosted };
+        let contents = Contents {
+            chunks,
+            caches,
+            tree: tree.clone(),
+            server_fetcher,
+            hosted,
+        };
         let history_ns = settings.history_ns.into();
         let retention = Retention {
             catalog,
@@ -250,20 +295,33 @@ impl Drive {
             past: None,
             past_views: Mutex::default(),
         };
-        Ok(Arc::new(Self { project: Arc::new(project), tree, commits, listing, search, fetch_meter: None }))
+        Ok(Arc::new(Self {
+            project: Arc::new(project),
+            tree,
+            commits,
+            listing,
+            search,
+            fetch_meter: None,
+        }))
     }
 
     /// Returns a view of this drive that shows only the names allowed by a device's rules. The view shares
     /// locks, commits and content with this drive. Only valid for a drive that stores all its content
     /// locally.
     pub fn filtered_by(&self, placements: Arc<Placements>) -> Arc<Self> {
-        self.view(FilteredCatalog::new(self.shared_catalog(), placements.clone()), placements)
+        self.view(
+            FilteredCatalog::new(self.shared_catalog(), placements.clone()),
+            placements,
+        )
     }
 
     /// Like [`Drive::filtered_by`], for a single request. Each folder is matched against the rules once and
     /// assumed not to move.
     pub fn filtered_for_request(&self, placements: Arc<Placements>) -> Arc<Self> {
-        self.view(FilteredCatalog::for_request(self.shared_catalog(), placements.clone()), placements)
+        self.view(
+            FilteredCatalog::for_request(self.shared_catalog(), placements.clone()),
+            placements,
+        )
     }
 
     /// Returns the same view, with [readers](Drive::reader) that ask `meter` before they fetch an offloaded
@@ -286,7 +344,8 @@ impl Drive {
     /// Returns true if selective sync rules apply. Creating a name may then require a request to the server,
     /// which may have a hidden node with that name.
     pub fn has_rules(&self) -> bool {
-        self.placements().is_some_and(|placements| !placements.current().rules.is_empty())
+        self.placements()
+            .is_some_and(|placements| !placements.current().rules.is_empty())
     }
 
     /// Starts an update of this device's rules, waiting for any update in progress to finish.
@@ -296,7 +355,12 @@ impl Drive {
     /// backup.
     pub fn begin_rules_update(&self) -> RulesUpdate<'_> {
         let update = self.placements().map(|placements| placements.update());
-        RulesUpdate { catalog: self.catalog(), clock: self.clock(), subscribers: self.subscribers(), update }
+        RulesUpdate {
+            catalog: self.catalog(),
+            clock: self.clock(),
+            subscribers: self.subscribers(),
+            update,
+        }
     }
 
     /// Returns a view of this drive that uses `catalog`, which is filtered by `placements`.
@@ -313,21 +377,49 @@ impl Drive {
     }
 
     /// Returns a drive that serves `catalog`, which shows this project as of `time`. See [`Drive::at`].
-    pub(crate) fn past_view(self: &Arc<Self>, catalog: Arc<dyn Catalog>, time: Timestamp) -> Arc<Self> {
-        let ProjectState { settings, server, quota, contents, .. } = &*self.project;
-        let deps = DriveDeps { catalog: catalog.clone(), ..self.project.deps.clone() };
+    pub(crate) fn past_view(
+        self: &Arc<Self>,
+        catalog: Arc<dyn Catalog>,
+        time: Timestamp,
+    ) -> Arc<Self> {
+        let ProjectState {
+            settings,
+            server,
+            quota,
+            contents,
+            ..
+        } = &*self.project;
+        let deps = DriveDeps {
+            catalog: catalog.clone(),
+            ..self.project.deps.clone()
+        };
         let tree = Tree::new(catalog.clone(), None);
         let files_in_use = Arc::<FilesInUse>::default();
-        let commits = self.commits.for_past(catalog.clone(), Locks::new(deps.clone(), files_in_use.clone()));
+        let commits = self.commits.for_past(
+            catalog.clone(),
+            Locks::new(deps.clone(), files_in_use.clone()),
+        );
         let media = self.project.media.clone();
-        let listing =
-            Listing::new(tree.clone(), Some(catalog.clone()), server.folder_indexes.clone(), &media);
+        let listing = Listing::new(
+            tree.clone(),
+            Some(catalog.clone()),
+            server.folder_indexes.clone(),
+            &media,
+        );
         let search = Search::new(tree.clone(), server.search_memory.clone());
         let hosted = contents.hosted.clone();
         let project = ProjectState {
             // A hash belongs to its content, so the view computes and stores hashes in the present.
-            hashes: Hashes::new(self.project.deps.clone(), hosted.clone(), server.background_hasher.clone()),
-            timeline: Timeline::new(catalog.clone(), media.clone(), server.timeline_memory.clone()),
+            hashes: Hashes::new(
+                self.project.deps.clone(),
+                hosted.clone(),
+                server.background_hasher.clone(),
+            ),
+            timeline: Timeline::new(
+                catalog.clone(),
+                media.clone(),
+                server.timeline_memory.clone(),
+            ),
             media,
             contents: Contents {
                 chunks: deps.chunks.clone(),
@@ -353,7 +445,14 @@ impl Drive {
             past: Some((self.clone(), time)),
             past_views: Mutex::default(),
         };
-        Arc::new(Self { project: Arc::new(project), tree, commits, listing, search, fetch_meter: None })
+        Arc::new(Self {
+            project: Arc::new(project),
+            tree,
+            commits,
+            listing,
+            search,
+            fetch_meter: None,
+        })
     }
 
     /// Returns the open views of this project's past.
@@ -378,7 +477,10 @@ impl Drive {
 
     /// Returns the drive whose past this view shows, or this drive if it is not a view of the past.
     pub fn present(self: &Arc<Self>) -> &Arc<Self> {
-        self.project.past.as_ref().map_or(self, |(present, _)| present)
+        self.project
+            .past
+            .as_ref()
+            .map_or(self, |(present, _)| present)
     }
 
     /// Returns true if `other` is a drive of the same project, perhaps filtered by rules.
@@ -418,7 +520,10 @@ impl Drive {
 
     /// Returns the users' favorites.
     pub fn favorites(&self) -> Favorites<'_> {
-        Favorites { catalog: self.catalog(), clock: self.clock() }
+        Favorites {
+            catalog: self.catalog(),
+            clock: self.clock(),
+        }
     }
 
     /// Returns the history retention service, which also tracks known time.

@@ -50,8 +50,15 @@ impl SharedTime {
             Some(stored) => stored,
             None => {
                 let is_empty = catalog.counts()?.nodes <= 1;
-                let at = if is_empty { clock.now() } else { catalog.newest_ctime()?.min(clock.now()) };
-                TimeRecord { known_time: KnownTime::new(at), last_slow_commit: NEVER }
+                let at = if is_empty {
+                    clock.now()
+                } else {
+                    catalog.newest_ctime()?.min(clock.now())
+                };
+                TimeRecord {
+                    known_time: KnownTime::new(at),
+                    last_slow_commit: NEVER,
+                }
             }
         };
         Ok(Self {
@@ -82,21 +89,30 @@ impl SharedTime {
         let ahead_ns = known_time.advance(now, self.clock.uptime_ns(), self.jump_limit_ns);
         // The accepted clock jump may be too large for a project whose retention period is shorter than the
         // first project's.
-        let unconfirmed_jump_ns =
-            known_time.jumped_ns.min(self.jump_limit_ns) - self.confirmed_ns.load(Ordering::Relaxed);
-        let excess_ns = unconfirmed_jump_ns.saturating_sub(max_jump_ns(history_ns)).max(0);
+        let unconfirmed_jump_ns = known_time.jumped_ns.min(self.jump_limit_ns)
+            - self.confirmed_ns.load(Ordering::Relaxed);
+        let excess_ns = unconfirmed_jump_ns
+            .saturating_sub(max_jump_ns(history_ns))
+            .max(0);
         // Time servers correct smaller differences, so those do not deserve a warning.
         let ahead = (ahead_ns > HOUR_NS).then(|| Duration::from_nanos(ahead_ns.unsigned_abs()));
-        (Timestamp(now.min(known_time.at).0.saturating_sub(excess_ns)), ahead)
+        (
+            Timestamp(now.min(known_time.at).0.saturating_sub(excess_ns)),
+            ahead,
+        )
     }
 
     /// Trusts the clock, however far off it is, and persists the result.
     pub(super) fn accept_clock(&self) -> Result<()> {
         let mut state = self.state.lock();
-        state.known_time =
-            KnownTime { at: self.clock.now(), uptime_ns: Some(self.clock.uptime_ns()), ..state.known_time };
+        state.known_time = KnownTime {
+            at: self.clock.now(),
+            uptime_ns: Some(self.clock.uptime_ns()),
+            ..state.known_time
+        };
         state.last_slow_commit = state.last_slow_commit.min(state.known_time.at);
-        self.confirmed_ns.store(state.known_time.jumped_ns, Ordering::Relaxed);
+        self.confirmed_ns
+            .store(state.known_time.jumped_ns, Ordering::Relaxed);
         drop(state);
         self.store()
     }
@@ -120,7 +136,8 @@ impl SharedTime {
             let stored = record.known_time;
             stored.uptime_ns.is_some()
                 && current.jumped_ns.saturating_sub(stored.jumped_ns) < MIN_RECORDED_JUMP_NS
-                && current.at.0.saturating_sub(stored.at.0) < self.jump_limit_ns / UNRECORDED_TIME_DIVISOR
+                && current.at.0.saturating_sub(stored.at.0)
+                    < self.jump_limit_ns / UNRECORDED_TIME_DIVISOR
         });
         if can_wait { Ok(()) } else { self.store() }
     }
@@ -139,32 +156,45 @@ impl SharedTime {
     pub(super) fn store(&self) -> Result<()> {
         let state = *self.state.lock();
         let mut ops = Vec::new();
-        for (key, value) in [KNOWN_TIME, KNOWN_UPTIME].into_iter().zip(state.encode(self.clock.boot_id())) {
+        for (key, value) in [KNOWN_TIME, KNOWN_UPTIME]
+            .into_iter()
+            .zip(state.encode(self.clock.boot_id()))
+        {
             if self.catalog.record(RawTable::Settings, key)? != value {
-                ops.push(Op::SetRecord { table: RawTable::Settings, key: key.to_vec(), value });
+                ops.push(Op::SetRecord {
+                    table: RawTable::Settings,
+                    key: key.to_vec(),
+                    value,
+                });
             }
         }
         if ops.is_empty() {
             return Ok(());
         }
         let at = self.clock.now();
-        let commit =
-            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        };
         self.catalog.commit(commit).map(drop)
     }
 }
 
 impl TimeRecord {
     fn load(catalog: &dyn Catalog, clock: &Clock) -> Result<Option<Self>> {
-        let [time, uptime] = [KNOWN_TIME, KNOWN_UPTIME].map(|key| catalog.record(RawTable::Settings, key));
+        let [time, uptime] =
+            [KNOWN_TIME, KNOWN_UPTIME].map(|key| catalog.record(RawTable::Settings, key));
         Ok(Self::decode([time?, uptime?], clock.boot_id()))
     }
 
     /// Registers a commit made at time `at`. Returns true if the record has changed and has to be stored.
     fn record_commit(&mut self, at: Timestamp, uptime_ns: i64) -> bool {
         let time = self.known_time.advanced_by_uptime(uptime_ns);
-        let is_new =
-            time.0.saturating_sub(at.0) > DAY_NS && time.0.saturating_sub(self.last_slow_commit.0) >= HOUR_NS;
+        let is_new = time.0.saturating_sub(at.0) > DAY_NS
+            && time.0.saturating_sub(self.last_slow_commit.0) >= HOUR_NS;
         if is_new {
             self.last_slow_commit = time;
         }
@@ -173,11 +203,28 @@ impl TimeRecord {
 
     /// Returns the values of [`KNOWN_TIME`] and [`KNOWN_UPTIME`].
     fn encode(&self, boot_id: Option<String>) -> [Option<Vec<u8>>; 2] {
-        let KnownTime { at, uptime_ns, jumped_ns } = self.known_time;
+        let KnownTime {
+            at,
+            uptime_ns,
+            jumped_ns,
+        } = self.known_time;
         let uptime = uptime_ns.zip(boot_id).map(|(uptime_ns, boot_id)| {
-            [[at.0, uptime_ns, jumped_ns].map(i64::to_be_bytes).as_flattened(), boot_id.as_bytes()].concat()
+            [
+                [at.0, uptime_ns, jumped_ns]
+                    .map(i64::to_be_bytes)
+                    .as_flattened(),
+                boot_id.as_bytes(),
+            ]
+            .concat()
         });
-        [Some([at.0, self.last_slow_commit.0].map(i64::to_be_bytes).concat()), uptime]
+        [
+            Some(
+                [at.0, self.last_slow_commit.0]
+                    .map(i64::to_be_bytes)
+                    .concat(),
+            ),
+            uptime,
+        ]
     }
 
     /// Decodes both records. The uptime is used only if it matches the stored time and the current boot.
@@ -187,30 +234,48 @@ impl TimeRecord {
             .zip(boot_id)
             .and_then(|(uptime, boot_id)| numbers(uptime.strip_suffix(boot_id.as_bytes())?));
         let known_time = match same_boot {
-            Some([stored_at, uptime_ns, jumped_ns]) if stored_at == at.0 => {
-                KnownTime { at, uptime_ns: Some(uptime_ns), jumped_ns }
-            }
+            Some([stored_at, uptime_ns, jumped_ns]) if stored_at == at.0 => KnownTime {
+                at,
+                uptime_ns: Some(uptime_ns),
+                jumped_ns,
+            },
             _ => KnownTime::new(at),
         };
-        Some(Self { known_time, last_slow_commit })
+        Some(Self {
+            known_time,
+            last_slow_commit,
+        })
     }
 }
 
 /// Parses exactly `N` numbers of eight bytes.
 fn numbers<const N: usize>(bytes: &[u8]) -> Option<[i64; N]> {
-    let (numbers, []) = bytes.as_chunks::<8>() else { return None };
-    Some(<[[u8; 8]; N]>::try_from(numbers).ok()?.map(i64::from_be_bytes))
+    let (numbers, []) = bytes.as_chunks::<8>() else {
+        return None;
+    };
+    Some(
+        <[[u8; 8]; N]>::try_from(numbers)
+            .ok()?
+            .map(i64::from_be_bytes),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const KNOWN: KnownTime = KnownTime { at: Timestamp(10 * DAY_NS), uptime_ns: Some(5), jumped_ns: 7 };
+    const KNOWN: KnownTime = KnownTime {
+        at: Timestamp(10 * DAY_NS),
+        uptime_ns: Some(5),
+        jumped_ns: 7,
+    };
 
     #[test]
     fn commits_while_the_clock_is_behind_are_recorded_hourly() {
-        let mut record = TimeRecord { known_time: KNOWN, last_slow_commit: NEVER };
+        let mut record = TimeRecord {
+            known_time: KNOWN,
+            last_slow_commit: NEVER,
+        };
         let mut record_commit = |at: i64, uptime: i64| record.record_commit(Timestamp(at), uptime);
         assert!(
             !record_commit(10 * DAY_NS, 5)
@@ -220,28 +285,50 @@ mod tests {
         assert!(record_commit(8 * DAY_NS, 6));
         assert!(!record_commit(-8 * DAY_NS, 7) && !record_commit(-8 * DAY_NS, HOUR_NS));
         assert!(record_commit(8 * DAY_NS, HOUR_NS + 6));
-        assert_eq!(record.last_slow_commit, Timestamp(10 * DAY_NS + HOUR_NS + 1));
+        assert_eq!(
+            record.last_slow_commit,
+            Timestamp(10 * DAY_NS + HOUR_NS + 1)
+        );
     }
 
     #[test]
     fn uptime_applies_only_to_its_own_record_and_boot() {
-        let bytes = |numbers: &[i64]| numbers.iter().flat_map(|n| n.to_be_bytes()).collect::<Vec<u8>>();
+        let bytes = |numbers: &[i64]| {
+            numbers
+                .iter()
+                .flat_map(|n| n.to_be_bytes())
+                .collect::<Vec<u8>>()
+        };
         let time = bytes(&[10 * DAY_NS, 3]);
         let uptime = |at_ns| [bytes(&[at_ns, 5, 7]), b"a".to_vec()].concat();
-        let record = TimeRecord { known_time: KNOWN, last_slow_commit: Timestamp(3) };
-        assert_eq!(record.encode(Some("a".into())), [Some(time.clone()), Some(uptime(10 * DAY_NS))]);
+        let record = TimeRecord {
+            known_time: KNOWN,
+            last_slow_commit: Timestamp(3),
+        };
+        assert_eq!(
+            record.encode(Some("a".into())),
+            [Some(time.clone()), Some(uptime(10 * DAY_NS))]
+        );
         let read = |uptime, boot_id: &str| {
             TimeRecord::decode([Some(time.clone()), Some(uptime)], Some(boot_id.into()))
         };
         assert_eq!(read(uptime(10 * DAY_NS), "a"), Some(record));
-        for (uptime, boot_id) in
-            [(uptime(10 * DAY_NS), "b"), (uptime(12 * DAY_NS), "a"), (b"short".to_vec(), "")]
-        {
+        for (uptime, boot_id) in [
+            (uptime(10 * DAY_NS), "b"),
+            (uptime(12 * DAY_NS), "a"),
+            (b"short".to_vec(), ""),
+        ] {
             assert_eq!(
                 read(uptime, boot_id),
-                Some(TimeRecord { known_time: KnownTime::new(KNOWN.at), ..record })
+                Some(TimeRecord {
+                    known_time: KnownTime::new(KNOWN.at),
+                    ..record
+                })
             );
         }
-        assert_eq!(TimeRecord::decode([Some(b"short".to_vec()), None], None), None);
+        assert_eq!(
+            TimeRecord::decode([Some(b"short".to_vec()), None], None),
+            None
+        );
     }
 }

@@ -37,12 +37,16 @@ pub(crate) fn create(staging_dir: &StagingDir) -> Result<File> {
             let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
             match rustix::fs::open(folder.as_path(), flags, Mode::from_raw_mode(0o600)) {
                 // Some file systems lack O_TMPFILE. Old kernels treat the call as an open of the folder.
-                Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::NOENT) => return create_and_unlink(folder),
+                Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::NOENT) => {
+                    return create_and_unlink(folder);
+                }
                 result => result,
             }
         }
     };
-    result.map(File::from).map_err(|errno| staging_error(errno.into()))
+    result
+        .map(File::from)
+        .map_err(|errno| staging_error(errno.into()))
 }
 
 /// Wraps an I/O error from a staging file.
@@ -52,7 +56,11 @@ pub(crate) fn staging_error(error: std::io::Error) -> Error {
 
 fn create_and_unlink(folder: &Path) -> Result<File> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let path = folder.join(format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
+    let path = folder.join(format!(
+        "{}-{}",
+        std::process::id(),
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    ));
     let file = File::options()
         .read(true)
         .write(true)
@@ -74,6 +82,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("temporary folder was created");
         let file = create_and_unlink(folder.path()).expect("file was created");
         file.write_all_at(b"bytes", 7).expect("file is writable");
-        assert_eq!(std::fs::read_dir(folder.path()).expect("folder is readable").count(), 0);
+        assert_eq!(
+            std::fs::read_dir(folder.path())
+                .expect("folder is readable")
+                .count(),
+            0
+        );
     }
 }

@@ -46,7 +46,10 @@ pub struct Tree {
 impl Tree {
     /// Wraps a catalog that is already filtered by `placements`.
     pub(super) fn new(catalog: Arc<dyn Catalog>, placements: Option<Arc<Placements>>) -> Self {
-        Self { catalog, placements }
+        Self {
+            catalog,
+            placements,
+        }
     }
 
     pub(crate) fn catalog(&self) -> &Arc<dyn Catalog> {
@@ -86,12 +89,17 @@ impl Tree {
     /// # Errors
     /// Same as [`Tree::resolve`].
     pub fn resolve_below(&self, root: NodeId, path: &DrivePath) -> Result<Node> {
-        let Some((last, folders)) = path.names().split_last() else { return self.node(root) };
+        let Some((last, folders)) = path.names().split_last() else {
+            return self.node(root);
+        };
         let mut parent = root;
         for name in folders {
             let node = self.lookup(parent, name).map_err(|e| with_path(path, e))?;
             if !node.is_folder() {
-                return Err(Error::new(ErrorKind::NotADirectory, format!("{path}: {name} is not a folder")));
+                return Err(Error::new(
+                    ErrorKind::NotADirectory,
+                    format!("{path}: {name} is not a folder"),
+                ));
             }
             parent = node.id;
         }
@@ -109,11 +117,18 @@ impl Tree {
         while current != NodeId::ROOT {
             let node = self.catalog.node(current)?;
             let (parent, name) = match node.name {
-                Some(name) if self.catalog.lookup(node.parent, &name).is_ok_and(|n| n.id == current) => {
+                Some(name)
+                    if self
+                        .catalog
+                        .lookup(node.parent, &name)
+                        .is_ok_and(|n| n.id == current) =>
+                {
                     (node.parent, name)
                 }
                 _ if self.is_hidden(&node) => {
-                    return Err(Error::not_found(format!("node {id} is hidden on this device")));
+                    return Err(Error::not_found(format!(
+                        "node {id} is hidden on this device"
+                    )));
                 }
                 // The node's most recent name was removed, but another hard link exists.
                 _ if node.nlink > 0 && !node.is_folder() => self.find_other_link(&node)?,
@@ -121,7 +136,9 @@ impl Tree {
             };
             names.push(name);
             if names.len() > name::MAX_PATH_DEPTH {
-                return Err(Error::corrupt(format!("node {id} is in a cycle of folders")));
+                return Err(Error::corrupt(format!(
+                    "node {id} is in a cycle of folders"
+                )));
             }
             current = parent;
         }
@@ -131,7 +148,9 @@ impl Tree {
 
     /// Returns true if the device's rules hide the path of the node.
     pub(crate) fn is_hidden(&self, node: &Node) -> bool {
-        let decision = self.placements().map(|placements| placements.decide(&*self.catalog, node));
+        let decision = self
+            .placements()
+            .map(|placements| placements.decide(&*self.catalog, node));
         decision.is_some_and(|decision| decision.is_ok_and(|decision| !decision.is_shown()))
     }
 
@@ -144,13 +163,20 @@ impl Tree {
             stop::check()?;
             // A file also keeps its names in deleted folders, so check that the folder is still reachable.
             if is_reachable(&*self.catalog, folder, &mut unreachable)?
-                && self.catalog.lookup(folder, &name).is_ok_and(|found| found.id == file.id)
+                && self
+                    .catalog
+                    .lookup(folder, &name)
+                    .is_ok_and(|found| found.id == file.id)
             {
                 return Ok((folder, name));
             }
         }
         // A device may know only the newest name of a file. In that case, search the tree for another.
-        if knows_all_names { Err(no_name_error(file.id)) } else { self.search_for_name(file.id) }
+        if knows_all_names {
+            Err(no_name_error(file.id))
+        } else {
+            self.search_for_name(file.id)
+        }
     }
 
     /// Finds a name of a file by searching the drive, up to [`MAX_SEARCHED_ENTRIES`] entries.
@@ -178,12 +204,19 @@ impl Tree {
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
-    pub fn list(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+    pub fn list(
+        &self,
+        folder: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<Vec<DirEntry>> {
         let mut after = after.cloned();
         loop {
             stop::check()?;
             let mut page = self.catalog.list(folder, after.as_ref(), limit)?;
-            let Some(last) = page.last() else { return Ok(page) };
+            let Some(last) = page.last() else {
+                return Ok(page);
+            };
             after = Some(last.name.clone());
             page.retain(|entry| !entry.node.draft);
             if !page.is_empty() {
@@ -214,7 +247,9 @@ impl Tree {
 
     /// Iterates over all entries of a folder, like [`Tree::list`].
     pub(crate) fn entries(&self, folder: NodeId) -> impl Iterator<Item = Result<DirEntry>> {
-        paginate(move |last: Option<&DirEntry>| self.list(folder, last.map(|last| &last.name), PAGE_SIZE))
+        paginate(move |last: Option<&DirEntry>| {
+            self.list(folder, last.map(|last| &last.name), PAGE_SIZE)
+        })
     }
 }
 
@@ -223,13 +258,19 @@ fn no_name_error(file: NodeId) -> Error {
 }
 
 fn require_published(node: Node) -> Result<Node> {
-    if node.draft { Err(Error::not_found(format!("node {} does not exist", node.id))) } else { Ok(node) }
+    if node.draft {
+        Err(Error::not_found(format!("node {} does not exist", node.id)))
+    } else {
+        Ok(node)
+    }
 }
 
 fn with_path(path: &DrivePath, error: Error) -> Error {
     match error.kind() {
         ErrorKind::NotFound => Error::not_found(format!("{path} does not exist")),
-        ErrorKind::NotADirectory => Error::new(error.kind(), format!("{path}: a parent is not a folder")),
+        ErrorKind::NotADirectory => {
+            Error::new(error.kind(), format!("{path}: a parent is not a folder"))
+        }
         _ => error,
     }
 }

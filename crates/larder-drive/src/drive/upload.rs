@@ -13,8 +13,8 @@ use crate::runs::RunWriter;
 use crate::{Actor, Drive, FileReader, acl};
 use larder_core::chunker::MIN_BYTES;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Location, ManifestBuilder, ManifestCursor, ManifestEntry, ManifestRoot, Name,
-    Node, NodeContent, NodeId, NodeKind, Result, Timestamp, existing, stop,
+    ChunkId, Error, ErrorKind, Location, ManifestBuilder, ManifestCursor, ManifestEntry,
+    ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp, existing, stop,
 };
 use larder_store::catalog::{NewNode, XattrMode};
 use larder_store::{Durability, Expect, Lease, Op};
@@ -52,7 +52,9 @@ struct UploadIo {
 
 impl ChunkIo for UploadIo {
     fn read(&mut self, fragment: Fragment, buffer: &mut Vec<u8>) -> Result<()> {
-        let Some(id) = fragment.chunk() else { return Err(Error::invalid("only chunks can be read")) };
+        let Some(id) = fragment.chunk() else {
+            return Err(Error::invalid("only chunks can be read"));
+        };
         self.read_bytes += fragment.len;
         match &self.source_reader {
             Some(reader) => reader.read_fragment(&id, fragment, buffer),
@@ -61,12 +63,21 @@ impl ChunkIo for UploadIo {
     }
 
     fn put(&mut self, id: &ChunkId, body: &[u8]) -> Result<()> {
-        self.writer.put(id, body, |id, body| self.drive.chunks().put(&self.lease, id, body).map(drop))
+        self.writer.put(id, body, |id, body| {
+            self.drive.chunks().put(&self.lease, id, body).map(drop)
+        })
     }
 
     fn push_extent(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
-        let Self { drive, lease, manifest, .. } = self;
-        manifest.push(id, len_bytes, |id, page| drive.chunks().put(lease, &id, page).map(drop))
+        let Self {
+            drive,
+            lease,
+            manifest,
+            ..
+        } = self;
+        manifest.push(id, len_bytes, |id, page| {
+            drive.chunks().put(lease, &id, page).map(drop)
+        })
     }
 }
 
@@ -89,15 +100,23 @@ pub struct WriteTarget {
 /// vacant if `node` is `None`. The file's other attributes may change.
 pub fn expect_unchanged(location: Location, node: Option<&Node>) -> Vec<Expect> {
     let (folder, name) = location;
-    let content = node.and_then(|node| Some(Expect::Content(node.id, node.manifest_root()?.clone())));
-    [Expect::Name(folder, name, node.map(|node| node.id))].into_iter().chain(content).collect()
+    let content =
+        node.and_then(|node| Some(Expect::Content(node.id, node.manifest_root()?.clone())));
+    [Expect::Name(folder, name, node.map(|node| node.id))]
+        .into_iter()
+        .chain(content)
+        .collect()
 }
 
 /// Returns the preconditions for publishing a file at `location`, which referred to `original` when the
 /// request started. No preconditions are needed while the client is still connected. After a disconnect, the
 /// user may have stored a newer file there, which must not be overwritten.
 pub fn preconditions_if_disconnected(location: Location, original: Option<&Node>) -> Vec<Expect> {
-    if stop::check().is_ok() { Vec::new() } else { expect_unchanged(location, original) }
+    if stop::check().is_ok() {
+        Vec::new()
+    } else {
+        expect_unchanged(location, original)
+    }
 }
 
 impl Drive {
@@ -106,9 +125,18 @@ impl Drive {
         let lease = self.chunks().lease();
         let manifest = ManifestBuilder::default();
         let writer = self.run_writer();
-        let io =
-            UploadIo { drive: self.clone(), lease, writer, manifest, source_reader: None, read_bytes: 0 };
-        FileUpload { rechunker: Rechunker::new(io), written_bytes: 0 }
+        let io = UploadIo {
+            drive: self.clone(),
+            lease,
+            writer,
+            manifest,
+            source_reader: None,
+            read_bytes: 0,
+        };
+        FileUpload {
+            rechunker: Rechunker::new(io),
+            written_bytes: 0,
+        }
     }
 }
 
@@ -139,8 +167,8 @@ impl FileUpload {
                 break;
             }
             let located = reader.extent(offset)?;
-            let located =
-                located.ok_or_else(|| Error::invalid("the range extends past the end of the file"))?;
+            let located = located
+                .ok_or_else(|| Error::invalid("the range extends past the end of the file"))?;
             let extent = Fragment::from_extent(located.start, located.extent);
             let fragment = extent.slice(offset, extent.end().min(range.end));
             self.rechunker.add(fragment)?;
@@ -164,8 +192,8 @@ impl FileUpload {
             let UploadIo { drive, lease, .. } = self.rechunker.io();
             let entry = cursor.locate(offset, |page| drive.chunks().get(page).map(Some))?;
             let located = entry.map(ManifestEntry::located);
-            let located =
-                located.ok_or_else(|| Error::corrupt("content is shorter than its manifest root says"))?;
+            let located = located
+                .ok_or_else(|| Error::corrupt("content is shorter than its manifest root says"))?;
             let fragment = Fragment::from_extent(located.start, located.extent);
             match fragment.chunk() {
                 // This is the short final chunk of a part. Rechunk it, because many short chunks make a file
@@ -210,11 +238,22 @@ impl FileUpload {
     /// # Errors
     /// Same as [`FileUpload::write`].
     pub fn finalize(self) -> Result<FinalizedUpload> {
-        let UploadIo { drive, lease, mut writer, manifest: root, source_reader, .. } =
-            self.rechunker.finish()?;
+        let UploadIo {
+            drive,
+            lease,
+            mut writer,
+            manifest: root,
+            source_reader,
+            ..
+        } = self.rechunker.finish()?;
         writer.finish(|id, body| drive.chunks().put(&lease, id, body).map(drop))?;
         let root = root.finish(|id, page| drive.chunks().put(&lease, &id, page).map(drop))?;
-        Ok(FinalizedUpload { drive, root, _lease: lease, _source_reader: source_reader })
+        Ok(FinalizedUpload {
+            drive,
+            root,
+            _lease: lease,
+            _source_reader: source_reader,
+        })
     }
 }
 
@@ -250,7 +289,9 @@ impl FinalizedUpload {
     pub fn read(&self, mut visit: impl FnMut(&[u8])) -> Result<()> {
         let mut cursor = ManifestCursor::new(&self.root)?;
         let mut offset = 0;
-        while let Some(bytes) = read_next_block(&mut cursor, offset, |id| self.drive.chunks().get(id))? {
+        while let Some(bytes) =
+            read_next_block(&mut cursor, offset, |id| self.drive.chunks().get(id))?
+        {
             visit(&bytes);
             offset += bytes.len() as u64;
         }
@@ -297,7 +338,13 @@ impl FinalizedUpload {
                     if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Locked)
                         && self.target_changed(&target, existing_node.as_ref()) => {}
                 Err(error) => return Err(error),
-                Ok(id) => return Ok(Published { id, root: self.root, created: existing_node.is_none() }),
+                Ok(id) => {
+                    return Ok(Published {
+                        id,
+                        root: self.root,
+                        created: existing_node.is_none(),
+                    });
+                }
             }
         }
         Err(Error::conflict(format!(
@@ -327,11 +374,15 @@ impl FinalizedUpload {
             }
             match self.try_publish(actor, &target, &|node, _| extra_ops(node), None) {
                 // Another file took the name concurrently.
-                Err(error) if error.kind() == ErrorKind::Conflict && self.target_changed(&target, None) => {}
+                Err(error)
+                    if error.kind() == ErrorKind::Conflict
+                        && self.target_changed(&target, None) => {}
                 published => return published.map(|_| target.name),
             }
         }
-        Err(Error::exists(format!("{MAX_NUMBERED_NAMES} names for {requested_name} are taken")))
+        Err(Error::exists(format!(
+            "{MAX_NUMBERED_NAMES} names for {requested_name} are taken"
+        )))
     }
 
     fn try_publish(
@@ -342,17 +393,38 @@ impl FinalizedUpload {
         existing_node: Option<&Node>,
     ) -> Result<NodeId> {
         let mut expect = target.expect.clone();
-        expect.push(Expect::Name(target.parent, target.name.clone(), existing_node.map(|node| node.id)));
+        expect.push(Expect::Name(
+            target.parent,
+            target.name.clone(),
+            existing_node.map(|node| node.id),
+        ));
         let mtime = target.mtime.unwrap_or_else(|| self.drive.now());
         let (id, mut ops) = match existing_node {
             Some(node) if node.is_file() => {
                 let root = self.root.clone();
-                (node.id, vec![Op::SetContent { node: node.id, root, mtime, interim: None, base: None }])
+                (
+                    node.id,
+                    vec![Op::SetContent {
+                        node: node.id,
+                        root,
+                        mtime,
+                        interim: None,
+                        base: None,
+                    }],
+                )
             }
             Some(node) if node.is_folder() => {
-                return Err(Error::new(ErrorKind::IsADirectory, format!("{} is a folder", target.name)));
+                return Err(Error::new(
+                    ErrorKind::IsADirectory,
+                    format!("{} is a folder", target.name),
+                ));
             }
-            Some(_) => return Err(Error::denied(format!("{} is not a regular file", target.name))),
+            Some(_) => {
+                return Err(Error::denied(format!(
+                    "{} is not a regular file",
+                    target.name
+                )));
+            }
             None => self.create_ops(actor, target)?,
         };
         ops.extend(extra_ops(id, existing_node.is_none()));
@@ -373,12 +445,19 @@ impl FinalizedUpload {
             draft: false,
         };
         let location = (target.parent, target.name.clone());
-        Ok((id, acl::create_ops_without_mode(self.drive.catalog(), location, node)?))
+        Ok((
+            id,
+            acl::create_ops_without_mode(self.drive.catalog(), location, node)?,
+        ))
     }
 
     /// Returns true if the name no longer refers to `existing_node`.
     fn target_changed(&self, target: &WriteTarget, existing_node: Option<&Node>) -> bool {
-        let current = self.drive.catalog().lookup(target.parent, &target.name).ok();
+        let current = self
+            .drive
+            .catalog()
+            .lookup(target.parent, &target.name)
+            .ok();
         current.map(|node| node.id) != existing_node.map(|node| node.id)
     }
 }

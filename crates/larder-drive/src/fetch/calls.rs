@@ -40,13 +40,19 @@ impl FetchState {
     /// Requests the chunks of a call and handles each as it arrives. Receiving pauses while chunks are being
     /// stored, so a call never holds more unstored data than [`BATCH_BYTES`] plus one chunk.
     pub(super) fn run_call(&self, call: &Call) {
-        let _span = tracing::debug_span!("fetch", node = %call.file, chunks = call.requests.len()).entered();
-        let lease = self.source.should_store(call.file).then(|| self.chunks.lease());
+        let _span = tracing::debug_span!("fetch", node = %call.file, chunks = call.requests.len())
+            .entered();
+        let lease = self
+            .source
+            .should_store(call.file)
+            .then(|| self.chunks.lease());
         let ids: Vec<ChunkId> = call.requests.iter().map(|(_, chunk)| chunk.id).collect();
         let mut unstored = UnstoredChunks::default();
         let mut last_arrival = None;
         let mut on_chunk = |index: usize, body| {
-            let Some(body) = self.verify(call, index, body) else { return Ok(()) };
+            let Some(body) = self.verify(call, index, body) else {
+                return Ok(());
+            };
             let (request, FileChunk { node, id }) = call.requests[index];
             if call.is_guess && self.hold_guess(call.requests[index], &body) {
                 return Ok(());
@@ -56,7 +62,8 @@ impl FetchState {
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
             // A batch of small files can take seconds to fill, although they arrive in quick succession.
-            let is_quick = !call.is_shared && !call.is_guess && self.expects_quick_arrival(&mut last_arrival);
+            let is_quick =
+                !call.is_shared && !call.is_guess && self.expects_quick_arrival(&mut last_arrival);
             if !is_quick || lease.is_none() || unstored.bytes() >= BATCH_BYTES {
                 self.store(call.file, lease.as_ref(), std::mem::take(&mut unstored));
             }
@@ -70,7 +77,8 @@ impl FetchState {
             let wanted: Vec<FileChunk> = call.requests.iter().map(|(_, chunk)| *chunk).collect();
             server.file_chunks(&wanted, &call.cancel, &mut on_chunk)
         } else {
-            self.source.chunks(call.file, &ids, &call.cancel, &mut on_chunk)
+            self.source
+                .chunks(call.file, &ids, &call.cancel, &mut on_chunk)
         };
         self.store(call.file, lease.as_ref(), unstored);
         match result {
@@ -93,13 +101,23 @@ impl FetchState {
             return false;
         }
         self.prefetch_buffer.add_guess(&chunk.id, body);
-        let reader = scheduler.guesses.deliver(&chunk.id, body, self.read_deadline());
-        let reason =
-            FetchReason::new(&scheduler.requested, chunk.node, reader.and_then(|reader| reader.process));
-        self.causes.lock().record(chunk.node, reason, body.len() as u64, self.clock.now());
+        let reader = scheduler
+            .guesses
+            .deliver(&chunk.id, body, self.read_deadline());
+        let reason = FetchReason::new(
+            &scheduler.requested,
+            chunk.node,
+            reader.and_then(|reader| reader.process),
+        );
+        self.causes
+            .lock()
+            .record(chunk.node, reason, body.len() as u64, self.clock.now());
         let is_in_flight = scheduler.close_request(request);
-        let event =
-            if is_in_flight { PlannerEvent::Arrived(request) } else { PlannerEvent::Stored(chunk.id) };
+        let event = if is_in_flight {
+            PlannerEvent::Arrived(request)
+        } else {
+            PlannerEvent::Stored(chunk.id)
+        };
         scheduler.dispatch(self.now(), event);
         self.pump(&mut scheduler, None);
         true
@@ -108,7 +126,9 @@ impl FetchState {
     /// Records the arrival of a chunk. Returns true if the next one will probably follow quickly.
     fn expects_quick_arrival(&self, last_arrival: &mut Option<Tick>) -> bool {
         let now = self.now();
-        let Some(last) = last_arrival.replace(now) else { return false };
+        let Some(last) = last_arrival.replace(now) else {
+            return false;
+        };
         if now.since(last) > MAX_BATCHING_GAP {
             self.quick_arrivals.store(0, Ordering::Relaxed);
             return false;
@@ -131,7 +151,10 @@ impl FetchState {
                 self.requeue_absent(request, node);
                 return None;
             }
-            None => (RequestFailure::Rejected(ErrorKind::Conflict), chunk_gone_error(&id)),
+            None => (
+                RequestFailure::Rejected(ErrorKind::Conflict),
+                chunk_gone_error(&id),
+            ),
         };
         let mut scheduler = self.scheduler.lock();
         if scheduler.close_request(request) {
@@ -146,16 +169,25 @@ impl FetchState {
     /// reported as not stored.
     fn store(&self, file: NodeId, lease: Option<&Lease>, unstored: UnstoredChunks) {
         let UnstoredChunks { requests, chunks } = unstored;
-        let are_stored =
-            chunks.len() > 1 && lease.is_some_and(|lease| self.chunks.put_all(lease, &chunks).is_ok());
+        let are_stored = chunks.len() > 1
+            && lease.is_some_and(|lease| self.chunks.put_all(lease, &chunks).is_ok());
         for (request, (id, body)) in requests.into_iter().zip(chunks) {
             // If the batch failed, try each chunk individually.
-            let put = |lease| if are_stored { Ok(()) } else { self.chunks.put(lease, &id, &body).map(drop) };
+            let put = |lease| {
+                if are_stored {
+                    Ok(())
+                } else {
+                    self.chunks.put(lease, &id, &body).map(drop)
+                }
+            };
             let stored = lease.map(put).transpose();
             self.prefetch_buffer.remove_unstored(&id);
             let (event, error) = match stored {
                 Ok(Some(())) => (PlannerEvent::Arrived(request), None),
-                Ok(None) => (PlannerEvent::NotStored(request, ErrorKind::Unsupported), None),
+                Ok(None) => (
+                    PlannerEvent::NotStored(request, ErrorKind::Unsupported),
+                    None,
+                ),
                 Err(error) => {
                     tracing::warn!(node = %file, chunk = %id, %error, "failed to store a fetched chunk");
                     (PlannerEvent::NotStored(request, error.kind()), Some(error))
@@ -186,8 +218,14 @@ impl FetchState {
             Some(_) => usize::MAX,
         };
         self.prefetch_buffer.add(id, body, unread_bytes);
-        let reason = FetchReason::new(&scheduler.requested, file, reader.and_then(|reader| reader.process));
-        self.causes.lock().record(file, reason, body.len() as u64, self.clock.now());
+        let reason = FetchReason::new(
+            &scheduler.requested,
+            file,
+            reader.and_then(|reader| reader.process),
+        );
+        self.causes
+            .lock()
+            .record(file, reason, body.len() as u64, self.clock.now());
         self.callback(&mut scheduler);
     }
 
@@ -220,13 +258,17 @@ impl FetchState {
     /// Fails the requests that had not been satisfied yet when their call failed.
     fn fail_remaining(&self, call: &Call, error: &Error) {
         let failure = match error.kind() {
-            ErrorKind::Unavailable if self.source.is_multi_host() || error.is_hosted_elsewhere() => {
+            ErrorKind::Unavailable
+                if self.source.is_multi_host() || error.is_hosted_elsewhere() =>
+            {
                 RequestFailure::HostUnreachable
             }
             ErrorKind::Unavailable
             | ErrorKind::RateLimited
             | ErrorKind::OutOfMemory
-            | ErrorKind::Internal => RequestFailure::Unavailable { retry_after: error.retry_after() },
+            | ErrorKind::Internal => RequestFailure::Unavailable {
+                retry_after: error.retry_after(),
+            },
             // The error may concern only one of the files.
             _ if call.is_shared => return self.requeue_remaining(call),
             ErrorKind::Corrupt => RequestFailure::HashMismatch,
@@ -236,7 +278,10 @@ impl FetchState {
         let jitter = jitter(self.random);
         let now = self.now();
         let mut scheduler = self.scheduler.lock();
-        let unsatisfied = call.requests.iter().filter(|(request, _)| scheduler.close_request(*request));
+        let unsatisfied = call
+            .requests
+            .iter()
+            .filter(|(request, _)| scheduler.close_request(*request));
         let unsatisfied: Vec<_> = unsatisfied.copied().collect();
         let is_unreachable = error.is_hosted_elsewhere() && !self.source.is_multi_host();
         for (request, FileChunk { id, .. }) in &unsatisfied {
@@ -244,7 +289,12 @@ impl FetchState {
             scheduler.readers.record_failure(id, is_unreachable);
             scheduler.dispatch(now, PlannerEvent::Failed(*request, failure, jitter));
         }
-        if !unsatisfied.is_empty() && scheduler.outage.update(now, self.source.received()).is_active() {
+        if !unsatisfied.is_empty()
+            && scheduler
+                .outage
+                .update(now, self.source.received())
+                .is_active()
+        {
             scheduler.fail_reads(now, Some(error), |_| true);
         }
         self.pump(&mut scheduler, Some(error));
@@ -252,5 +302,7 @@ impl FetchState {
 }
 
 fn chunk_gone_error(id: &ChunkId) -> Error {
-    Error::conflict(format!("the server no longer has chunk {id}: the file changed while it was being read"))
+    Error::conflict(format!(
+        "the server no longer has chunk {id}: the file changed while it was being read"
+    ))
 }

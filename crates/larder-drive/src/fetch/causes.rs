@@ -26,7 +26,11 @@ pub enum FetchReason {
 
 impl FetchReason {
     /// Attributes a chunk of file `file` to its reader, or else to the request for the file.
-    pub(super) fn new(requested: &RequestedFiles, file: NodeId, reader: Option<Arc<ReadingProcess>>) -> Self {
+    pub(super) fn new(
+        requested: &RequestedFiles,
+        file: NodeId,
+        reader: Option<Arc<ReadingProcess>>,
+    ) -> Self {
         let request = requested.get(file);
         match (reader, request.map(|request| request.request.priority)) {
             (Some(process), _) => FetchReason::Read(process),
@@ -65,10 +69,19 @@ impl Causes {
     /// Records that a chunk of `file` arrived, whose length is `bytes`.
     pub(super) fn record(&mut self, file: NodeId, reason: FetchReason, bytes: u64, at: Timestamp) {
         self.received_bytes += bytes;
-        let position = self.recent.iter().rposition(|cause| cause.file == file && cause.reason == reason);
+        let position = self
+            .recent
+            .iter()
+            .rposition(|cause| cause.file == file && cause.reason == reason);
         let mut cause = match position.and_then(|position| self.recent.remove(position)) {
             Some(cause) => cause,
-            None => Cause { file, reason, bytes: 0, chunks: 0, at },
+            None => Cause {
+                file,
+                reason,
+                bytes: 0,
+                chunks: 0,
+                at,
+            },
         };
         (cause.bytes, cause.chunks, cause.at) = (cause.bytes + bytes, cause.chunks + 1, at);
         if self.recent.len() >= MAX_CAUSES {
@@ -81,7 +94,14 @@ impl Causes {
 impl Fetcher {
     /// Returns the latest causes, the newest first.
     pub fn causes(&self) -> Vec<Cause> {
-        self.shared.causes.lock().recent.iter().rev().cloned().collect()
+        self.shared
+            .causes
+            .lock()
+            .recent
+            .iter()
+            .rev()
+            .cloned()
+            .collect()
     }
 }
 
@@ -92,16 +112,28 @@ mod tests {
     #[test]
     fn merges_chunks_with_the_same_cause_and_bounds_the_list() {
         let mut causes = Causes::default();
-        let reader =
-            |pid| FetchReason::Read(Arc::new(ReadingProcess { pid, name: "cat".into(), executable: None }));
+        let reader = |pid| {
+            FetchReason::Read(Arc::new(ReadingProcess {
+                pid,
+                name: "cat".into(),
+                executable: None,
+            }))
+        };
         for at in 0..10 {
             causes.record(NodeId(2), reader(1), 100, Timestamp(at));
         }
         causes.record(NodeId(2), reader(2), 1, Timestamp(10));
         causes.record(NodeId(2), reader(1), 100, Timestamp(11));
         let last = causes.recent.back().expect("a cause was recorded");
-        assert_eq!((causes.recent.len(), last.bytes, last.chunks, last.at), (2, 1100, 11, Timestamp(11)));
-        (0..1000).for_each(|node| causes.record(NodeId(node), FetchReason::Requested, 1, Timestamp(12)));
-        assert_eq!((causes.recent.len(), causes.received_bytes), (MAX_CAUSES, 2101));
+        assert_eq!(
+            (causes.recent.len(), last.bytes, last.chunks, last.at),
+            (2, 1100, 11, Timestamp(11))
+        );
+        (0..1000)
+            .for_each(|node| causes.record(NodeId(node), FetchReason::Requested, 1, Timestamp(12)));
+        assert_eq!(
+            (causes.recent.len(), causes.received_bytes),
+            (MAX_CAUSES, 2101)
+        );
     }
 }

@@ -86,7 +86,9 @@ impl Fetcher {
     ) -> Result<usize> {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
-        let ops: Vec<_> = files.filter_map(|id| scheduler.apply_command(shared.now(), command, id)).collect();
+        let ops: Vec<_> = files
+            .filter_map(|id| scheduler.apply_command(shared.now(), command, id))
+            .collect();
         shared.pump(&mut scheduler, None);
         shared.feed_cv.notify_one();
         drop(scheduler);
@@ -104,28 +106,43 @@ impl Fetcher {
         shared.pump(&mut scheduler, None);
         let affected = scheduler.requested.unfinished_count();
         drop(scheduler);
-        shared.records.store(vec![records::pause_flags_op(pause_flags)]).map(|()| affected)
+        shared
+            .records
+            .store(vec![records::pause_flags_op(pause_flags)])
+            .map(|()| affected)
     }
 
     /// Returns the user's rate limit for fetching a file, in bytes per second. Reads by applications are not
     /// limited.
     pub fn rate_limit(&self, file: NodeId) -> Option<u64> {
         let scheduler = self.shared.scheduler.lock();
-        scheduler.requested.files.get(&file)?.request.limit_bytes_per_s
+        scheduler
+            .requested
+            .files
+            .get(&file)?
+            .request
+            .limit_bytes_per_s
     }
 
     /// Returns the requested files that may still lack chunks.
     pub fn unfinished(&self) -> Vec<NodeId> {
         let scheduler = self.shared.scheduler.lock();
         let files = scheduler.requested.files.iter();
-        files.filter(|(_, file)| !file.phase.is_finished()).map(|(id, _)| *id).collect()
+        files
+            .filter(|(_, file)| !file.phase.is_finished())
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
 impl Scheduler {
     /// Applies a command to one file. Returns the record update if anything changed.
     fn apply_command(&mut self, now: Tick, command: FetchCommand, id: NodeId) -> Option<Op> {
-        let file = self.requested.files.get_mut(&id).filter(|file| !file.phase.is_finished())?;
+        let file = self
+            .requested
+            .files
+            .get_mut(&id)
+            .filter(|file| !file.phase.is_finished())?;
         let was_paused = file.phase == Phase::Paused;
         let phase = match command {
             FetchCommand::Pause if !was_paused => Phase::Paused,
@@ -150,7 +167,9 @@ impl Scheduler {
             FetchCommand::Pause => Vec::new(),
             FetchCommand::Resume | FetchCommand::Cancel => self.readers.resume(id),
         };
-        readers.into_iter().for_each(|event| self.dispatch(now, event));
+        readers
+            .into_iter()
+            .for_each(|event| self.dispatch(now, event));
         Some(records::file_op(id, record.as_ref()))
     }
 }
@@ -184,7 +203,10 @@ impl Fetcher {
         limit_bytes_per_s: Option<u64>,
     ) -> Result<FetchSummary> {
         let (files_to_request, summary) = self.find_incomplete(root)?;
-        self.add_requests(files_to_request, FetchRecord::new(priority.number(), ttl, limit_bytes_per_s))?;
+        self.add_requests(
+            files_to_request,
+            FetchRecord::new(priority.number(), ttl, limit_bytes_per_s),
+        )?;
         Ok(summary)
     }
 
@@ -198,9 +220,17 @@ impl Fetcher {
     ///
     /// # Errors
     /// Index errors; `Unavailable` above [`MAX_REQUESTED_FILES`] files.
-    pub fn request_without_scan(&self, files: &[NodeId], priority: Priority, ttl: Duration) -> Result<()> {
+    pub fn request_without_scan(
+        &self,
+        files: &[NodeId],
+        priority: Priority,
+        ttl: Duration,
+    ) -> Result<()> {
         let files_to_request = files.iter().map(|file| (*file, None)).collect();
-        self.add_requests(files_to_request, FetchRecord::new(priority.number(), Some(ttl), None))
+        self.add_requests(
+            files_to_request,
+            FetchRecord::new(priority.number(), Some(ttl), None),
+        )
     }
 
     /// Returns the operation that persists a request for `file`. Include it in the commit that makes the
@@ -209,7 +239,10 @@ impl Fetcher {
         let order = self.shared.scheduler.lock().requested.next_order;
         records::file_op(
             file,
-            Some(&FetchRecord { order, ..FetchRecord::new(priority.number(), Some(ttl), None) }),
+            Some(&FetchRecord {
+                order,
+                ..FetchRecord::new(priority.number(), Some(ttl), None)
+            }),
         )
     }
 
@@ -246,20 +279,28 @@ impl Fetcher {
                 added.push((*id, FetchRecord { order, ..request }));
             }
         }
-        shared
-            .records
-            .store(added.iter().map(|(id, record)| records::file_op(*id, Some(record))).collect())?;
+        shared.records.store(
+            added
+                .iter()
+                .map(|(id, record)| records::file_op(*id, Some(record)))
+                .collect(),
+        )?;
         let mut scheduler = shared.scheduler.lock();
         for (id, record) in added {
             // A new request for a paused file resumes it.
             scheduler.apply_command(shared.now(), FetchCommand::Resume, id);
             match scheduler.requested.replace_request(id, record, now) {
                 Some(Some(job)) if scheduler.requested.is_waiting(id) => scheduler.cancel(now, job),
-                Some(Some(job)) => scheduler.dispatch(now, PlannerEvent::Reprioritize(job, urgency)),
-                Some(None) => {}
-                None => {
-                    scheduler.requested.add(id, record, files_to_request.get(&id).copied().flatten(), now)
+                Some(Some(job)) => {
+                    scheduler.dispatch(now, PlannerEvent::Reprioritize(job, urgency))
                 }
+                Some(None) => {}
+                None => scheduler.requested.add(
+                    id,
+                    record,
+                    files_to_request.get(&id).copied().flatten(),
+                    now,
+                ),
             }
         }
         shared.pump(&mut scheduler, None);
@@ -284,18 +325,27 @@ struct IncompleteFiles {
 impl IncompleteFiles {
     fn visit(&mut self, chunks: &dyn ChunkStore, node: &Node) -> Result<()> {
         let Some(root) = node.manifest_root() else {
-            self.unlisted_folders.extend(node.is_folder().then_some(node.id));
+            self.unlisted_folders
+                .extend(node.is_folder().then_some(node.id));
             return Ok(());
         };
         let file_scan = scan(chunks, root, None)?;
         self.summary.local_bytes += file_scan.local.bytes;
         if file_scan.missing.is_empty() {
             self.summary.local_files += 1;
-        } else if self.files_to_request.insert(node.id, Some((file_scan.total, file_scan.local))).is_none() {
+        } else if self
+            .files_to_request
+            .insert(node.id, Some((file_scan.total, file_scan.local)))
+            .is_none()
+        {
             self.summary.files += 1;
             self.summary.missing_bytes += file_scan.total.bytes - file_scan.local.bytes;
         }
-        if self.files_to_request.len() > MAX_REQUESTED_FILES { Err(too_many_files_error()) } else { Ok(()) }
+        if self.files_to_request.len() > MAX_REQUESTED_FILES {
+            Err(too_many_files_error())
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -10,7 +10,9 @@ use super::residency::{ScanResult, local_page};
 use super::scheduler::Call;
 use super::{FetchState, Fetcher};
 use larder_core::{ChunkId, ManifestRoot, PageWalk, Result};
-use larder_device_proto::{ChunkCallback, MAX_FETCH_CHUNKS, SliceCipher, SliceRequest, WantedSlices};
+use larder_device_proto::{
+    ChunkCallback, MAX_FETCH_CHUNKS, SliceCipher, SliceRequest, WantedSlices,
+};
 use larder_policy::peers::BloomFilter;
 use std::collections::HashSet;
 
@@ -23,9 +25,14 @@ impl Fetcher {
         let filter = BloomFilter::from_bytes(request.filters)?;
         // The server may never have seen a draft or deleted file, and responding would let a peer confirm a
         // guess of its content.
-        let node = shared.catalog.node(request.node).ok().filter(|node| !node.draft && node.nlink > 0)?;
+        let node = shared
+            .catalog
+            .node(request.node)
+            .ok()
+            .filter(|node| !node.draft && node.nlink > 0)?;
         let root = node.manifest_root()?;
-        let cipher = Some(SliceCipher::new(root)).filter(|cipher| cipher.id() == request.file_id)?;
+        let cipher =
+            Some(SliceCipher::new(root)).filter(|cipher| cipher.id() == request.file_id)?;
         let mut slices = shared.known_slices(root).ok()?;
         slices.retain(|id| !filter.may_contain(id));
         slices.truncate(request.count);
@@ -37,8 +44,8 @@ impl FetchState {
     /// Returns true if a requested file's missing chunks should be fetched from peers in a single call. If
     /// more than [`MAX_FETCH_CHUNKS`] chunks are missing, it is better to spread them over several sources.
     pub(super) fn should_use_focused_sync(&self, scan: &ScanResult) -> bool {
-        let fits =
-            scan.missing.len() <= MAX_FETCH_CHUNKS && scan.total.chunks <= BloomFilter::MAX_CHUNKS as u64;
+        let fits = scan.missing.len() <= MAX_FETCH_CHUNKS
+            && scan.total.chunks <= BloomFilter::MAX_CHUNKS as u64;
         fits && !scan.are_pages && self.source.peer_origin().is_some()
     }
 
@@ -50,7 +57,9 @@ impl FetchState {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
         let node = self.catalog.node(call.file)?;
-        let Some((root, peers)) = node.manifest_root().zip(self.source.peer_origin()) else { return Ok(()) };
+        let Some((root, peers)) = node.manifest_root().zip(self.source.peer_origin()) else {
+            return Ok(());
+        };
         let all_slices = &self.known_slices(root)?;
         let wanted = WantedSlices {
             node: call.file,
@@ -74,7 +83,10 @@ impl FetchState {
             |extents, levels| {
                 if levels == 0 {
                     slices.extend(
-                        extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole() && seen.insert(*id)),
+                        extents
+                            .iter()
+                            .map(|extent| extent.id)
+                            .filter(|id| !id.is_hole() && seen.insert(*id)),
                     );
                 }
                 Ok(slices.len() < BloomFilter::MAX_CHUNKS)

@@ -72,7 +72,8 @@ mod tests {
             assert_eq!(woken.recv_timeout(TIMEOUT), Ok(number));
         }
         shared.1.wake_all();
-        let mut others = [(); 2].map(|()| woken.recv_timeout(TIMEOUT).expect("the thread is woken"));
+        let mut others =
+            [(); 2].map(|()| woken.recv_timeout(TIMEOUT).expect("the thread is woken"));
         others.sort_unstable();
         assert_eq!(others, [0, 1]);
         shared.1.wake_one();

@@ -44,7 +44,13 @@ pub(crate) struct MissingChunks {
 impl MissingChunks {
     /// Describes a read by this process itself.
     pub(crate) fn new(file: NodeId, chunks: Chunks) -> Self {
-        Self { file, file_bytes: None, chunks, upcoming: Vec::new(), context: ReadContext::default() }
+        Self {
+            file,
+            file_bytes: None,
+            chunks,
+            upcoming: Vec::new(),
+            context: ReadContext::default(),
+        }
     }
 }
 
@@ -72,8 +78,14 @@ impl Fetcher {
         let mut scheduler = shared.scheduler.lock();
         match shared.admit(&mut scheduler, process) {
             Ok((process, deadline)) => {
-                let reader = Reader { file: missing.file, context: missing.context, process };
-                let may_share_call = missing.file_bytes.is_some_and(|bytes| shared.may_share_call(bytes));
+                let reader = Reader {
+                    file: missing.file,
+                    context: missing.context,
+                    process,
+                };
+                let may_share_call = missing
+                    .file_bytes
+                    .is_some_and(|bytes| shared.may_share_call(bytes));
                 let read = AdmittedRead {
                     reader: &reader,
                     deadline,
@@ -99,7 +111,8 @@ impl Fetcher {
 
     /// Fetches chunk `id`, which the content of file `file` contains.
     pub(crate) fn chunk(&self, file: NodeId, id: &ChunkId) -> Result<Bytes> {
-        let mut bodies = self.wait_for(MissingChunks::new(file, vec![(*id, ASSUMED_CHUNK_BYTES)]))?;
+        let mut bodies =
+            self.wait_for(MissingChunks::new(file, vec![(*id, ASSUMED_CHUNK_BYTES)]))?;
         Ok(bodies.remove(id).expect("a read gets all of its chunks"))
     }
 
@@ -110,10 +123,20 @@ impl Fetcher {
         if upcoming.is_empty() {
             return;
         }
-        let Ok(process) = shared.permitted_reader(context) else { return };
+        let Ok(process) = shared.permitted_reader(context) else {
+            return;
+        };
         let mut scheduler = shared.scheduler.lock();
         if !scheduler.is_shut_down && scheduler.network_mode.rejection(false).is_none() {
-            shared.begin_prefetch(&mut scheduler, Reader { file, context, process }, upcoming);
+            shared.begin_prefetch(
+                &mut scheduler,
+                Reader {
+                    file,
+                    context,
+                    process,
+                },
+                upcoming,
+            );
             shared.pump(&mut scheduler, None);
         }
     }
@@ -148,8 +171,13 @@ impl FetchState {
     /// `Denied` if the process is a file indexer, such as a desktop search service, which may only read local
     /// chunks. Indexers treat this error as an unreadable file and move on. A "try again" error would make
     /// some of them retry immediately, and an I/O error would alarm users.
-    pub(super) fn permitted_reader(&self, context: ReadContext) -> Result<Option<Arc<ReadingProcess>>> {
-        let Some(process) = context.process() else { return Ok(None) };
+    pub(super) fn permitted_reader(
+        &self,
+        context: ReadContext,
+    ) -> Result<Option<Arc<ReadingProcess>>> {
+        let Some(process) = context.process() else {
+            return Ok(None);
+        };
         if process.is_one_of(&self.indexers.read()) {
             return Err(Error::denied(format!(
                 "{} is an indexer and may read only what is on this device",
@@ -163,7 +191,11 @@ impl FetchState {
     /// the chunks are only prefetch hints.
     fn filter_missing(&self, mut chunks: Chunks) -> Chunks {
         let ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
-        let missing = if ids.is_empty() { ids } else { self.chunks.missing(&ids).unwrap_or_default() };
+        let missing = if ids.is_empty() {
+            ids
+        } else {
+            self.chunks.missing(&ids).unwrap_or_default()
+        };
         let mut missing = missing.into_iter().peekable();
         chunks.retain(|(id, _)| missing.next_if_eq(id).is_some());
         chunks
@@ -204,7 +236,13 @@ impl FetchState {
     }
 
     fn begin_read(&self, scheduler: &mut Scheduler, read: AdmittedRead<'_>) {
-        let AdmittedRead { reader, deadline, mut chunks, may_share_call, callback } = read;
+        let AdmittedRead {
+            reader,
+            deadline,
+            mut chunks,
+            may_share_call,
+            callback,
+        } = read;
         let now = self.now();
         let mut bodies = ChunkBodies::new();
         // Some chunks may have arrived since the caller checked.
@@ -236,8 +274,15 @@ impl FetchState {
         };
         match scheduler.transfer(now, transfer) {
             Ok(job) => {
-                let waiting = WaitingRead { deadline, max_deadline: latest, bodies, callback };
-                scheduler.readers.add(job, reader.clone(), missing_ids, Some(waiting));
+                let waiting = WaitingRead {
+                    deadline,
+                    max_deadline: latest,
+                    bodies,
+                    callback,
+                };
+                scheduler
+                    .readers
+                    .add(job, reader.clone(), missing_ids, Some(waiting));
                 if scheduler.blocks_readers(reader.file) {
                     scheduler.dispatch(now, PlannerEvent::Pause(TransferScope::Only(job)));
                 }
@@ -248,7 +293,8 @@ impl FetchState {
 
     fn begin_prefetch(&self, scheduler: &mut Scheduler, reader: Reader, mut upcoming: Chunks) {
         upcoming.retain(|(id, _)| !self.prefetch_buffer.contains(id));
-        upcoming.truncate(MAX_PREFETCH_CHUNKS.saturating_sub(scheduler.readers.prefetching_chunks()));
+        upcoming
+            .truncate(MAX_PREFETCH_CHUNKS.saturating_sub(scheduler.readers.prefetching_chunks()));
         if upcoming.is_empty() || scheduler.blocks_readers(reader.file) {
             return;
         }

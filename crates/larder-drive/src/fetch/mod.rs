@@ -130,7 +130,11 @@ struct FetchState {
 impl Fetcher {
     /// Starts fetching from `origin` into the chunk store of `deps`, and resumes the requests that its
     /// catalog recorded.
-    pub fn start(origin: Arc<dyn Origin>, deps: &DriveDeps, settings: FetchSettings) -> Result<Self> {
+    pub fn start(
+        origin: Arc<dyn Origin>,
+        deps: &DriveDeps,
+        settings: FetchSettings,
+    ) -> Result<Self> {
         Self::start_from(Arc::new(ServerChunks(origin)), deps, settings)
     }
 
@@ -172,12 +176,27 @@ impl Fetcher {
             };
             workers.push(Worker::spawn("larder-fetch", &shared, run)?);
         }
-        workers.push(Worker::spawn("larder-fetch-time", &shared, FetchState::run_timers)?);
-        workers.push(Worker::spawn("larder-fetch-feed", &shared, FetchState::run_feed)?);
+        workers.push(Worker::spawn(
+            "larder-fetch-time",
+            &shared,
+            FetchState::run_timers,
+        )?);
+        workers.push(Worker::spawn(
+            "larder-fetch-feed",
+            &shared,
+            FetchState::run_feed,
+        )?);
         if shared.source.server().is_some() {
-            workers.push(Worker::spawn("larder-prefetch", &shared, FetchState::run_prefetcher)?);
+            workers.push(Worker::spawn(
+                "larder-prefetch",
+                &shared,
+                FetchState::run_prefetcher,
+            )?);
         }
-        Ok(Self { shared, _workers: workers })
+        Ok(Self {
+            shared,
+            _workers: workers,
+        })
     }
 
     /// Replaces the list of indexers (by default [`INDEXERS`]), whose reads never trigger a fetch.

@@ -22,7 +22,9 @@ impl Fetcher {
                 scheduler.dispatch(now, PlannerEvent::Offline);
                 scheduler.fail_reads(now, Some(&rejection), |_| true);
                 let events = scheduler.readers.cancel(|_| true);
-                events.into_iter().for_each(|event| scheduler.dispatch(now, event));
+                events
+                    .into_iter()
+                    .for_each(|event| scheduler.dispatch(now, event));
             }
             (true, None) => scheduler.dispatch(now, PlannerEvent::Online),
             _ => {}
@@ -51,10 +53,18 @@ impl Fetcher {
         scheduler.settings.pause_blocks_readers = enabled;
         scheduler.apply_settings(now);
         let files = scheduler.requested.files.keys().copied();
-        let paused: Vec<_> = files.filter(|file| scheduler.requested.is_paused(*file)).collect();
+        let paused: Vec<_> = files
+            .filter(|file| scheduler.requested.is_paused(*file))
+            .collect();
         for file in paused {
-            let events = if enabled { scheduler.readers.pause(file) } else { scheduler.readers.resume(file) };
-            events.into_iter().for_each(|event| scheduler.dispatch(now, event));
+            let events = if enabled {
+                scheduler.readers.pause(file)
+            } else {
+                scheduler.readers.resume(file)
+            };
+            events
+                .into_iter()
+                .for_each(|event| scheduler.dispatch(now, event));
         }
         shared.pump(&mut scheduler, None);
     }

@@ -39,11 +39,17 @@ impl Fetcher {
         if requested.get(id).is_some() {
             return Ok(PinOutcome::Fetching);
         }
-        let is_queue_full = requested.waiting_with_priority(PRIORITY).nth(MAX_QUEUED - 1).is_some();
+        let is_queue_full = requested
+            .waiting_with_priority(PRIORITY)
+            .nth(MAX_QUEUED - 1)
+            .is_some();
         if is_queue_full || requested.unfinished_count() >= MAX_REQUESTED_FILES {
             return Ok(PinOutcome::QueueFull);
         }
-        let request = FetchRecord { order: requested.next_order, ..FetchRecord::new(PRIORITY, None, None) };
+        let request = FetchRecord {
+            order: requested.next_order,
+            ..FetchRecord::new(PRIORITY, None, None)
+        };
         requested.add(id, request, Some((scan.total, scan.local)), now);
         shared.pump(&mut scheduler, None);
         shared.feed_cv.notify_one();
@@ -57,11 +63,21 @@ impl Fetcher {
         let _guard = shared.records.lock();
         let mut unfinished: Vec<(NodeId, bool)> = {
             let scheduler = shared.scheduler.lock();
-            let files = scheduler.requested.files.iter().filter(|(_, file)| !file.phase.is_finished());
-            files.map(|(id, file)| (*id, file.request.priority == PRIORITY)).collect()
+            let files = scheduler
+                .requested
+                .files
+                .iter()
+                .filter(|(_, file)| !file.phase.is_finished());
+            files
+                .map(|(id, file)| (*id, file.request.priority == PRIORITY))
+                .collect()
         };
         unfinished.retain(|(id, is_pinned)| !should_keep(*id, *is_pinned));
-        self.apply_to_files(FetchCommand::Cancel, unfinished.into_iter().map(|(id, _)| id)).map(drop)
+        self.apply_to_files(
+            FetchCommand::Cancel,
+            unfinished.into_iter().map(|(id, _)| id),
+        )
+        .map(drop)
     }
 
     /// Returns the locally stored chunks of a file, with their lengths in bytes.
@@ -70,7 +86,8 @@ impl Fetcher {
     /// `NotFound`; store errors.
     pub fn resident_chunks(&self, id: NodeId) -> Result<Vec<(ChunkId, u64)>> {
         let node = self.shared.catalog.node(id)?;
-        node.manifest_root()
-            .map_or(Ok(Vec::new()), |root| residency::resident_chunks(&*self.shared.chunks, root))
+        node.manifest_root().map_or(Ok(Vec::new()), |root| {
+            residency::resident_chunks(&*self.shared.chunks, root)
+        })
     }
 }

@@ -46,9 +46,12 @@ impl FetchState {
             finished.retain(|id| requested.get(*id).is_none());
             finished
         };
-        if let Err(error) =
-            self.records.store(finished.iter().map(|id| records::file_op(*id, None)).collect())
-        {
+        if let Err(error) = self.records.store(
+            finished
+                .iter()
+                .map(|id| records::file_op(*id, None))
+                .collect(),
+        ) {
             tracing::warn!(%error, "failed to delete the records of finished fetches");
         }
     }
@@ -57,16 +60,30 @@ impl FetchState {
     ///
     /// # Errors
     /// `NotFound` if the node is no longer a file; errors from [`scan`].
-    pub(super) fn scan_file(&self, id: NodeId, scanned_prefix: Option<ScannedPrefix>) -> Result<ScanResult> {
+    pub(super) fn scan_file(
+        &self,
+        id: NodeId,
+        scanned_prefix: Option<ScannedPrefix>,
+    ) -> Result<ScanResult> {
         let node = self.catalog.node(id)?;
-        let root =
-            node.manifest_root().ok_or_else(|| Error::not_found(format!("node {id} is not a file")))?;
+        let root = node
+            .manifest_root()
+            .ok_or_else(|| Error::not_found(format!("node {id} is not a file")))?;
         scan(&*self.chunks, root, scanned_prefix)
     }
 
-    fn offer_to_planner(&self, scheduler: &mut SchedulerGuard<'_>, id: NodeId, scan: Result<ScanResult>) {
+    fn offer_to_planner(
+        &self,
+        scheduler: &mut SchedulerGuard<'_>,
+        id: NodeId,
+        scan: Result<ScanResult>,
+    ) {
         let now = self.now();
-        let Some(file) = scheduler.requested.files.get_mut(&id).filter(|file| file.phase == Phase::Scanning)
+        let Some(file) = scheduler
+            .requested
+            .files
+            .get_mut(&id)
+            .filter(|file| file.phase == Phase::Scanning)
         else {
             return;
         };
@@ -77,7 +94,9 @@ impl FetchState {
                     ErrorKind::NotFound => "the file no longer exists".to_owned(),
                     _ => error.to_string(),
                 };
-                return scheduler.requested.set_phase(id, Phase::failed(reason), now);
+                return scheduler
+                    .requested
+                    .set_phase(id, Phase::failed(reason), now);
             }
         };
         file.total_and_local = Some((scan.total, scan.local));
@@ -88,7 +107,9 @@ impl FetchState {
         let request = file.request;
         let urgency = match request.priority {
             pinned_files::PRIORITY => Urgency::Pin,
-            number => Urgency::Requested(Priority::new(number).expect("the request had a valid priority")),
+            number => {
+                Urgency::Requested(Priority::new(number).expect("the request had a valid priority"))
+            }
         };
         let chunks = scan.missing.len();
         let are_pages = scan.are_pages;
@@ -99,14 +120,19 @@ impl FetchState {
             urgency,
             file: id,
             // A file with its own rate limit would slow down the others.
-            may_share_call: request.limit_bytes_per_s.is_none() && self.may_share_call(scan.total.bytes),
+            may_share_call: request.limit_bytes_per_s.is_none()
+                && self.may_share_call(scan.total.bytes),
             chunks: scan.missing,
             already_local: scan.local,
             deadline: None,
             ttl: request.ttl_ms.map(Duration::from_millis),
         };
         let phase = match scheduler.transfer(now, transfer) {
-            Ok(job) => Phase::Transferring { job, chunks, are_pages },
+            Ok(job) => Phase::Transferring {
+                job,
+                chunks,
+                are_pages,
+            },
             // The planner is full; the file is scanned again later.
             Err(_) => Phase::Backoff,
         };

@@ -76,7 +76,10 @@ impl PrefetchBuffer {
         let mut state = self.0.lock();
         // Also check the unstored chunks, because the buffer may have evicted a chunk that is still waiting
         // for its batch to be stored. That wait can be long if the server stalls.
-        state.buffered.take(id, bytes).or_else(|| state.unstored.get(id).cloned())
+        state
+            .buffered
+            .take(id, bytes)
+            .or_else(|| state.unstored.get(id).cloned())
     }
 
     pub(super) fn contains(&self, id: &ChunkId) -> bool {
@@ -123,7 +126,9 @@ impl PrefetchBuffer {
     /// Turns a guess into an ordinary unstored chunk. Returns false if the chunk is not a guess.
     pub(super) fn use_guess(&self, id: &ChunkId) -> bool {
         let mut state = self.0.lock();
-        let Some(body) = state.guesses.remove(id) else { return false };
+        let Some(body) = state.guesses.remove(id) else {
+            return false;
+        };
         state.used_bytes += body.len() as u64;
         state.buffered.add(id, &body, body.len());
         state.unstored.insert(*id, body.clone());
@@ -145,7 +150,11 @@ impl PrefetchBuffer {
     pub(super) fn counts(&self) -> PrefetchCounts {
         let state = self.0.lock();
         let wasted_bytes = state.guessed_bytes - state.used_bytes - state.guesses.bytes as u64;
-        PrefetchCounts { received_bytes: state.guessed_bytes, used_bytes: state.used_bytes, wasted_bytes }
+        PrefetchCounts {
+            received_bytes: state.guessed_bytes,
+            used_bytes: state.used_bytes,
+            wasted_bytes,
+        }
     }
 }
 
@@ -158,7 +167,14 @@ impl BufferedChunks {
         self.next_sequence += 1;
         self.bytes += body.len();
         self.by_sequence.insert(sequence, *id);
-        self.chunks.insert(*id, Chunk { body: body.clone(), sequence, unread_bytes });
+        self.chunks.insert(
+            *id,
+            Chunk {
+                body: body.clone(),
+                sequence,
+                unread_bytes,
+            },
+        );
         while (self.bytes > CAPACITY_BYTES || self.chunks.len() > MAX_CHUNKS)
             && let Some((_, oldest)) = self.by_sequence.pop_first()
         {
@@ -210,15 +226,26 @@ mod tests {
     fn keeps_chunks_until_they_are_fully_read() {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..100).map(|number| chunk(number, 1000)).collect();
-        chunks.iter().for_each(|(id, body)| buffer.add(id, body, body.len()));
+        chunks
+            .iter()
+            .for_each(|(id, body)| buffer.add(id, body, body.len()));
         for (id, body) in &chunks {
             assert_eq!(buffer.take(id, 400).as_ref(), Some(body));
-            assert_eq!(buffer.take(id, 600).as_ref(), Some(body), "the rest is read later");
+            assert_eq!(
+                buffer.take(id, 600).as_ref(),
+                Some(body),
+                "the rest is read later"
+            );
         }
         let is_buffered = |(id, _): &&(ChunkId, Bytes)| buffer.take(id, 0).is_some();
-        assert_eq!(chunks.iter().filter(is_buffered).count(), MAX_CONSUMED_CHUNKS);
+        assert_eq!(
+            chunks.iter().filter(is_buffered).count(),
+            MAX_CONSUMED_CHUNKS
+        );
         assert_eq!(buffer.0.lock().buffered.bytes, MAX_CONSUMED_CHUNKS * 1000);
-        (100..200).map(|number| chunk(number, 1000)).for_each(|(id, body)| buffer.add(&id, &body, 0));
+        (100..200)
+            .map(|number| chunk(number, 1000))
+            .for_each(|(id, body)| buffer.add(&id, &body, 0));
         assert_eq!(
             buffer.0.lock().buffered.bytes,
             MAX_CONSUMED_CHUNKS * 1000,
@@ -230,9 +257,15 @@ mod tests {
     fn keeps_unstorable_chunks_for_other_readers() {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..100).map(|number| chunk(number, 1000)).collect();
-        chunks.iter().for_each(|(id, body)| buffer.add(id, body, usize::MAX));
+        chunks
+            .iter()
+            .for_each(|(id, body)| buffer.add(id, body, usize::MAX));
         for _ in 0..2 {
-            assert!(chunks.iter().all(|(id, body)| buffer.take(id, usize::MAX).as_ref() == Some(body)));
+            assert!(
+                chunks
+                    .iter()
+                    .all(|(id, body)| buffer.take(id, usize::MAX).as_ref() == Some(body))
+            );
         }
     }
 
@@ -241,12 +274,18 @@ mod tests {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..=40).map(|number| chunk(number, 1 << 20)).collect();
         buffer.add(&chunks[0].0, &chunks[0].1, 1 << 20);
-        chunks[1..].iter().for_each(|(id, body)| buffer.add_guess(id, body));
+        chunks[1..]
+            .iter()
+            .for_each(|(id, body)| buffer.add_guess(id, body));
         assert!(buffer.contains(&chunks[0].0));
         assert!(buffer.use_guess(&chunks[40].0) && !buffer.use_guess(&chunks[1].0));
         assert_eq!(
             buffer.counts(),
-            PrefetchCounts { received_bytes: 40 << 20, used_bytes: 1 << 20, wasted_bytes: 8 << 20 }
+            PrefetchCounts {
+                received_bytes: 40 << 20,
+                used_bytes: 1 << 20,
+                wasted_bytes: 8 << 20
+            }
         );
         buffer.drop_guesses();
         assert_eq!(buffer.counts().wasted_bytes, 39 << 20);
@@ -256,9 +295,16 @@ mod tests {
     fn memory_for_unread_chunks_is_bounded() {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..40).map(|number| chunk(number, 1 << 20)).collect();
-        chunks.iter().for_each(|(id, body)| buffer.add(id, body, body.len()));
+        chunks
+            .iter()
+            .for_each(|(id, body)| buffer.add(id, body, body.len()));
         let state = &buffer.0.lock().buffered;
-        assert_eq!((state.bytes, state.chunks.len(), state.by_sequence.len()), (CAPACITY_BYTES, 32, 32));
-        assert!(!state.chunks.contains_key(&chunks[7].0) && state.chunks.contains_key(&chunks[8].0));
+        assert_eq!(
+            (state.bytes, state.chunks.len(), state.by_sequence.len()),
+            (CAPACITY_BYTES, 32, 32)
+        );
+        assert!(
+            !state.chunks.contains_key(&chunks[7].0) && state.chunks.contains_key(&chunks[8].0)
+        );
     }
 }

@@ -12,7 +12,9 @@ use super::{FetchState, Fetcher};
 use crate::device_rules::NodePath;
 use larder_core::{ChunkId, Name, Node, NodeId, Result};
 use larder_policy::plan::{TransferRequest, Urgency};
-use larder_policy::tree_prefetch::{Entry, FileRead, MAX_BYTES_PER_FILE, MAX_IDLE, Tree, TreePrefetch};
+use larder_policy::tree_prefetch::{
+    Entry, FileRead, MAX_BYTES_PER_FILE, MAX_IDLE, Tree, TreePrefetch,
+};
 use larder_policy::{Amount, NetworkMode, Tick};
 use larder_store::catalog::PAGE_SIZE;
 use parking_lot::{Condvar, Mutex};
@@ -52,7 +54,8 @@ impl PrefetchQueue {
     fn wait(&self) -> Option<Vec<(Tick, Reader)>> {
         let mut state = self.state.lock();
         state.is_working = false;
-        self.changed.wait_while_for(&mut state, |state| !state.has_work, MAX_IDLE);
+        self.changed
+            .wait_while_for(&mut state, |state| !state.has_work, MAX_IDLE);
         state.is_working = std::mem::take(&mut state.has_work);
         state.is_working.then(|| std::mem::take(&mut state.reads))
     }
@@ -70,10 +73,19 @@ impl Fetcher {
         if shared.source.server().is_none() {
             return;
         }
-        let Ok(process) = shared.permitted_reader(context) else { return };
+        let Ok(process) = shared.permitted_reader(context) else {
+            return;
+        };
         let mut state = shared.prefetch_queue.state.lock();
         if state.reads.len() < MAX_QUEUED_READS {
-            state.reads.push((shared.now(), Reader { file, context, process }));
+            state.reads.push((
+                shared.now(),
+                Reader {
+                    file,
+                    context,
+                    process,
+                },
+            ));
         }
         drop(state);
         shared.prefetch_queue.wake();
@@ -101,7 +113,10 @@ impl FetchState {
         let mut scheduler = self.scheduler.lock();
         scheduler.network_mode == NetworkMode::Online
             && !scheduler.should_pause_fetches()
-            && !scheduler.outage.update(self.now(), self.source.received()).is_active()
+            && !scheduler
+                .outage
+                .update(self.now(), self.source.received())
+                .is_active()
     }
 
     fn store_used_guesses(&self) {
@@ -125,8 +140,14 @@ impl FetchState {
         let mut last_readers = BTreeMap::new();
         for (at, reader) in reads {
             // The file may have been deleted since.
-            let Ok(read) = self.describe_read(reader.file) else { continue };
-            let program = reader.process.as_ref().map(|process| process.name.clone()).unwrap_or_default();
+            let Ok(read) = self.describe_read(reader.file) else {
+                continue;
+            };
+            let program = reader
+                .process
+                .as_ref()
+                .map(|process| process.name.clone())
+                .unwrap_or_default();
             policy.record_read(at, &program, read);
             last_readers.insert(program, reader);
         }
@@ -145,8 +166,12 @@ impl FetchState {
 
     /// Queues all files before any call starts, so that they share calls.
     fn request_guesses(&self, files: &[NodeId], reader: &Reader) {
-        let nodes = files.iter().filter_map(|file| self.catalog.node(*file).ok());
-        let guesses: Vec<(Chunks, Node)> = nodes.map(|node| (self.chunks_to_prefetch(&node), node)).collect();
+        let nodes = files
+            .iter()
+            .filter_map(|file| self.catalog.node(*file).ok());
+        let guesses: Vec<(Chunks, Node)> = nodes
+            .map(|node| (self.chunks_to_prefetch(&node), node))
+            .collect();
         if guesses.is_empty() {
             return;
         }
@@ -164,8 +189,18 @@ impl FetchState {
                 deadline: Some(now.after(PREFETCH_TIMEOUT)),
                 ttl: None,
             };
-            let Ok(job) = scheduler.transfer(now, transfer) else { break };
-            scheduler.guesses.add(job, Reader { file: node.id, ..reader.clone() }, ids, None);
+            let Ok(job) = scheduler.transfer(now, transfer) else {
+                break;
+            };
+            scheduler.guesses.add(
+                job,
+                Reader {
+                    file: node.id,
+                    ..reader.clone()
+                },
+                ids,
+                None,
+            );
         }
         self.pump(&mut scheduler, None);
     }
@@ -173,7 +208,9 @@ impl FetchState {
     /// Returns the chunks at the start of a file that are neither on this device nor being fetched.
     fn chunks_to_prefetch(&self, file: &Node) -> Chunks {
         // A file with manifest pages has 16 MiB or so, and takes far longer than the round trips to be saved.
-        let Some(root) = file.manifest_root().filter(|root| root.depth == 0) else { return Chunks::new() };
+        let Some(root) = file.manifest_root().filter(|root| root.depth == 0) else {
+            return Chunks::new();
+        };
         let mut chunks = Chunks::new();
         let mut offset = 0;
         for extent in &root.extents {
@@ -194,7 +231,11 @@ impl FetchState {
         chunks.retain(|(id, _)| !scheduler.planner.is_needed(id));
         drop(scheduler);
         // Unlike `missing`, `lengths` does not mark chunks as recently used.
-        let is_unstored = |id| self.chunks.lengths(&[id]).is_ok_and(|lengths| lengths == [None]);
+        let is_unstored = |id| {
+            self.chunks
+                .lengths(&[id])
+                .is_ok_and(|lengths| lengths == [None])
+        };
         chunks.retain(|(id, _)| !self.prefetch_buffer.contains(id) && is_unstored(*id));
         chunks
     }
@@ -204,14 +245,24 @@ impl FetchState {
 impl Tree for FetchState {
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry> {
         let mut entries = Vec::new();
-        for entry in self.catalog.list_local(folder, after, PAGE_SIZE).unwrap_or_default() {
+        for entry in self
+            .catalog
+            .list_local(folder, after, PAGE_SIZE)
+            .unwrap_or_default()
+        {
             let size_bytes = (!entry.node.is_folder()).then(|| entry.node.size_bytes());
-            entries.push(Entry { name: entry.name, node: entry.node.id, size_bytes });
+            entries.push(Entry {
+                name: entry.name,
+                node: entry.node.id,
+                size_bytes,
+            });
         }
         entries
     }
 
     fn is_missing(&self, file: NodeId) -> bool {
-        self.catalog.node(file).is_ok_and(|node| !self.chunks_to_prefetch(&node).is_empty())
+        self.catalog
+            .node(file)
+            .is_ok_and(|node| !self.chunks_to_prefetch(&node).is_empty())
     }
 }

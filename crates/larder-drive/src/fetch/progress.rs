@@ -57,7 +57,11 @@ impl Fetcher {
     pub fn counts(&self) -> FetchCounts {
         let queued_chunks = self.shared.scheduler.lock().planner.stats().chunks;
         let received_bytes = self.shared.causes.lock().received_bytes;
-        FetchCounts { queued_chunks, received_bytes, prefetch: self.shared.prefetch_buffer.counts() }
+        FetchCounts {
+            queued_chunks,
+            received_bytes,
+            prefetch: self.shared.prefetch_buffer.counts(),
+        }
     }
 
     /// Returns true if no chunk is being fetched, and the reads so far will not cause any more prefetching.
@@ -69,7 +73,9 @@ impl Fetcher {
     pub fn report(&self, root: NodeId) -> FetchReport {
         let shared = &*self.shared;
         let mut report = shared.scheduler.lock().report(shared.now());
-        report.files.retain(|file| root == NodeId::ROOT || is_at_or_below(&*shared.catalog, file.node, root));
+        report.files.retain(|file| {
+            root == NodeId::ROOT || is_at_or_below(&*shared.catalog, file.node, root)
+        });
         for FileFetch { node, progress, .. } in &mut report.files {
             // A file that was already paused at startup has not been scanned yet.
             if progress.total == Amount::default()
@@ -78,7 +84,13 @@ impl Fetcher {
                 (progress.total, progress.done) = (scan.total, scan.local);
             }
         }
-        report.files.sort_by_key(|file| (file.progress.state, std::cmp::Reverse(file.priority), file.order));
+        report.files.sort_by_key(|file| {
+            (
+                file.progress.state,
+                std::cmp::Reverse(file.priority),
+                file.order,
+            )
+        });
         report
     }
 }
@@ -91,16 +103,26 @@ impl Scheduler {
             progress: self.progress(file, now),
             ttl: file.request.ttl_ms.map(Duration::from_millis),
             limit_bytes_per_s: file.request.limit_bytes_per_s,
-            error: if let Phase::Finished(_, error) = &file.phase { error.clone() } else { None },
+            error: if let Phase::Finished(_, error) = &file.phase {
+                error.clone()
+            } else {
+                None
+            },
             order: file.request.order,
         });
         let corrupt_chunks = self.planner.stats().hash_mismatches;
-        FetchReport { files: files.collect(), paused: self.requested.pause_flags, corrupt_chunks }
+        FetchReport {
+            files: files.collect(),
+            paused: self.requested.pause_flags,
+            corrupt_chunks,
+        }
     }
 
     fn progress(&self, file: &RequestedFile, now: Tick) -> TransferProgress {
         let (active, are_pages) = match file.phase {
-            Phase::Transferring { job, are_pages, .. } => (self.planner.progress(job, now), are_pages),
+            Phase::Transferring { job, are_pages, .. } => {
+                (self.planner.progress(job, now), are_pages)
+            }
             _ => (None, false),
         };
         let is_paused = self.should_pause_fetches() || self.network_mode == NetworkMode::Offline;
@@ -113,8 +135,16 @@ impl Scheduler {
         let active = active.filter(|_| !are_pages);
         let (total, local) = file.total_and_local.unwrap_or_default();
         let done = active.map_or(local, |job| job.done);
-        let done = Amount { bytes: done.bytes.min(total.bytes), chunks: done.chunks.min(total.chunks) };
+        let done = Amount {
+            bytes: done.bytes.min(total.bytes),
+            chunks: done.chunks.min(total.chunks),
+        };
         let speed_bytes_per_s = active.map_or(0.0, |job| job.speed_bytes_per_s);
-        TransferProgress { state, done, total, speed_bytes_per_s }
+        TransferProgress {
+            state,
+            done,
+            total,
+            speed_bytes_per_s,
+        }
     }
 }

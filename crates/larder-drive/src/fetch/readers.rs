@@ -75,7 +75,16 @@ impl Readers {
         for id in &missing {
             self.jobs_by_chunk.entry(*id).or_default().push(job);
         }
-        self.jobs.insert(job, Job { reader, missing, waiting, is_unreachable: false, gave_up_at: None });
+        self.jobs.insert(
+            job,
+            Job {
+                reader,
+                missing,
+                waiting,
+                is_unreachable: false,
+                gave_up_at: None,
+            },
+        );
     }
 
     /// Finishes a read. The next [`Readers::take_completed`] returns it.
@@ -90,15 +99,26 @@ impl Readers {
 
     /// Returns the number of chunks that are being prefetched.
     pub(super) fn prefetching_chunks(&self) -> usize {
-        self.jobs.values().filter(|job| job.waiting.is_none()).map(|job| job.missing.len()).sum()
+        self.jobs
+            .values()
+            .filter(|job| job.waiting.is_none())
+            .map(|job| job.missing.len())
+            .sum()
     }
 
     /// Delivers a chunk to the jobs that need it, and extends the deadline of incomplete reads to
     /// `max_deadline`. Returns the chunk's reader, preferring a blocked reader over a prefetch.
-    pub(super) fn deliver(&mut self, id: &ChunkId, body: &Bytes, max_deadline: Tick) -> Option<Reader> {
+    pub(super) fn deliver(
+        &mut self,
+        id: &ChunkId,
+        body: &Bytes,
+        max_deadline: Tick,
+    ) -> Option<Reader> {
         let mut reader: Option<Reader> = None;
         for job_id in self.jobs_by_chunk.remove(id)? {
-            let Some(job) = self.jobs.get_mut(&job_id) else { continue };
+            let Some(job) = self.jobs.get_mut(&job_id) else {
+                continue;
+            };
             job.missing.retain(|missing| missing != id);
             if reader.is_none() || job.waiting.is_some() {
                 reader = Some(job.reader.clone());
@@ -108,7 +128,10 @@ impl Readers {
                 (waiting.deadline, waiting.max_deadline) = (max_deadline, max_deadline);
             }
             if job.missing.is_empty()
-                && let Some(Job { waiting: Some(waiting), .. }) = self.jobs.remove(&job_id)
+                && let Some(Job {
+                    waiting: Some(waiting),
+                    ..
+                }) = self.jobs.remove(&job_id)
             {
                 self.completed.push((waiting.callback, Ok(waiting.bodies)));
             }
@@ -128,19 +151,35 @@ impl Readers {
 
     /// Returns true if a read has just timed out on one of these chunks and its source is still unreachable.
     pub(super) fn is_retry(&self, ids: &[ChunkId], now: Tick) -> bool {
-        let jobs = ids.iter().filter_map(|id| self.jobs_by_chunk.get(id)).flatten();
-        jobs.filter_map(|job| self.jobs.get(job))
-            .any(|job| job.is_unreachable && job.gave_up_at.is_some_and(|at| now.since(at) < RETRY_WINDOW))
+        let jobs = ids
+            .iter()
+            .filter_map(|id| self.jobs_by_chunk.get(id))
+            .flatten();
+        jobs.filter_map(|job| self.jobs.get(job)).any(|job| {
+            job.is_unreachable
+                && job
+                    .gave_up_at
+                    .is_some_and(|at| now.since(at) < RETRY_WINDOW)
+        })
     }
 
     /// Handles a finished planner job, and returns true if it belonged to a reader. `cause` is the chunk
     /// error that failed the job.
-    pub(super) fn finish_job(&mut self, id: JobId, outcome: JobOutcome, cause: Option<&Error>) -> bool {
-        let Some(job) = self.remove(id) else { return false };
+    pub(super) fn finish_job(
+        &mut self,
+        id: JobId,
+        outcome: JobOutcome,
+        cause: Option<&Error>,
+    ) -> bool {
+        let Some(job) = self.remove(id) else {
+            return false;
+        };
         if let Some(waiting) = job.waiting {
             let kind = outcome.error_kind().unwrap_or(ErrorKind::Unavailable);
             let error = match cause {
-                Some(cause) if kind != ErrorKind::Unavailable => Error::new(kind, cause.to_string()),
+                Some(cause) if kind != ErrorKind::Unavailable => {
+                    Error::new(kind, cause.to_string())
+                }
                 _ => timeout_error(kind, &job.missing),
             };
             self.completed.push((waiting.callback, Err(error)));
@@ -163,7 +202,10 @@ impl Readers {
 
     /// Returns the earliest deadline of a read.
     pub(super) fn next_deadline(&self) -> Option<Tick> {
-        self.jobs.values().filter_map(|job| Some(job.waiting.as_ref()?.deadline)).min()
+        self.jobs
+            .values()
+            .filter_map(|job| Some(job.waiting.as_ref()?.deadline))
+            .min()
     }
 
     /// Returns the reads whose deadline has passed. A read that got a shortened deadline during an outage is
@@ -171,7 +213,9 @@ impl Readers {
     pub(super) fn overdue(&mut self, now: Tick, is_silent: bool) -> Vec<JobId> {
         let mut overdue = Vec::new();
         for (id, job) in &mut self.jobs {
-            let Some(read) = job.waiting.as_mut().filter(|read| read.deadline <= now) else { continue };
+            let Some(read) = job.waiting.as_mut().filter(|read| read.deadline <= now) else {
+                continue;
+            };
             if !is_silent {
                 read.deadline = read.max_deadline;
             }
@@ -195,7 +239,8 @@ impl Readers {
                 job.reader.process = None;
                 job.gave_up_at = error.is_none().then_some(waiting.deadline);
                 let error = error.map(|error| Error::new(error.kind(), error.to_string()));
-                let error = error.unwrap_or_else(|| timeout_error(ErrorKind::Unavailable, &job.missing));
+                let error =
+                    error.unwrap_or_else(|| timeout_error(ErrorKind::Unavailable, &job.missing));
                 self.completed.push((waiting.callback, Err(error)));
                 events.push(PlannerEvent::Reprioritize(*id, Urgency::Readahead));
             }
@@ -240,12 +285,15 @@ impl Readers {
     /// Returns the events that let readers of file `file` continue.
     pub(super) fn resume(&self, file: NodeId) -> Vec<PlannerEvent> {
         let jobs = self.jobs.iter().filter(|(_, job)| job.reader.file == file);
-        jobs.map(|(id, _)| PlannerEvent::Resume(TransferScope::Only(*id))).collect()
+        jobs.map(|(id, _)| PlannerEvent::Resume(TransferScope::Only(*id)))
+            .collect()
     }
 }
 
 fn timeout_error(kind: ErrorKind, missing: &[ChunkId]) -> Error {
-    let first = missing.first().map_or_else(String::new, ToString::to_string);
+    let first = missing
+        .first()
+        .map_or_else(String::new, ToString::to_string);
     Error::new(kind, format!("chunk {first} did not arrive in time"))
 }
 
@@ -257,12 +305,25 @@ mod tests {
 
     /// Returns `Readers` with one read, which waits for both chunks until tick 10.
     fn waiting() -> Readers {
-        let process = Some(Arc::new(ReadingProcess { pid: 7, name: "cat".into(), executable: None }));
-        let reader = Reader { file: NodeId(2), context: ReadContext::default(), process };
+        let process = Some(Arc::new(ReadingProcess {
+            pid: 7,
+            name: "cat".into(),
+            executable: None,
+        }));
+        let reader = Reader {
+            file: NodeId(2),
+            context: ReadContext::default(),
+            process,
+        };
         let deadline = Tick(10);
         let max_deadline = Tick(10);
         let bodies = ChunkBodies::new();
-        let waiting = WaitingRead { deadline, max_deadline, bodies, callback: Box::new(|_| {}) };
+        let waiting = WaitingRead {
+            deadline,
+            max_deadline,
+            bodies,
+            callback: Box::new(|_| {}),
+        };
         let mut readers = Readers::default();
         readers.add(JobId(1), reader, IDS.to_vec(), Some(waiting));
         readers
@@ -284,10 +345,16 @@ mod tests {
     fn detects_a_retried_read_of_an_unreachable_file() {
         let mut readers = waiting();
         readers.record_failure(&IDS[0], true);
-        assert!(!readers.is_retry(&IDS, Tick(10)), "the first read still waits");
+        assert!(
+            !readers.is_retry(&IDS, Tick(10)),
+            "the first read still waits"
+        );
         readers.fail_reads(None, |_| true);
         assert!(readers.is_retry(&IDS, Tick(11)));
-        assert!(!readers.is_retry(&IDS, Tick(10).after(RETRY_WINDOW)), "a later read is not a retry");
+        assert!(
+            !readers.is_retry(&IDS, Tick(10).after(RETRY_WINDOW)),
+            "a later read is not a retry"
+        );
         readers.record_failure(&IDS[0], false);
         assert!(!readers.is_retry(&IDS, Tick(11)), "the machine is back");
     }
@@ -297,9 +364,16 @@ mod tests {
         let mut readers = waiting();
         assert_eq!(readers.processes().len(), 1);
         let events = readers.fail_reads(None, |_| true);
-        assert_eq!(events, [PlannerEvent::Reprioritize(JobId(1), Urgency::Readahead)]);
         assert_eq!(
-            (readers.processes().len(), readers.prefetching_chunks(), readers.take_completed().len()),
+            events,
+            [PlannerEvent::Reprioritize(JobId(1), Urgency::Readahead)]
+        );
+        assert_eq!(
+            (
+                readers.processes().len(),
+                readers.prefetching_chunks(),
+                readers.take_completed().len()
+            ),
             (0, 2, 1)
         );
     }

@@ -50,7 +50,9 @@ pub struct ReadingProcess {
 impl ReadingProcess {
     /// Returns true if the process is one of the thumbnailers among the [`INDEXERS`].
     pub fn is_thumbnailer(&self) -> bool {
-        let names = INDEXERS.into_iter().filter(|name| name.contains("thumbnail") || *name == "tumblerd");
+        let names = INDEXERS
+            .into_iter()
+            .filter(|name| name.contains("thumbnail") || *name == "tumblerd");
         self.is_one_of(&names.map(str::to_owned).collect::<Vec<_>>())
     }
 
@@ -83,7 +85,9 @@ pub struct ReadContext {
 impl ReadContext {
     /// Creates the context for a read by `thread`, which is 0 for reads initiated by the kernel.
     pub fn new(thread: u32, lookup: &'static dyn ProcessLookup) -> Self {
-        Self { thread: (thread > 0).then_some((thread, lookup)) }
+        Self {
+            thread: (thread > 0).then_some((thread, lookup)),
+        }
     }
 
     /// Returns the process that reads, if it is known.
@@ -94,7 +98,8 @@ impl ReadContext {
 
     /// Returns true if `program`, the reader in this context, has exited or is being killed.
     pub(super) fn has_exited(self, program: &ReadingProcess) -> bool {
-        self.thread.is_some_and(|(_, lookup)| lookup.has_exited(program.pid))
+        self.thread
+            .is_some_and(|(_, lookup)| lookup.has_exited(program.pid))
     }
 }
 
@@ -117,7 +122,11 @@ mod tests {
         ] {
             assert!(indexer.is_one_of(&names), "{indexer:?}");
         }
-        for other in [process("update", None), process("tracker-miner", Some("cat")), process("", None)] {
+        for other in [
+            process("update", None),
+            process("tracker-miner", Some("cat")),
+            process("", None),
+        ] {
             assert!(!other.is_one_of(&names), "{other:?}");
         }
     }

@@ -34,7 +34,13 @@ impl FetchRecord {
     /// Creates an unpaused request. The caller assigns `order` later.
     pub(super) fn new(priority: u8, ttl: Option<Duration>, limit_bytes_per_s: Option<u64>) -> Self {
         let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-        Self { priority, ttl_ms, order: 0, is_paused: false, limit_bytes_per_s }
+        Self {
+            priority,
+            ttl_ms,
+            order: 0,
+            is_paused: false,
+            limit_bytes_per_s,
+        }
     }
 }
 
@@ -53,12 +59,26 @@ impl PauseFlags {
     /// Returns the flags after pausing or resuming `scope`. The latest command wins, so resuming one
     /// direction also overrides an earlier global pause for that direction.
     pub(super) fn apply(self, is_paused: bool, scope: TransferScope<NodeId>) -> Self {
-        let per_direction = Self { all: false, down: self.all || self.down, up: self.all || self.up };
+        let per_direction = Self {
+            all: false,
+            down: self.all || self.down,
+            up: self.all || self.up,
+        };
         match scope {
             TransferScope::Only(_) => self,
-            TransferScope::All => Self { all: is_paused, down: false, up: false },
-            TransferScope::Down => Self { down: is_paused, ..per_direction },
-            TransferScope::Up => Self { up: is_paused, ..per_direction },
+            TransferScope::All => Self {
+                all: is_paused,
+                down: false,
+                up: false,
+            },
+            TransferScope::Down => Self {
+                down: is_paused,
+                ..per_direction
+            },
+            TransferScope::Up => Self {
+                up: is_paused,
+                ..per_direction
+            },
         }
     }
 
@@ -77,14 +97,23 @@ pub(super) struct FetchRecords {
 
 pub(super) fn file_op(id: NodeId, request: Option<&FetchRecord>) -> Op {
     let value = request.map(|request| {
-        postcard::to_stdvec(&(request, request.limit_bytes_per_s)).expect("plain values always encode")
+        postcard::to_stdvec(&(request, request.limit_bytes_per_s))
+            .expect("plain values always encode")
     });
-    Op::SetRecord { table: RawTable::Fetches, key: id.0.to_be_bytes().to_vec(), value }
+    Op::SetRecord {
+        table: RawTable::Fetches,
+        key: id.0.to_be_bytes().to_vec(),
+        value,
+    }
 }
 
 pub(super) fn pause_flags_op(pause_flags: PauseFlags) -> Op {
     let value = postcard::to_stdvec(&pause_flags).expect("plain values always encode");
-    Op::SetRecord { table: RawTable::Fetches, key: PAUSED_KEY.to_vec(), value: Some(value) }
+    Op::SetRecord {
+        table: RawTable::Fetches,
+        key: PAUSED_KEY.to_vec(),
+        value: Some(value),
+    }
 }
 
 /// Loads the recorded requests.
@@ -103,7 +132,9 @@ pub(super) fn load(catalog: &dyn Catalog) -> Result<FetchRecords> {
                 if !rest.is_empty() {
                     request.limit_bytes_per_s = postcard::from_bytes(rest).map_err(corrupt)?;
                 }
-                recorded.files.push((NodeId(u64::from_be_bytes(id)), request));
+                recorded
+                    .files
+                    .push((NodeId(u64::from_be_bytes(id)), request));
             }
             Err(_) => recorded.pause_flags = postcard::from_bytes(&value).map_err(corrupt)?,
         }
@@ -120,7 +151,11 @@ pub(super) struct RecordWriter {
 
 impl RecordWriter {
     pub(super) fn new(deps: &DriveDeps) -> Self {
-        Self { catalog: deps.catalog.clone(), clock: deps.clock.clone(), mutex: Mutex::default() }
+        Self {
+            catalog: deps.catalog.clone(),
+            clock: deps.clock.clone(),
+            mutex: Mutex::default(),
+        }
     }
 
     /// Acquires the lock for changing requests. Must be taken before the scheduler lock.
@@ -132,7 +167,9 @@ impl RecordWriter {
         if ops.is_empty() {
             return Ok(());
         }
-        self.catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process)).map(drop)
+        self.catalog
+            .commit(Commit::new(self.clock.now(), ops, Durability::Process))
+            .map(drop)
     }
 }
 
@@ -143,16 +180,26 @@ mod tests {
     #[test]
     fn latest_pause_command_wins() {
         let paused = |commands: &[(bool, TransferScope<NodeId>)]| {
-            let apply_command = |pause_flags: PauseFlags, command: &(bool, TransferScope<NodeId>)| {
-                pause_flags.apply(command.0, command.1)
-            };
+            let apply_command =
+                |pause_flags: PauseFlags, command: &(bool, TransferScope<NodeId>)| {
+                    pause_flags.apply(command.0, command.1)
+                };
             let pause_flags = commands.iter().fold(PauseFlags::default(), apply_command);
-            [pause_flags.all || pause_flags.down, pause_flags.all || pause_flags.up]
+            [
+                pause_flags.all || pause_flags.down,
+                pause_flags.all || pause_flags.up,
+            ]
         };
         let [all, down, up] = [TransferScope::All, TransferScope::Down, TransferScope::Up];
-        assert_eq!(paused(&[(true, down), (true, up), (false, all)]), [false, false]);
+        assert_eq!(
+            paused(&[(true, down), (true, up), (false, all)]),
+            [false, false]
+        );
         assert_eq!(paused(&[(true, all), (false, up)]), [true, false]);
         assert_eq!(paused(&[(true, all), (false, down)]), [false, true]);
-        assert_eq!(paused(&[(true, all), (true, up), (false, down)]), [false, true]);
+        assert_eq!(
+            paused(&[(true, all), (true, up), (false, down)]),
+            [false, true]
+        );
     }
 }

@@ -87,8 +87,13 @@ pub(super) struct RequestedFiles {
 
 impl From<FetchRecords> for RequestedFiles {
     fn from(FetchRecords { files, pause_flags }: FetchRecords) -> Self {
-        let mut requested = Self { pause_flags, ..Self::default() };
-        files.into_iter().for_each(|(id, request)| requested.add(id, request, None, Tick(0)));
+        let mut requested = Self {
+            pause_flags,
+            ..Self::default()
+        };
+        files
+            .into_iter()
+            .for_each(|(id, request)| requested.add(id, request, None, Tick(0)));
         requested
     }
 }
@@ -105,7 +110,9 @@ impl RequestedFiles {
     }
 
     pub(super) fn is_paused(&self, id: NodeId) -> bool {
-        self.files.get(&id).is_some_and(|file| file.phase == Phase::Paused)
+        self.files
+            .get(&id)
+            .is_some_and(|file| file.phase == Phase::Paused)
     }
 
     /// Iterates over the files of a priority that wait to be scanned, in the order of their requests.
@@ -138,12 +145,18 @@ impl RequestedFiles {
             timer: None,
         };
         self.files.insert(id, file);
-        let phase = if request.is_paused { Phase::Paused } else { Phase::Waiting };
+        let phase = if request.is_paused {
+            Phase::Paused
+        } else {
+            Phase::Waiting
+        };
         self.set_phase(id, phase, now);
     }
 
     pub(super) fn is_waiting(&self, id: NodeId) -> bool {
-        self.files.get(&id).is_some_and(|file| file.phase == Phase::Waiting)
+        self.files
+            .get(&id)
+            .is_some_and(|file| file.phase == Phase::Waiting)
     }
 
     /// Replaces the request of an unfinished file and returns its planner job, if any. Returns `None` if the
@@ -155,10 +168,18 @@ impl RequestedFiles {
         now: Tick,
     ) -> Option<Option<JobId>> {
         let file = self.get(id)?;
-        let job = if let Phase::Transferring { job, .. } = file.phase { Some(job) } else { None };
+        let job = if let Phase::Transferring { job, .. } = file.phase {
+            Some(job)
+        } else {
+            None
+        };
         // The TTL of a job in the planner cannot be changed, so a new TTL requires a new job.
         let needs_new_job = job.is_some() && file.request.ttl_ms != request.ttl_ms;
-        let phase = if needs_new_job { Phase::Waiting } else { file.phase.clone() };
+        let phase = if needs_new_job {
+            Phase::Waiting
+        } else {
+            file.phase.clone()
+        };
         // Dequeue under the old priority, then requeue under the new priority.
         self.set_phase(id, Phase::Scanning, now);
         let file = self.files.get_mut(&id)?;
@@ -174,7 +195,9 @@ impl RequestedFiles {
 
     /// Moves a file to another phase, and updates the queues, timers and counters accordingly.
     pub(super) fn set_phase(&mut self, id: NodeId, phase: Phase, now: Tick) {
-        let Some(file) = self.files.get_mut(&id) else { return };
+        let Some(file) = self.files.get_mut(&id) else {
+            return;
+        };
         let queue_key = (Reverse(file.request.priority), file.request.order, id);
         self.waiting.remove(&queue_key);
         if let Some(timer) = file.timer.take() {
@@ -186,9 +209,10 @@ impl RequestedFiles {
         }
         file.timer = match &phase {
             Phase::Backoff => Some(now.after(RESCAN_DELAY)),
-            Phase::Waiting | Phase::Paused => {
-                file.request.ttl_ms.map(|ttl| now.after(Duration::from_millis(ttl)))
-            }
+            Phase::Waiting | Phase::Paused => file
+                .request
+                .ttl_ms
+                .map(|ttl| now.after(Duration::from_millis(ttl))),
             _ => None,
         };
         self.timers.extend(file.timer.map(|timer| (timer, id)));
@@ -222,22 +246,31 @@ impl RequestedFiles {
         cause: Option<&Error>,
         now: Tick,
     ) -> bool {
-        let Some(id) = self.transferring.get(&job).copied() else { return false };
-        let Some(file) = self.files.get_mut(&id) else { return false };
+        let Some(id) = self.transferring.get(&job).copied() else {
+            return false;
+        };
+        let Some(file) = self.files.get_mut(&id) else {
+            return false;
+        };
         let phase = match outcome {
             JobOutcome::Done => {
                 file.rescans = 0;
                 Phase::Waiting
             }
-            JobOutcome::Rejected(ErrorKind::Conflict | ErrorKind::NotFound) if file.rescans < MAX_RESCANS => {
+            JobOutcome::Rejected(ErrorKind::Conflict | ErrorKind::NotFound)
+                if file.rescans < MAX_RESCANS =>
+            {
                 file.rescans += 1;
                 Phase::Backoff
             }
-            JobOutcome::Expired | JobOutcome::TimedOut => Phase::failed(timeout_message(&file.request)),
+            JobOutcome::Expired | JobOutcome::TimedOut => {
+                Phase::failed(timeout_message(&file.request))
+            }
             JobOutcome::Cancelled => Phase::CANCELLED,
-            JobOutcome::Corrupt | JobOutcome::Rejected(_) => Phase::failed(
-                cause.map_or_else(|| "the server sent wrong content".to_owned(), ToString::to_string),
-            ),
+            JobOutcome::Corrupt | JobOutcome::Rejected(_) => Phase::failed(cause.map_or_else(
+                || "the server sent wrong content".to_owned(),
+                ToString::to_string,
+            )),
         };
         self.set_phase(id, phase, now);
         true
@@ -275,8 +308,19 @@ impl RequestedFiles {
     /// Handles a scan that found nothing missing. If the file was requested again meanwhile, it is scanned
     /// again, because the scan may have missed the change that prompted the new request.
     pub(super) fn finish_scan(&mut self, id: NodeId, now: Tick) {
-        let is_requested_again = self.files.get(&id).is_some_and(|file| file.is_requested_again);
-        self.set_phase(id, if is_requested_again { Phase::Waiting } else { Phase::COMPLETED }, now);
+        let is_requested_again = self
+            .files
+            .get(&id)
+            .is_some_and(|file| file.is_requested_again);
+        self.set_phase(
+            id,
+            if is_requested_again {
+                Phase::Waiting
+            } else {
+                Phase::COMPLETED
+            },
+            now,
+        );
     }
 }
 
@@ -293,18 +337,29 @@ mod tests {
     use larder_store::memory::MemoryChunks;
 
     fn request(priority: u8, order: u64) -> FetchRecord {
-        FetchRecord { priority, ttl_ms: None, order, is_paused: false, limit_bytes_per_s: None }
+        FetchRecord {
+            priority,
+            ttl_ms: None,
+            order,
+            is_paused: false,
+            limit_bytes_per_s: None,
+        }
     }
 
     /// Returns files 1 to `count`, requested in that order.
     fn files(count: u64, priority: impl Fn(u64) -> u8) -> RequestedFiles {
         let mut requested = RequestedFiles::default();
-        (1..=count).for_each(|id| requested.add(NodeId(id), request(priority(id), id), None, Tick(0)));
+        (1..=count)
+            .for_each(|id| requested.add(NodeId(id), request(priority(id), id), None, Tick(0)));
         requested
     }
 
     fn start_transfer(requested: &mut RequestedFiles, id: NodeId, chunks: usize) {
-        let phase = Phase::Transferring { job: JobId(id.0), chunks, are_pages: false };
+        let phase = Phase::Transferring {
+            job: JobId(id.0),
+            chunks,
+            are_pages: false,
+        };
         requested.set_phase(id, phase, Tick(0));
     }
 
@@ -314,14 +369,28 @@ mod tests {
         let next = |requested: &mut RequestedFiles| requested.next(Tick(0)).map(|(id, _)| id.0);
         assert_eq!(next(&mut requested), Some(2));
         start_transfer(&mut requested, NodeId(2), MAX_CHUNKS_IN_PLANNER);
-        assert_eq!([next(&mut requested), next(&mut requested)], [Some(1), Some(3)], "4 and 6 have no room");
+        assert_eq!(
+            [next(&mut requested), next(&mut requested)],
+            [Some(1), Some(3)],
+            "4 and 6 have no room"
+        );
         start_transfer(&mut requested, NodeId(1), MAX_CHUNKS_IN_PLANNER);
         assert_eq!(next(&mut requested), None);
         requested.replace_request(NodeId(2), request(5, 2), Tick(0));
-        assert_eq!(next(&mut requested), Some(4), "its chunks count toward its new priority");
+        assert_eq!(
+            next(&mut requested),
+            Some(4),
+            "its chunks count toward its new priority"
+        );
         requested.finish_job(JobId(1), JobOutcome::Done, None, Tick(0));
-        assert_eq!([next(&mut requested), next(&mut requested)], [Some(6), Some(1)]);
-        assert_eq!(requested.chunks_in_planner.iter().sum::<usize>(), MAX_CHUNKS_IN_PLANNER);
+        assert_eq!(
+            [next(&mut requested), next(&mut requested)],
+            [Some(6), Some(1)]
+        );
+        assert_eq!(
+            requested.chunks_in_planner.iter().sum::<usize>(),
+            MAX_CHUNKS_IN_PLANNER
+        );
     }
 
     #[test]
@@ -329,10 +398,19 @@ mod tests {
         let count = MAX_FINISHED_FILES as u64 + 50;
         let mut requested = files(count, |_| 5);
         (1..count).for_each(|id| requested.set_phase(NodeId(id), Phase::COMPLETED, Tick(0)));
-        assert_eq!((requested.files.len(), requested.unfinished_count()), (MAX_FINISHED_FILES + 1, 1));
-        assert!(!requested.files.contains_key(&NodeId(1)), "the oldest is dropped first");
+        assert_eq!(
+            (requested.files.len(), requested.unfinished_count()),
+            (MAX_FINISHED_FILES + 1, 1)
+        );
+        assert!(
+            !requested.files.contains_key(&NodeId(1)),
+            "the oldest is dropped first"
+        );
         requested.add(NodeId(count - 1), request(5, count + 1), None, Tick(0));
-        assert_eq!((requested.files.len(), requested.unfinished_count()), (MAX_FINISHED_FILES + 1, 2));
+        assert_eq!(
+            (requested.files.len(), requested.unfinished_count()),
+            (MAX_FINISHED_FILES + 1, 2)
+        );
     }
 
     #[test]
@@ -341,7 +419,10 @@ mod tests {
         for is_requested_again in [true, false] {
             assert!(requested.next(Tick(0)).is_some());
             if is_requested_again {
-                assert_eq!(requested.replace_request(NodeId(1), request(5, 1), Tick(0)), Some(None));
+                assert_eq!(
+                    requested.replace_request(NodeId(1), request(5, 1), Tick(0)),
+                    Some(None)
+                );
             }
             requested.finish_scan(NodeId(1), Tick(0));
             assert_eq!(requested.is_waiting(NodeId(1)), is_requested_again);
@@ -351,13 +432,24 @@ mod tests {
 
     #[test]
     fn file_rejected_by_the_planner_is_scanned_again() {
-        let missing = Extent { id: ChunkId::from_body(b"a"), len_bytes: 1 };
-        let root = ManifestRoot { size_bytes: 1, allocated_bytes: 1, depth: 0, extents: vec![missing] };
+        let missing = Extent {
+            id: ChunkId::from_body(b"a"),
+            len_bytes: 1,
+        };
+        let root = ManifestRoot {
+            size_bytes: 1,
+            allocated_bytes: 1,
+            depth: 0,
+            extents: vec![missing],
+        };
         let found = scan(&MemoryChunks::default(), &root, None).expect("the data is readable");
         let mut requested = files(1, |_| 5);
         assert_eq!(requested.next(Tick(0)), Some((NodeId(1), None)));
-        requested.files.get_mut(&NodeId(1)).expect("the file is requested").scanned_prefix =
-            found.scanned_prefix;
+        requested
+            .files
+            .get_mut(&NodeId(1))
+            .expect("the file is requested")
+            .scanned_prefix = found.scanned_prefix;
         requested.set_phase(NodeId(1), Phase::Backoff, Tick(0));
         let now = Tick(0).after(RESCAN_DELAY);
         requested.fire_timers(now);
@@ -371,13 +463,21 @@ mod tests {
         let mut tries = 0;
         while let Some((id, _)) = requested.next(now) {
             start_transfer(&mut requested, id, 1);
-            requested.finish_job(JobId(1), JobOutcome::Rejected(ErrorKind::Conflict), None, now);
+            requested.finish_job(
+                JobId(1),
+                JobOutcome::Rejected(ErrorKind::Conflict),
+                None,
+                now,
+            );
             assert_eq!(requested.next(now), None, "the retry is delayed");
             now = now.after(RESCAN_DELAY);
             requested.fire_timers(now);
             tries += 1;
         }
         assert_eq!(tries, MAX_RESCANS + 1);
-        assert!(matches!(requested.files[&NodeId(1)].phase, Phase::Finished(TransferState::Failed, _)));
+        assert!(matches!(
+            requested.files[&NodeId(1)].phase,
+            Phase::Finished(TransferState::Failed, _)
+        ));
     }
 }

@@ -95,12 +95,21 @@ pub(super) fn scan(
 ) -> Result<ScanResult> {
     let content_digest = root.digest();
     let scanned_prefix = scanned_prefix.filter(|prefix| prefix.content_digest == content_digest);
-    let mut scanner =
-        Scanner { resume_from: scanned_prefix.map(|prefix| prefix.bytes), ..Scanner::new(chunks, &[]) };
+    let mut scanner = Scanner {
+        resume_from: scanned_prefix.map(|prefix| prefix.bytes),
+        ..Scanner::new(chunks, &[])
+    };
     let result = scanner.scan_file(root)?;
     if !scanner.missing_pages.is_empty() {
-        let missing = scanner.missing_pages.into_iter().map(|id| (id, PAGE_BYTES)).collect();
-        let total = Amount { bytes: root.allocated_bytes, chunks: 0 };
+        let missing = scanner
+            .missing_pages
+            .into_iter()
+            .map(|id| (id, PAGE_BYTES))
+            .collect();
+        let total = Amount {
+            bytes: root.allocated_bytes,
+            chunks: 0,
+        };
         return Ok(ScanResult {
             total,
             local: Amount::default(),
@@ -118,14 +127,23 @@ pub(super) fn scan(
         Some(prefix) => prefix.local,
         None => result.local,
     };
-    let requested = missing.iter().map(|(_, len)| Amount { bytes: u64::from(*len), chunks: 1 });
+    let requested = missing.iter().map(|(_, len)| Amount {
+        bytes: u64::from(*len),
+        chunks: 1,
+    });
     let scanned_prefix = ScannedPrefix {
         content_digest,
         bytes: scanner.end.unwrap_or(root.size_bytes),
         total,
         local: requested.fold(local, Amount::plus),
     };
-    Ok(ScanResult { total, local, missing, are_pages: false, scanned_prefix: Some(scanned_prefix) })
+    Ok(ScanResult {
+        total,
+        local,
+        missing,
+        are_pages: false,
+        scanned_prefix: Some(scanned_prefix),
+    })
 }
 
 /// Returns how much of a file is local, counting the `unstored` chunks as local. Extents listed in missing
@@ -145,13 +163,18 @@ pub(crate) fn file_residency(
 ///
 /// # Errors
 /// Same as [`scan`].
-pub(super) fn resident_chunks(chunks: &dyn ChunkStore, root: &ManifestRoot) -> Result<Vec<(ChunkId, u64)>> {
+pub(super) fn resident_chunks(
+    chunks: &dyn ChunkStore,
+    root: &ManifestRoot,
+) -> Result<Vec<(ChunkId, u64)>> {
     let mut resident = Vec::new();
     let read = |page: &ChunkId| local_page(chunks, page);
     PageWalk::default().visit(root, read, |extents, levels| {
         if levels == 0 {
             let missing = missing_ids(chunks, extents)?;
-            let local = extents.iter().filter(|extent| !extent.id.is_hole() && !missing.contains(&extent.id));
+            let local = extents
+                .iter()
+                .filter(|extent| !extent.id.is_hole() && !missing.contains(&extent.id));
             resident.extend(local.map(|extent| (extent.id, extent.len_bytes)));
         }
         Ok(true)
@@ -171,7 +194,11 @@ pub(crate) fn local_page(chunks: &dyn ChunkStore, page: &ChunkId) -> Result<Opti
 
 /// Returns the chunks in `extents` that the store lacks.
 fn missing_ids(chunks: &dyn ChunkStore, extents: &[Extent]) -> Result<HashSet<ChunkId>> {
-    let ids: Vec<ChunkId> = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole()).collect();
+    let ids: Vec<ChunkId> = extents
+        .iter()
+        .map(|extent| extent.id)
+        .filter(|id| !id.is_hole())
+        .collect();
     Ok(chunks.missing(&ids)?.into_iter().collect())
 }
 
@@ -192,12 +219,25 @@ struct RangeResidency {
 impl RangeResidency {
     fn extent(extent: &Extent, is_local: bool) -> Self {
         let bytes = extent.len_bytes;
-        let total = if extent.id.is_hole() { Amount::default() } else { Amount { bytes, chunks: 1 } };
+        let total = if extent.id.is_hole() {
+            Amount::default()
+        } else {
+            Amount { bytes, chunks: 1 }
+        };
         if !is_local {
-            return Self { total, ..Self::default() };
+            return Self {
+                total,
+                ..Self::default()
+            };
         }
         let residency = FileResidency { bytes, ranges: 1 };
-        Self { total, local: total, residency, is_start_local: true, is_end_local: true }
+        Self {
+            total,
+            local: total,
+            residency,
+            is_start_local: true,
+            is_end_local: true,
+        }
     }
 
     fn followed_by(self, next: Self) -> Self {
@@ -253,7 +293,12 @@ impl<'a> Scanner<'a> {
 
     /// Scans the given extents, which begin at byte `start` of the file and have `levels` levels of pages
     /// below them.
-    fn scan_extents(&mut self, extents: &[Extent], levels: u8, start: u64) -> Result<RangeResidency> {
+    fn scan_extents(
+        &mut self,
+        extents: &[Extent],
+        levels: u8,
+        start: u64,
+    ) -> Result<RangeResidency> {
         let mut missing = HashSet::new();
         if levels == 0 {
             missing = missing_ids(self.chunks, extents)?;
@@ -264,7 +309,10 @@ impl<'a> Scanner<'a> {
         for extent in extents {
             let start = end;
             end += extent.len_bytes;
-            if self.resume_from.is_some_and(|from| end <= from || self.end.is_some()) {
+            if self
+                .resume_from
+                .is_some_and(|from| end <= from || self.end.is_some())
+            {
                 continue;
             }
             let result = if levels > 0 {
@@ -284,7 +332,10 @@ impl<'a> Scanner<'a> {
     fn add_missing(&mut self, extent: &Extent, start: u64) {
         if self.missing.len() < MAX_CHUNKS_PER_SCAN {
             // An extent longer than any chunk cannot be fetched, and the server will reject the request.
-            self.missing.push((extent.id, u32::try_from(extent.len_bytes).unwrap_or(u32::MAX)));
+            self.missing.push((
+                extent.id,
+                u32::try_from(extent.len_bytes).unwrap_or(u32::MAX),
+            ));
         } else if self.end.is_none() {
             self.end = Some(start);
         }
@@ -297,9 +348,11 @@ impl<'a> Scanner<'a> {
         }
         stop::check()?;
         let result = match local_page(self.chunks, &page.id)? {
-            Some(body) => {
-                self.scan_extents(&manifest::decode_page(&body, page.len_bytes)?, level - 1, start)?
-            }
+            Some(body) => self.scan_extents(
+                &manifest::decode_page(&body, page.len_bytes)?,
+                level - 1,
+                start,
+            )?,
             None => {
                 if self.missing_pages.len() < MAX_CHUNKS_PER_SCAN {
                     self.missing_pages.push(page.id);
@@ -320,7 +373,12 @@ mod tests {
 
     /// Builds a file of `chunks` chunks. The store gets the chunks for which `local` returns true, and also
     /// the manifest pages if `pages` is true.
-    fn file(store: &MemoryChunks, chunks: u32, local: impl Fn(u32) -> bool, pages: bool) -> ManifestRoot {
+    fn file(
+        store: &MemoryChunks,
+        chunks: u32,
+        local: impl Fn(u32) -> bool,
+        pages: bool,
+    ) -> ManifestRoot {
         let mut manifest = Manifest::default();
         let lease = store.lease();
         for number in 0..chunks {
@@ -331,7 +389,13 @@ mod tests {
                 store.put(&lease, &id, &body).expect("chunk was stored");
             }
         }
-        let keep = |id, body: &[u8]| if pages { store.put(&lease, &id, body).map(drop) } else { Ok(()) };
+        let keep = |id, body: &[u8]| {
+            if pages {
+                store.put(&lease, &id, body).map(drop)
+            } else {
+                Ok(())
+            }
+        };
         manifest.to_root(keep).expect("the manifest root is built")
     }
 
@@ -340,12 +404,26 @@ mod tests {
         let store = MemoryChunks::default();
         for (chunks, ranges) in [(60, 6), (3000, 300)] {
             // Some of the ranges span two pages.
-            let root = file(&store, chunks, |number| (2..5).contains(&(number % 10)), true);
+            let root = file(
+                &store,
+                chunks,
+                |number| (2..5).contains(&(number % 10)),
+                true,
+            );
             let local = u64::from(chunks) * 3 / 10;
             let residency = file_residency(&store, &root, &[]).expect("the data is readable");
-            assert_eq!(residency, FileResidency { bytes: local * 4, ranges });
+            assert_eq!(
+                residency,
+                FileResidency {
+                    bytes: local * 4,
+                    ranges
+                }
+            );
             let result = scan(&store, &root, None).expect("the data is readable");
-            assert_eq!((result.local.chunks, result.total.chunks), (local, chunks.into()));
+            assert_eq!(
+                (result.local.chunks, result.total.chunks),
+                (local, chunks.into())
+            );
             assert_eq!(result.missing.len() as u64, u64::from(chunks) - local);
             let resident = resident_chunks(&store, &root).expect("the data is readable");
             assert_eq!(resident.len() as u64, local);
@@ -357,8 +435,18 @@ mod tests {
         let store = MemoryChunks::default();
         let root = file(&store, 3000, |number| number < 100, false);
         let result = scan(&store, &root, None).expect("the data is readable");
-        assert!(result.are_pages && result.missing.len() == 3, "{:?}", result.missing.len());
-        assert_eq!(result.total, Amount { bytes: 12_000, chunks: 0 });
+        assert!(
+            result.are_pages && result.missing.len() == 3,
+            "{:?}",
+            result.missing.len()
+        );
+        assert_eq!(
+            result.total,
+            Amount {
+                bytes: 12_000,
+                chunks: 0
+            }
+        );
         assert_eq!(
             file_residency(&store, &root, &[]).expect("the data is readable"),
             FileResidency::default()
@@ -370,15 +458,31 @@ mod tests {
         let store = MemoryChunks::default();
         let root = file(&store, 10_000, |number| number == 5, true);
         let mut scanned_prefix = None;
-        for (local, missing) in [(1, MAX_CHUNKS_PER_SCAN), (4097, MAX_CHUNKS_PER_SCAN), (8193, 1807)] {
+        for (local, missing) in [
+            (1, MAX_CHUNKS_PER_SCAN),
+            (4097, MAX_CHUNKS_PER_SCAN),
+            (8193, 1807),
+        ] {
             let result = scan(&store, &root, scanned_prefix).expect("the data is readable");
-            assert_eq!((result.local.chunks, result.missing.len()), (local, missing));
-            assert_eq!(result.total, Amount { bytes: 40_000, chunks: 10_000 });
+            assert_eq!(
+                (result.local.chunks, result.missing.len()),
+                (local, missing)
+            );
+            assert_eq!(
+                result.total,
+                Amount {
+                    bytes: 40_000,
+                    chunks: 10_000
+                }
+            );
             scanned_prefix = result.scanned_prefix;
         }
         let other = file(&store, 9000, |_| false, true);
         let result = scan(&store, &other, scanned_prefix).expect("the data is readable");
-        assert_eq!(result.local.chunks, 1, "different content is scanned from the start");
+        assert_eq!(
+            result.local.chunks, 1,
+            "different content is scanned from the start"
+        );
     }
 
     #[test]
@@ -391,20 +495,50 @@ mod tests {
             store.put(&lease, &id, body).expect("the chunk is stored");
             id
         };
-        let local = Extent { id: put(b"a"), len_bytes: 1 };
-        let absent = Extent { id: ChunkId::from_body(b"b"), len_bytes: 1 };
-        let extents: Vec<Extent> = [local, absent].into_iter().cycle().take(PAGE_EXTENTS).collect();
-        let mut page = Extent { id: put(&manifest::encode(&extents)), len_bytes: REPEATS };
+        let local = Extent {
+            id: put(b"a"),
+            len_bytes: 1,
+        };
+        let absent = Extent {
+            id: ChunkId::from_body(b"b"),
+            len_bytes: 1,
+        };
+        let extents: Vec<Extent> = [local, absent]
+            .into_iter()
+            .cycle()
+            .take(PAGE_EXTENTS)
+            .collect();
+        let mut page = Extent {
+            id: put(&manifest::encode(&extents)),
+            len_bytes: REPEATS,
+        };
         for _ in 0..2 {
             let body = manifest::encode(&[page; PAGE_EXTENTS]);
-            page = Extent { id: put(&body), len_bytes: page.len_bytes * REPEATS };
+            page = Extent {
+                id: put(&body),
+                len_bytes: page.len_bytes * REPEATS,
+            };
         }
         // The file now has 2^30 extents.
         let size_bytes = page.len_bytes;
-        let root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 3, extents: vec![page] };
+        let root = ManifestRoot {
+            size_bytes,
+            allocated_bytes: size_bytes,
+            depth: 3,
+            extents: vec![page],
+        };
         let residency = file_residency(&store, &root, &[]).expect("the data is readable");
-        assert_eq!(residency, FileResidency { bytes: size_bytes / 2, ranges: size_bytes / 2 });
+        assert_eq!(
+            residency,
+            FileResidency {
+                bytes: size_bytes / 2,
+                ranges: size_bytes / 2
+            }
+        );
         let result = scan(&store, &root, None).expect("the data is readable");
-        assert_eq!((result.local.chunks, result.missing.len()), (size_bytes / 2, PAGE_EXTENTS / 2));
+        assert_eq!(
+            (result.local.chunks, result.missing.len()),
+            (size_bytes / 2, PAGE_EXTENTS / 2)
+        );
     }
 }

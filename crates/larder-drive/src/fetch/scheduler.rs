@@ -6,8 +6,8 @@ use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
 use larder_core::{Error, NodeId, Result};
 use larder_device_proto::{Cancel, FileChunk};
 use larder_policy::plan::{
-    ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestId,
-    TransferRequest, Urgency,
+    ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings,
+    RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope, TransferState};
 use parking_lot::MutexGuard;
@@ -114,13 +114,19 @@ impl Scheduler {
         let all = TransferScope::All;
         self.dispatch(
             now,
-            if self.should_pause_fetches() { PlannerEvent::Pause(all) } else { PlannerEvent::Resume(all) },
+            if self.should_pause_fetches() {
+                PlannerEvent::Pause(all)
+            } else {
+                PlannerEvent::Resume(all)
+            },
         );
     }
 
     /// Passes an event to the planner. Chunk requests must use `transfer` instead.
     pub(super) fn dispatch(&mut self, now: Tick, event: PlannerEvent) {
-        self.planner.handle(now, event).expect("the planner rejects only chunk requests");
+        self.planner
+            .handle(now, event)
+            .expect("the planner rejects only chunk requests");
     }
 
     /// Returns the id for a new job.
@@ -132,7 +138,9 @@ impl Scheduler {
     /// Requests chunks from the planner and returns the job.
     pub(super) fn transfer(&mut self, now: Tick, request: TransferRequest) -> Result<JobId> {
         let job = request.job;
-        self.planner.handle(now, PlannerEvent::TransferRequest(request)).map(|()| job)
+        self.planner
+            .handle(now, PlannerEvent::TransferRequest(request))
+            .map(|()| job)
     }
 
     pub(super) fn cancel(&mut self, now: Tick, job: JobId) {
@@ -153,19 +161,35 @@ impl Scheduler {
         is_selected: impl Fn(JobId) -> bool,
     ) {
         let events = self.readers.fail_reads(error, is_selected);
-        events.into_iter().for_each(|event| self.dispatch(now, event));
+        events
+            .into_iter()
+            .for_each(|event| self.dispatch(now, event));
     }
 
     fn start(&mut self, request: ChunkRequest) {
-        let ChunkRequest { id, chunk, file, call_id, urgency, is_grouped } = request;
+        let ChunkRequest {
+            id,
+            chunk,
+            file,
+            call_id,
+            urgency,
+            is_grouped,
+        } = request;
         self.in_flight.insert(id, call_id);
         let (cancel, in_flight) = self.calls.entry(call_id).or_default();
         *in_flight += 1;
         if has_reader(urgency) {
             cancel.mark_urgent();
         }
-        let chunk = FileChunk { node: file, id: chunk };
-        match self.ready_calls.back_mut().filter(|call| call.call_id == call_id) {
+        let chunk = FileChunk {
+            node: file,
+            id: chunk,
+        };
+        match self
+            .ready_calls
+            .back_mut()
+            .filter(|call| call.call_id == call_id)
+        {
             Some(call) => {
                 call.requests.push((id, chunk));
                 call.is_shared |= file != call.file;
@@ -188,13 +212,27 @@ impl Scheduler {
 
     /// Returns the time of the next planner timer, read deadline or process liveness check.
     fn wake_at(&self, now: Tick) -> Option<Tick> {
-        let liveness_check = self.readers.has_known_processes().then(|| now.after(LIVENESS_CHECK_INTERVAL));
-        [self.planner.wake_at(), self.readers.next_deadline(), liveness_check].into_iter().flatten().min()
+        let liveness_check = self
+            .readers
+            .has_known_processes()
+            .then(|| now.after(LIVENESS_CHECK_INTERVAL));
+        [
+            self.planner.wake_at(),
+            self.readers.next_deadline(),
+            liveness_check,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Prioritizes the call containing `request`, because an application is waiting for it.
     fn prioritize(&self, request: RequestId) {
-        if let Some((cancel, _)) = self.in_flight.get(&request).and_then(|call_id| self.calls.get(call_id)) {
+        if let Some((cancel, _)) = self
+            .in_flight
+            .get(&request)
+            .and_then(|call_id| self.calls.get(call_id))
+        {
             cancel.mark_urgent();
         }
     }
@@ -202,7 +240,9 @@ impl Scheduler {
     /// Marks a request as no longer in flight, and returns true if it was in flight before. Cancels the call
     /// if this was its last request in flight.
     pub(super) fn close_request(&mut self, request: RequestId) -> bool {
-        let Some(call_id) = self.in_flight.remove(&request) else { return false };
+        let Some(call_id) = self.in_flight.remove(&request) else {
+            return false;
+        };
         if let Some((cancel, in_flight)) = self.calls.get_mut(&call_id) {
             *in_flight -= 1;
             if *in_flight == 0 {
@@ -244,10 +284,15 @@ impl FetchState {
             }
         }
         let wake_at = scheduler.wake_at(now);
-        if wake_at.is_some_and(|at| scheduler.next_timer.is_none_or(|next_timer| at < next_timer)) {
+        if wake_at.is_some_and(|at| {
+            scheduler
+                .next_timer
+                .is_none_or(|next_timer| at < next_timer)
+        }) {
             self.timer_cv.notify_one();
         }
-        (0..started_calls.min(scheduler.ready_calls.len())).for_each(|_| self.idle_workers.wake_one());
+        (0..started_calls.min(scheduler.ready_calls.len()))
+            .for_each(|_| self.idle_workers.wake_one());
         self.callback(scheduler);
     }
 
@@ -300,7 +345,10 @@ impl FetchState {
     /// outage begins and later reads fail faster.
     fn fail_overdue_reads(&self, scheduler: &mut Scheduler) {
         let now = self.now();
-        let is_silent = scheduler.outage.update(now, self.source.received()).is_active();
+        let is_silent = scheduler
+            .outage
+            .update(now, self.source.received())
+            .is_active();
         let overdue = scheduler.readers.overdue(now, is_silent);
         let is_active = |job: &JobId| {
             scheduler
@@ -318,14 +366,21 @@ impl FetchState {
     fn cancel_exited_readers(&self, scheduler: &mut SchedulerGuard<'_>) {
         let processes = scheduler.readers.processes();
         let exited: Vec<u32> = MutexGuard::unlocked(scheduler, || {
-            let exited = processes.iter().filter(|(process, context)| context.has_exited(process));
+            let exited = processes
+                .iter()
+                .filter(|(process, context)| context.has_exited(process));
             exited.map(|(process, _)| process.pid).collect()
         });
-        let events = scheduler
-            .readers
-            .cancel(|reader| reader.process.as_ref().is_some_and(|process| exited.contains(&process.pid)));
+        let events = scheduler.readers.cancel(|reader| {
+            reader
+                .process
+                .as_ref()
+                .is_some_and(|process| exited.contains(&process.pid))
+        });
         let now = self.now();
-        events.into_iter().for_each(|event| scheduler.dispatch(now, event));
+        events
+            .into_iter()
+            .for_each(|event| scheduler.dispatch(now, event));
     }
 }
 

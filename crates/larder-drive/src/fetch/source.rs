@@ -102,19 +102,35 @@ impl ChunkSource for ServerChunks {
         let mut has_arrived = vec![false; ids.len()];
         let outcome = self.0.chunks(file, ids, cancel, &mut |index, body| {
             has_arrived[index] = body.is_some();
-            if body.is_some() { on_chunk(index, body) } else { Ok(()) }
+            if body.is_some() {
+                on_chunk(index, body)
+            } else {
+                Ok(())
+            }
         });
-        let absent: Vec<usize> = (0..ids.len()).filter(|index| !has_arrived[*index]).collect();
-        if absent.is_empty() || outcome.as_ref().is_err_and(|error| error.kind() != ErrorKind::NotFound) {
+        let absent: Vec<usize> = (0..ids.len())
+            .filter(|index| !has_arrived[*index])
+            .collect();
+        if absent.is_empty()
+            || outcome
+                .as_ref()
+                .is_err_and(|error| error.kind() != ErrorKind::NotFound)
+        {
             return outcome;
         }
         // The file may be a copy that has not been pushed yet. Its chunks are still available through the
         // project's root. See `docs/decisions/0671-copy-online-only-files-by-reference.md`.
         let absent_ids: Vec<ChunkId> = absent.iter().map(|index| ids[*index]).collect();
-        let retried = self.0.chunks(NodeId::ROOT, &absent_ids, cancel, &mut |index, body| {
-            has_arrived[absent[index]] = body.is_some();
-            if body.is_some() { on_chunk(absent[index], body) } else { Ok(()) }
-        });
+        let retried = self
+            .0
+            .chunks(NodeId::ROOT, &absent_ids, cancel, &mut |index, body| {
+                has_arrived[absent[index]] = body.is_some();
+                if body.is_some() {
+                    on_chunk(absent[index], body)
+                } else {
+                    Ok(())
+                }
+            });
         match retried {
             Err(error) if error.is_transient() => Err(error),
             _ if !has_arrived.contains(&false) => Ok(()),

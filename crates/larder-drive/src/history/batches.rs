@@ -13,9 +13,11 @@ const OPS_PER_COMMIT: usize = 100_000;
 /// Returns the operation that gives the file `current` the content of `state`, or `None` if it already has
 /// that content.
 pub(super) fn set_content_op(current: &Node, state: &Node) -> Option<Op> {
-    let root = state
-        .manifest_root()
-        .filter(|root| current.manifest_root().is_some_and(|current| current != *root))?;
+    let root = state.manifest_root().filter(|root| {
+        current
+            .manifest_root()
+            .is_some_and(|current| current != *root)
+    })?;
     Some(Op::SetContent {
         node: current.id,
         root: root.clone(),
@@ -45,9 +47,16 @@ struct RestoredFolder<'a> {
 }
 
 /// Returns the cutoff time of an interrupted restore of `folder`, if there is one.
-pub(super) fn unfinished_restore(catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Timestamp>> {
-    let Some(bytes) = catalog.record(RawTable::Restores, &folder.0.to_be_bytes())? else { return Ok(None) };
-    let bytes = bytes.try_into().map_err(|_| Error::corrupt("invalid restore record"))?;
+pub(super) fn unfinished_restore(
+    catalog: &dyn Catalog,
+    folder: NodeId,
+) -> Result<Option<Timestamp>> {
+    let Some(bytes) = catalog.record(RawTable::Restores, &folder.0.to_be_bytes())? else {
+        return Ok(None);
+    };
+    let bytes = bytes
+        .try_into()
+        .map_err(|_| Error::corrupt("invalid restore record"))?;
     Ok(Some(Timestamp(i64::from_be_bytes(bytes))))
 }
 
@@ -74,7 +83,13 @@ impl RestoredFolder<'_> {
 
 impl<'a> RestoreBatches<'a> {
     pub(super) fn new(commits: &'a Commits, actor: &'a Actor) -> Self {
-        Self { commits, actor, ops: Vec::new(), folder: None, has_committed: false }
+        Self {
+            commits,
+            actor,
+            ops: Vec::new(),
+            folder: None,
+            has_committed: false,
+        }
     }
 
     pub(super) fn actor(&self) -> &'a Actor {
@@ -93,17 +108,27 @@ impl<'a> RestoreBatches<'a> {
     }
 
     pub(super) fn push(&mut self, op: Op) -> Result<()> {
-        let Some(folder) = &mut self.folder else { return self.push_together([op]) };
+        let Some(folder) = &mut self.folder else {
+            return self.push_together([op]);
+        };
         stop::step()?;
         folder.draft.push(op);
-        if folder.draft.is_full() { folder.commit_pending() } else { Ok(()) }
+        if folder.draft.is_full() {
+            folder.commit_pending()
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds operations that must be part of the same commit. Not for the contents of a hidden folder.
     pub(super) fn push_together(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
         stop::step()?;
         self.ops.extend(ops);
-        if self.ops.len() >= OPS_PER_COMMIT { self.flush(Durability::Process) } else { Ok(()) }
+        if self.ops.len() >= OPS_PER_COMMIT {
+            self.flush(Durability::Process)
+        } else {
+            Ok(())
+        }
     }
 
     /// Commits the operations so far, because the next ones depend on their effect.
@@ -131,9 +156,14 @@ impl<'a> RestoreBatches<'a> {
         let ops = std::mem::take(&mut self.ops);
         if ops.is_empty() {
             // Earlier batches may not be durable yet.
-            return if durability == Durability::Power { self.commits.wait_durable() } else { Ok(()) };
+            return if durability == Durability::Power {
+                self.commits.wait_durable()
+            } else {
+                Ok(())
+            };
         }
-        self.commits.commit(self.actor, Vec::new(), ops, durability)?;
+        self.commits
+            .commit(self.actor, Vec::new(), ops, durability)?;
         self.has_committed = true;
         Ok(())
     }

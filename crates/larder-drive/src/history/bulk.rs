@@ -34,13 +34,20 @@ impl History<'_> {
                 continue;
             }
             let Some(folder) = existing(self.tree.path_of(deletion.parent))? else {
-                let message = format!("the folder of {} was also deleted: restore it first", deletion.name);
-                result.problems.add(DrivePath::from(vec![deletion.name]), Error::not_found(message))?;
+                let message = format!(
+                    "the folder of {} was also deleted: restore it first",
+                    deletion.name
+                );
+                result.problems.add(
+                    DrivePath::from(vec![deletion.name]),
+                    Error::not_found(message),
+                )?;
                 continue;
             };
             let path = folder.join(deletion.name.clone());
             if by_path.insert(path.clone(), deletion).is_some() {
-                let message = format!("{path} was deleted more than once: choose which deletion to restore");
+                let message =
+                    format!("{path} was deleted more than once: choose which deletion to restore");
                 result.problems.add(path, Error::exists(message))?;
             }
         }
@@ -81,7 +88,11 @@ impl History<'_> {
         Ok(result)
     }
 
-    fn undelete_atomically(&self, actor: &Actor, batch: &[(DrivePath, Deleted)]) -> Result<BulkRestore> {
+    fn undelete_atomically(
+        &self,
+        actor: &Actor,
+        batch: &[(DrivePath, Deleted)],
+    ) -> Result<BulkRestore> {
         let mut restored = BulkRestore::default();
         let mut tree = TreeRestore::new(*self, actor);
         for (path, deletion) in batch {
@@ -90,7 +101,10 @@ impl History<'_> {
                 Err(error) => restored.problems.add(path.clone(), error)?,
             }
         }
-        restored.descendants = tree.finish(None)?.recreated.saturating_sub(restored.paths.len() as u64);
+        restored.descendants = tree
+            .finish(None)?
+            .recreated
+            .saturating_sub(restored.paths.len() as u64);
         Ok(restored)
     }
 }

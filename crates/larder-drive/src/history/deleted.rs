@@ -32,7 +32,12 @@ impl History<'_> {
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
-    pub fn deleted_in(&self, path: &DrivePath, after: Option<&Deleted>, limit: usize) -> Result<DeletedPage> {
+    pub fn deleted_in(
+        &self,
+        path: &DrivePath,
+        after: Option<&Deleted>,
+        limit: usize,
+    ) -> Result<DeletedPage> {
         self.deleted_in_folder(self.newest_folder(path)?, after, limit)
     }
 
@@ -43,12 +48,18 @@ impl History<'_> {
         after: Option<&Deleted>,
         limit: usize,
     ) -> Result<DeletedPage> {
-        let mut page = DeletedPage { entries: Vec::new(), next: None };
+        let mut page = DeletedPage {
+            entries: Vec::new(),
+            next: None,
+        };
         let mut after = after.cloned();
         while page.entries.len() < limit {
             let deletions =
-                self.catalog().deleted_page(folder, after.as_ref(), limit - page.entries.len())?;
-            let Some(last) = deletions.last() else { return Ok(page) };
+                self.catalog()
+                    .deleted_page(folder, after.as_ref(), limit - page.entries.len())?;
+            let Some(last) = deletions.last() else {
+                return Ok(page);
+            };
             after = Some(last.clone());
             for deletion in deletions {
                 if let Some(node) = self.deleted_node(&deletion)? {
@@ -68,7 +79,10 @@ impl History<'_> {
     /// `Unsupported` on a device; catalog errors.
     pub fn all_deleted(&self, after: Option<&Deleted>, limit: usize) -> Result<DeletedPage> {
         let deletions = self.catalog().all_deleted(after, limit)?;
-        let mut page = DeletedPage { entries: Vec::new(), next: deletions.last().cloned() };
+        let mut page = DeletedPage {
+            entries: Vec::new(),
+            next: deletions.last().cloned(),
+        };
         // Entries are grouped by folder, so each folder is checked only once.
         let mut folder = NodeId::ROOT;
         let mut is_folder_in_tree = true;
@@ -90,7 +104,10 @@ impl History<'_> {
     /// `NotFound` if it is not deleted, or was deleted only together with a folder above it.
     pub fn find_deletion(&self, id: NodeId) -> Result<Deleted> {
         let not_found = || Error::not_found(format!("node {id} is not deleted"));
-        let node = self.retained_node(id)?.filter(|node| node.nlink == 0).ok_or_else(not_found)?;
+        let node = self
+            .retained_node(id)?
+            .filter(|node| node.nlink == 0)
+            .ok_or_else(not_found)?;
         // A permanently deleted node no longer has a parent.
         self.retained_node(node.parent)?.ok_or_else(not_found)?;
         self.last_deletion(&node)?.ok_or_else(not_found)
@@ -98,24 +115,37 @@ impl History<'_> {
 
     /// Returns the last deletion of a deleted node.
     pub(super) fn last_deletion(&self, node: &Node) -> Result<Option<Deleted>> {
-        let Some(name) = &node.name else { return Ok(None) };
+        let Some(name) = &node.name else {
+            return Ok(None);
+        };
         let is_of_node = |deletion: &Deleted| {
             deletion.node == node.id && deletion.name == *name && !deletion.had_other_links
         };
         // The name may have been deleted many times. Seek by the node's ctime, which equals the deletion time
         // unless the node has changed since.
-        let Node { parent, ctime: at, .. } = *node;
-        let seek_key =
-            Deleted { parent, name: name.clone(), node: NodeId(node.id.0 - 1), at, had_other_links: false };
+        let Node {
+            parent, ctime: at, ..
+        } = *node;
+        let seek_key = Deleted {
+            parent,
+            name: name.clone(),
+            node: NodeId(node.id.0 - 1),
+            at,
+            had_other_links: false,
+        };
         let next = self.catalog().deleted_page(parent, Some(&seek_key), 1)?;
-        if let Some(deletion_of_node) =
-            next.into_iter().find(|deletion| is_of_node(deletion) && deletion.at == at)
+        if let Some(deletion_of_node) = next
+            .into_iter()
+            .find(|deletion| is_of_node(deletion) && deletion.at == at)
         {
             return Ok(Some(deletion_of_node));
         }
         let location = (parent, name.clone());
         let deletions = paginate(|last| self.catalog().deletions_at(&location, last, PAGE_SIZE));
-        deletions.filter(|deletion| deletion.as_ref().map_or(true, is_of_node)).last().transpose()
+        deletions
+            .filter(|deletion| deletion.as_ref().map_or(true, is_of_node))
+            .last()
+            .transpose()
     }
 
     /// Permanently deletes an entry returned by [`History::deleted_in`]. For a folder, this includes its
@@ -135,7 +165,10 @@ impl History<'_> {
             .still_deleted(deletion)?
             .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;
         if deletion.had_other_links {
-            let message = format!("{} was a hard link to a file that still exists", deletion.name);
+            let message = format!(
+                "{} was a hard link to a file that still exists",
+                deletion.name
+            );
             return Err(Error::unsupported(message));
         }
         if self.commits.cap_at_oldest_reader(deletion.at) < deletion.at {
@@ -143,7 +176,14 @@ impl History<'_> {
             return Err(Error::new(ErrorKind::Locked, message).with_hint("try again later"));
         }
         let expect = vec![Expect::Version(node.id, node.version)];
-        self.commits.commit(actor, expect, vec![Op::Expire { node: node.id }], Durability::Power).map(drop)
+        self.commits
+            .commit(
+                actor,
+                expect,
+                vec![Op::Expire { node: node.id }],
+                Durability::Power,
+            )
+            .map(drop)
     }
 
     /// Permanently deletes the next 1,000 deleted nodes after `after`, across all folders, in one commit.
@@ -152,8 +192,13 @@ impl History<'_> {
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
-    pub fn purge_all_deleted(&self, actor: &Actor, after: Option<&Deleted>) -> Result<Option<Deleted>> {
-        self.purge_next(actor, &DrivePath::default(), after).map(|(_, next)| next)
+    pub fn purge_all_deleted(
+        &self,
+        actor: &Actor,
+        after: Option<&Deleted>,
+    ) -> Result<Option<Deleted>> {
+        self.purge_next(actor, &DrivePath::default(), after)
+            .map(|(_, next)| next)
     }
 
     /// Permanently deletes everything that was deleted at or below `path`, except nodes that a reader may
@@ -190,7 +235,9 @@ impl History<'_> {
                 .iter()
                 .filter(|deletion| self.commits.cap_at_oldest_reader(deletion.at) >= deletion.at)
             {
-                if let Some(Node { id: node, version, .. }) = self.visible_deleted(deletion)?
+                if let Some(Node {
+                    id: node, version, ..
+                }) = self.visible_deleted(deletion)?
                     && self.was_in(path, deletion)?
                 {
                     expect.push(Expect::Version(node, version));
@@ -219,12 +266,18 @@ impl History<'_> {
 
     /// Returns the deleted node if it is still deleted and no rule of the device hides it.
     pub(super) fn visible_deleted(&self, deletion: &Deleted) -> Result<Option<Node>> {
-        Ok(self.still_deleted(deletion)?.filter(|node| !self.tree.is_hidden(node)))
+        Ok(self
+            .still_deleted(deletion)?
+            .filter(|node| !self.tree.is_hidden(node)))
     }
 
     /// Returns the deleted node if it was not restored and is still in the history.
     pub(super) fn still_deleted(&self, deletion: &Deleted) -> Result<Option<Node>> {
-        if self.retained_node(deletion.parent)?.is_some() { self.deleted_node(deletion) } else { Ok(None) }
+        if self.retained_node(deletion.parent)?.is_some() {
+            self.deleted_node(deletion)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Like `still_deleted`, when the parent is known to be in the tree or the history.
@@ -236,7 +289,9 @@ impl History<'_> {
             return Ok(node.filter(|node| current.map_or(true, |current| current.id != node.id)));
         }
         let is_deleted = |node: &Node| {
-            node.nlink == 0 && node.parent == deletion.parent && node.name.as_ref() == Some(&deletion.name)
+            node.nlink == 0
+                && node.parent == deletion.parent
+                && node.name.as_ref() == Some(&deletion.name)
         };
         Ok(self.find_node(deletion.node)?.filter(is_deleted))
     }
@@ -244,7 +299,10 @@ impl History<'_> {
     fn newest_folder(&self, path: &DrivePath) -> Result<NodeId> {
         let nodes = self.nodes_at(path)?;
         for candidate in nodes.iter().rev() {
-            if self.retained_node(candidate.node)?.is_some_and(|node| node.is_folder()) {
+            if self
+                .retained_node(candidate.node)?
+                .is_some_and(|node| node.is_folder())
+            {
                 return Ok(candidate.node);
             }
         }

@@ -77,7 +77,12 @@ struct DeletionSearch<'a> {
 
 impl<'a> DeletionSearch<'a> {
     fn new(history: History<'a>, filter: &'a ChangeFilter) -> Self {
-        Self { history, filter, authors: HashMap::new(), folder: None }
+        Self {
+            history,
+            filter,
+            authors: HashMap::new(),
+            folder: None,
+        }
     }
 
     /// Calls `visit` for each matching, restorable deletion, ordered by folder, name and time. Entries inside
@@ -85,8 +90,13 @@ impl<'a> DeletionSearch<'a> {
     fn for_each(&mut self, mut visit: impl FnMut(DeletionMatch) -> Result<()>) -> Result<()> {
         let mut after = None;
         loop {
-            let page = self.history.catalog().all_deleted(after.as_ref(), PAGE_SIZE)?;
-            let Some(last) = page.last() else { return Ok(()) };
+            let page = self
+                .history
+                .catalog()
+                .all_deleted(after.as_ref(), PAGE_SIZE)?;
+            let Some(last) = page.last() else {
+                return Ok(());
+            };
             after = Some(last.clone());
             for deletion in page {
                 stop::check()?;
@@ -98,20 +108,34 @@ impl<'a> DeletionSearch<'a> {
     }
 
     /// Calls `visit` for each matching entry of a desktop's trash. Its last change counts as its deletion.
-    fn for_each_trashed(&mut self, mut visit: impl FnMut(DeletionMatch) -> Result<()>) -> Result<()> {
-        let Self { history, filter, .. } = *self;
+    fn for_each_trashed(
+        &mut self,
+        mut visit: impl FnMut(DeletionMatch) -> Result<()>,
+    ) -> Result<()> {
+        let Self {
+            history, filter, ..
+        } = *self;
         for parent in history.trash_folders()? {
             for entry in history.tree.entries(parent) {
                 let DirEntry { name, node } = entry?;
-                let deletion =
-                    Deleted { parent, name, node: node.id, at: node.ctime, had_other_links: false };
+                let deletion = Deleted {
+                    parent,
+                    name,
+                    node: node.id,
+                    at: node.ctime,
+                    had_other_links: false,
+                };
                 let author = self.author(deletion.at)?;
                 let path = history.original_path(&deletion)?;
                 if filter.matches_time(deletion.at)
                     && filter.matches_author(&author)
                     && filter.matches_path(&path)
                 {
-                    visit(DeletionMatch { entry: DeletedEntry { deletion, node }, path, author })?;
+                    visit(DeletionMatch {
+                        entry: DeletedEntry { deletion, node },
+                        path,
+                        author,
+                    })?;
                 }
             }
         }
@@ -120,14 +144,17 @@ impl<'a> DeletionSearch<'a> {
 
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
         // A file that a desktop trashes leaves a deleted record behind, which nobody wants to restore.
-        if !self.filter.matches_time(deletion.at) || deletion.name.as_bytes().ends_with(INFO_SUFFIX) {
+        if !self.filter.matches_time(deletion.at) || deletion.name.as_bytes().ends_with(INFO_SUFFIX)
+        {
             return Ok(None);
         }
         let author = self.author(deletion.at)?;
         if !self.filter.matches_author(&author) {
             return Ok(None);
         }
-        let Some(folder) = self.path_of(deletion.parent)? else { return Ok(None) };
+        let Some(folder) = self.path_of(deletion.parent)? else {
+            return Ok(None);
+        };
         let deleted_path = folder.join(deletion.name.clone());
         if !self.filter.matches_path(&deleted_path) {
             return Ok(None);
@@ -161,7 +188,11 @@ impl<'a> DeletionSearch<'a> {
             return Ok(path.clone());
         }
         let exists = existing(is_in_tree(self.history.catalog(), folder))?.unwrap_or_default();
-        let path = if exists { existing(self.history.tree.path_of(folder))? } else { None };
+        let path = if exists {
+            existing(self.history.tree.path_of(folder))?
+        } else {
+            None
+        };
         self.folder = Some((folder, path.clone()));
         Ok(path)
     }
@@ -207,9 +238,15 @@ impl History<'_> {
         if !node.is_folder() {
             return Ok(None);
         }
-        let mut count = self.catalog().list(node.id, None, MAX_COUNTED_CHILDREN + 1)?.len();
+        let mut count = self
+            .catalog()
+            .list(node.id, None, MAX_COUNTED_CHILDREN + 1)?
+            .len();
         if count == 0 {
-            count = self.catalog().deleted_page(node.id, None, MAX_COUNTED_CHILDREN + 1)?.len();
+            count = self
+                .catalog()
+                .deleted_page(node.id, None, MAX_COUNTED_CHILDREN + 1)?
+                .len();
         }
         Ok((count <= MAX_COUNTED_CHILDREN).then_some(count as u64))
     }

@@ -142,14 +142,22 @@ impl<'a> History<'a> {
     }
 
     /// Like [`History::versions`], but returns up to 2,000 states on each side of `wanted`.
-    pub fn versions_near(&self, path: &DrivePath, wanted: RestorePoint) -> Result<Vec<VersionEntry>> {
-        self.states_near(path, wanted).map(StateWindow::into_versions)
+    pub fn versions_near(
+        &self,
+        path: &DrivePath,
+        wanted: RestorePoint,
+    ) -> Result<Vec<VersionEntry>> {
+        self.states_near(path, wanted)
+            .map(StateWindow::into_versions)
     }
 
     /// Returns the current path of the node in `state`, if it differs from `path`. Paths can be long, so
     /// callers that build lists should cap their total size.
     pub fn moved_to(&self, state: &VersionEntry, path: &DrivePath) -> Option<DrivePath> {
-        self.tree.path_of(state.node.id).ok().filter(|current| current != path)
+        self.tree
+            .path_of(state.node.id)
+            .ok()
+            .filter(|current| current != path)
     }
 
     /// Permanently deletes the content that `path` had until `until`. This covers all consecutive versions
@@ -159,21 +167,37 @@ impl<'a> History<'a> {
     /// # Errors
     /// `NotFound` if no content of this path was replaced at that time; `Invalid` for the root.
     pub fn purge_version(&self, actor: &Actor, path: &DrivePath, until: Timestamp) -> Result<()> {
-        let states = self.states_near(path, RestorePoint::At(until))?.into_sorted();
-        let mut groups = states.chunk_by(is_same_version).filter_map(<[_]>::split_last);
+        let states = self
+            .states_near(path, RestorePoint::At(until))?
+            .into_sorted();
+        let mut groups = states
+            .chunk_by(is_same_version)
+            .filter_map(<[_]>::split_last);
         let replaced = groups.find(|(last, _)| last.until == Some(until) && !last.deleted);
-        let not_found = || Error::not_found(format!("{path}: no version was replaced at that time"));
+        let not_found =
+            || Error::not_found(format!("{path}: no version was replaced at that time"));
         let (last, earlier) = replaced.ok_or_else(not_found)?;
         let file = last.node.id;
-        let entry_versions: HashSet<u64> =
-            earlier.iter().chain([last]).map(|state| state.node.version).collect();
+        let entry_versions: HashSet<u64> = earlier
+            .iter()
+            .chain([last])
+            .map(|state| state.node.version)
+            .collect();
         let purged = self.with_identical_neighbors(file, &entry_versions)?;
         if !purged.contains(&last.node.version) {
             // The file was moved away from this path and still has this content.
             return Err(not_found());
         }
-        let ops = purged.into_iter().map(|version| Op::ExpireVersion { node: file, version }).collect();
-        self.commits.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
+        let ops = purged
+            .into_iter()
+            .map(|version| Op::ExpireVersion {
+                node: file,
+                version,
+            })
+            .collect();
+        self.commits
+            .commit(actor, Vec::new(), ops, Durability::Power)
+            .map(drop)
     }
 
     /// Permanently deletes all earlier versions of a file, including those from before it got its current
@@ -192,17 +216,23 @@ impl<'a> History<'a> {
             // A version is not found if another purge has deleted it since the page was read.
             let was_purged = |error: &Error| error.kind() == ErrorKind::NotFound;
             after = retry_on_conflict(was_purged, || {
-                let mut page = self.catalog().versions_page(file.id, after.as_ref(), PAGE_SIZE)?;
+                let mut page = self
+                    .catalog()
+                    .versions_page(file.id, after.as_ref(), PAGE_SIZE)?;
                 // Ignore newer versions, so that an application that keeps saving cannot prolong the loop.
                 page.retain(|old| old.node.version < file.version);
                 // Tombstones are empty, and so are the placeholders that many clients create.
                 let with_content = page.iter().filter(|old| old.node.size_bytes() > 0);
                 let ops: Vec<Op> = with_content
-                    .map(|old| Op::ExpireVersion { node: file.id, version: old.node.version })
+                    .map(|old| Op::ExpireVersion {
+                        node: file.id,
+                        version: old.node.version,
+                    })
                     .collect();
                 let purged = ops.len() as u64;
                 if purged > 0 {
-                    self.commits.commit(actor, Vec::new(), ops, Durability::Power)?;
+                    self.commits
+                        .commit(actor, Vec::new(), ops, Durability::Power)?;
                 }
                 count += purged;
                 Ok(page.pop())
@@ -219,7 +249,9 @@ impl<'a> History<'a> {
         let mut found = Vec::new();
         let mut identical_run: Vec<u64> = Vec::new();
         let contents = versions(self.catalog(), file);
-        let mut contents = contents.filter(|old| !old.as_ref().is_ok_and(OldVersion::is_expired)).peekable();
+        let mut contents = contents
+            .filter(|old| !old.as_ref().is_ok_and(OldVersion::is_expired))
+            .peekable();
         while let Some(old) = contents.next() {
             let old = old?;
             identical_run.push(old.node.version);
@@ -250,14 +282,23 @@ impl<'a> History<'a> {
             })?;
         }
         if states.is_empty() {
-            return Err(Error::not_found(format!("{path}: no such file or folder, now or in the history")));
+            return Err(Error::not_found(format!(
+                "{path}: no such file or folder, now or in the history"
+            )));
         }
         Ok(states)
     }
 
     /// Returns the state of `name` in `folder` at `time`, unless its content was permanently deleted.
-    fn state_at(&self, folder: NodeId, name: &Name, time: Timestamp) -> Result<Option<VersionEntry>> {
-        Ok(self.state_or_tombstone_at(folder, name, time)?.filter(|state| !state.is_tombstone()))
+    fn state_at(
+        &self,
+        folder: NodeId,
+        name: &Name,
+        time: Timestamp,
+    ) -> Result<Option<VersionEntry>> {
+        Ok(self
+            .state_or_tombstone_at(folder, name, time)?
+            .filter(|state| !state.is_tombstone()))
     }
 
     /// Returns the state of `name` in `folder` at `time`. Every view of the past uses this lookup, so that
@@ -275,7 +316,10 @@ impl<'a> History<'a> {
         for period in periods {
             let mut found = None;
             self.for_each_state(period, |state| {
-                if found.is_none() && state.since <= time && state.until.is_none_or(|until| until > time) {
+                if found.is_none()
+                    && state.since <= time
+                    && state.until.is_none_or(|until| until > time)
+                {
                     found = Some(state);
                 }
                 stop::check()
@@ -317,18 +361,36 @@ impl<'a> History<'a> {
         at_path: NodeAtPath,
         mut visit: impl FnMut(VersionEntry) -> Result<()>,
     ) -> Result<()> {
-        let Some(node) = self.retained_node(at_path.node)?.filter(|node| !node.draft) else { return Ok(()) };
+        let Some(node) = self.retained_node(at_path.node)?.filter(|node| !node.draft) else {
+            return Ok(());
+        };
         let predates = |old: &OldVersion| at_path.since.is_some_and(|since| since.is_after(old));
         let contents = versions(self.catalog(), node.id);
-        let mut contents = contents.filter(|old| !old.as_ref().is_ok_and(predates)).peekable();
-        let first = if let Some(Ok(old)) = contents.peek() { &old.node } else { &node };
-        let mut since = at_path.since.map_or_else(|| self.earliest_known_time(first), |since| since.at);
+        let mut contents = contents
+            .filter(|old| !old.as_ref().is_ok_and(predates))
+            .peekable();
+        let first = if let Some(Ok(old)) = contents.peek() {
+            &old.node
+        } else {
+            &node
+        };
+        let mut since = at_path
+            .since
+            .map_or_else(|| self.earliest_known_time(first), |since| since.at);
         let mut last = node;
-        let entry = |node, since, until, deleted| VersionEntry { number: 0, node, since, until, deleted };
+        let entry = |node, since, until, deleted| VersionEntry {
+            number: 0,
+            node,
+            since,
+            until,
+            deleted,
+        };
         for old in contents {
             let old = old?;
             let is_empty = old.node.size_bytes() == 0;
-            if at_path.until.is_some_and(|until| old.ended_at > until || (is_empty && old.ended_at == until))
+            if at_path
+                .until
+                .is_some_and(|until| old.ended_at > until || (is_empty && old.ended_at == until))
             {
                 // This is the state that the node had when it lost the path.
                 last = old.node;
@@ -344,11 +406,16 @@ impl<'a> History<'a> {
     /// Returns the earliest time at which the node is known to have had its oldest recorded state. A file may
     /// have had other content before the retained history begins.
     fn earliest_known_time(&self, first: &Node) -> Timestamp {
-        if first.is_file() { first.btime.max(first.ctime.min(self.start())) } else { first.btime }
+        if first.is_file() {
+            first.btime.max(first.ctime.min(self.start()))
+        } else {
+            first.btime
+        }
     }
 
     /// Returns the time before which history may have expired.
     fn start(&self) -> Timestamp {
-        self.complete_since.unwrap_or_else(|| self.retention.expired_before())
+        self.complete_since
+            .unwrap_or_else(|| self.retention.expired_before())
     }
 }

@@ -2,7 +2,9 @@
 
 use super::states::RestorePoint;
 use crate::History;
-use larder_core::{DrivePath, Error, ErrorKind, MINUTE_NS, Name, Node, NodeId, Result, Timestamp, stop};
+use larder_core::{
+    DrivePath, Error, ErrorKind, MINUTE_NS, Name, Node, NodeId, Result, Timestamp, stop,
+};
 use larder_store::DirEntry;
 use larder_store::catalog::{Author, PAGE_SIZE, paginate};
 use std::collections::{BTreeMap, HashMap};
@@ -56,7 +58,10 @@ impl History<'_> {
         if state.node.is_folder() {
             return Ok(state.node.id);
         }
-        Err(Error::new(ErrorKind::NotADirectory, format!("{path} was not a folder at that time")))
+        Err(Error::new(
+            ErrorKind::NotADirectory,
+            format!("{path} was not a folder at that time"),
+        ))
     }
 
     /// Returns a page of a folder's entries as of `time`, with their content at that time. The page covers
@@ -87,9 +92,12 @@ impl History<'_> {
         let mut entries = Vec::new();
         let limit = limit.min(PAGE_SIZE);
         let present = paginate(|last: Option<&DirEntry>| {
-            self.catalog().list(folder, last.map(|last| &last.name).or(after), limit + 1)
+            self.catalog()
+                .list(folder, last.map(|last| &last.name).or(after), limit + 1)
         });
-        let mut present = present.map(|entry| entry.map(|entry| entry.name)).peekable();
+        let mut present = present
+            .map(|entry| entry.map(|entry| entry.name))
+            .peekable();
         // Read the present names first. A name that is removed meanwhile is then in both lists, not in none.
         present.peek();
         let mut former = self.catalog().next_removed_name(folder, after)?;
@@ -97,26 +105,45 @@ impl History<'_> {
         for _ in 0..limit {
             stop::check()?;
             let is_present = match (present.peek(), &former) {
-                (None, None) => return Ok(PastPage { entries, next: None }),
+                (None, None) => {
+                    return Ok(PastPage {
+                        entries,
+                        next: None,
+                    });
+                }
                 (Some(Ok(name)), Some(former)) => name <= former,
                 (present, _) => present.is_some(),
             };
-            let name = if is_present { present.next().transpose()? } else { former.clone() };
+            let name = if is_present {
+                present.next().transpose()?
+            } else {
+                former.clone()
+            };
             let Some(name) = name else { break };
             if former.as_ref() == Some(&name) {
                 former = self.catalog().next_removed_name(folder, Some(&name))?;
             }
             if let Some(state) = self.state_or_tombstone_at(folder, &name, time)? {
-                entries.push(DirEntry { name: name.clone(), node: state.node });
+                entries.push(DirEntry {
+                    name: name.clone(),
+                    node: state.node,
+                });
             }
             last = Some(name);
         }
         let is_last_page = present.peek().is_none() && former.is_none();
-        Ok(PastPage { entries, next: last.filter(|_| !is_last_page) })
+        Ok(PastPage {
+            entries,
+            next: last.filter(|_| !is_last_page),
+        })
     }
 
     /// Returns all entries that a folder had at `time`, sorted by name, as [`History::list_at`] does.
-    pub fn entries_at(self, folder: NodeId, time: Timestamp) -> impl Iterator<Item = Result<DirEntry>> {
+    pub fn entries_at(
+        self,
+        folder: NodeId,
+        time: Timestamp,
+    ) -> impl Iterator<Item = Result<DirEntry>> {
         let entries = self.entries_with_tombstones_at(folder, time);
         entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.node.draft))
     }
@@ -132,7 +159,11 @@ impl History<'_> {
         let pages = std::iter::from_fn(move || {
             let after: Option<Name> = next.take()?;
             let page = self.list_with_tombstones_at(folder, time, after.as_ref(), PAGE_SIZE);
-            next = page.as_ref().ok().and_then(|page| page.next.clone()).map(Some);
+            next = page
+                .as_ref()
+                .ok()
+                .and_then(|page| page.next.clone())
+                .map(Some);
             Some(page)
         });
         pages.flat_map(|page| {
@@ -149,7 +180,12 @@ impl History<'_> {
     ///
     /// # Errors
     /// `Unsupported` on a device; errors from the catalog.
-    pub fn moments(&self, folder: NodeId, since: Timestamp, until: Timestamp) -> Result<Vec<Moment>> {
+    pub fn moments(
+        &self,
+        folder: NodeId,
+        since: Timestamp,
+        until: Timestamp,
+    ) -> Result<Vec<Moment>> {
         let mut memo = HashMap::from([(NodeId::ROOT, folder == NodeId::ROOT), (folder, true)]);
         let mut changes_by_time: BTreeMap<Timestamp, u64> = BTreeMap::new();
         self.catalog().for_each_past_change(since, &mut |change| {
@@ -167,11 +203,16 @@ impl History<'_> {
             let author = self.author_at(at)?;
             match moments.last_mut() {
                 Some(last)
-                    if last.author == author && next_change_at.0.saturating_sub(at.0) < MOMENT_GAP_NS =>
+                    if last.author == author
+                        && next_change_at.0.saturating_sub(at.0) < MOMENT_GAP_NS =>
                 {
                     last.changes += changes;
                 }
-                _ => moments.push(Moment { at, changes, author }),
+                _ => moments.push(Moment {
+                    at,
+                    changes,
+                    author,
+                }),
             }
             next_change_at = at;
         }

@@ -2,7 +2,9 @@
 //! directly or with a folder above them.
 
 use crate::{History, is_purged};
-use larder_core::{DrivePath, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing, stop};
+use larder_core::{
+    DrivePath, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing, stop,
+};
 use larder_store::catalog::{Arrival, OldVersion, PAGE_SIZE, paginate};
 use std::collections::VecDeque;
 
@@ -42,7 +44,12 @@ impl PathStart {
 impl NodeAtPath {
     /// Creates the entry of a node that always had its path.
     pub(super) fn unbounded(node: NodeId) -> NodeAtPath {
-        NodeAtPath { node, since: None, until: None, deleted: false }
+        NodeAtPath {
+            node,
+            since: None,
+            until: None,
+            deleted: false,
+        }
     }
 
     /// Returns the time at which the node lost the path, or the greatest time if it still has the path.
@@ -54,7 +61,9 @@ impl NodeAtPath {
     /// they do not overlap.
     fn intersect(self, folder: NodeAtPath) -> Option<NodeAtPath> {
         let ends_before = |until: Option<Timestamp>, since: Option<PathStart>| {
-            until.zip(since).is_some_and(|(until, since)| until < since.at)
+            until
+                .zip(since)
+                .is_some_and(|(until, since)| until < since.at)
         };
         if ends_before(self.until, folder.since) || ends_before(folder.until, self.since) {
             return None;
@@ -62,14 +71,22 @@ impl NodeAtPath {
         let since = match (self.since, folder.since) {
             (Some(own), Some(parent)) if own.at >= parent.at => Some(own),
             (own, None) => own,
-            (_, Some(parent)) => Some(PathStart { version: 0, ..parent }),
+            (_, Some(parent)) => Some(PathStart {
+                version: 0,
+                ..parent
+            }),
         };
         let (until, deleted) = match (self.until, folder.until) {
             (_, None) => (self.until, self.deleted),
             (Some(own), Some(parent)) if own <= parent => (self.until, self.deleted),
             _ => (folder.until, folder.deleted),
         };
-        Some(NodeAtPath { node: self.node, since, until, deleted })
+        Some(NodeAtPath {
+            node: self.node,
+            since,
+            until,
+            deleted,
+        })
     }
 }
 
@@ -102,11 +119,15 @@ impl History<'_> {
     /// Deleted folders are not checked: nothing is created in them, and a wrong creation time must not hide a
     /// file that has no other path.
     fn was_created_after_move(&self, at_path: NodeAtPath, folder: NodeAtPath) -> Result<bool> {
-        let Some(moved_at) = folder.until else { return Ok(false) };
+        let Some(moved_at) = folder.until else {
+            return Ok(false);
+        };
         if folder.deleted || at_path.since.is_some() {
             return Ok(false);
         }
-        Ok(self.find_node(at_path.node)?.is_some_and(|node| node.btime > moved_at))
+        Ok(self
+            .find_node(at_path.node)?
+            .is_some_and(|node| node.btime > moved_at))
     }
 
     /// Returns the nodes that have or had `name` in `folder`. For a heavily reused name, returns only the
@@ -120,14 +141,24 @@ impl History<'_> {
         // Look up the current node first. If it loses the name meanwhile, it is then found twice, not never.
         let current = match self.tree.lookup(folder, name) {
             Ok(node) => Some(NodeAtPath::unbounded(node.id)),
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                None
+            }
             Err(error) => return Err(error),
         };
         let location = (folder, name.clone());
-        let lost = |node, until| NodeAtPath { until: Some(until), ..NodeAtPath::unbounded(node) };
+        let lost = |node, until| NodeAtPath {
+            until: Some(until),
+            ..NodeAtPath::unbounded(node)
+        };
         let deleted = paginate(|last| self.catalog().deletions_at(&location, last, PAGE_SIZE));
         let deleted = deleted.map(|deletion| {
-            deletion.map(|deletion| NodeAtPath { deleted: true, ..lost(deletion.node, deletion.at) })
+            deletion.map(|deletion| NodeAtPath {
+                deleted: true,
+                ..lost(deletion.node, deletion.at)
+            })
         });
         let moved = paginate(|last| self.catalog().former_names(&location, last, PAGE_SIZE));
         let moved = moved.map(|former| former.map(|former| lost(former.node, former.moved_at)));
@@ -181,7 +212,10 @@ impl History<'_> {
 
 /// Returns up to [`MAX_NODES_PER_PATH`] nodes that lost a name just before or just after `time`. `lost`
 /// yields all such nodes in the order in which they lost it, possibly millions.
-fn nearest(lost: impl Iterator<Item = Result<NodeAtPath>>, time: Timestamp) -> Result<VecDeque<NodeAtPath>> {
+fn nearest(
+    lost: impl Iterator<Item = Result<NodeAtPath>>,
+    time: Timestamp,
+) -> Result<VecDeque<NodeAtPath>> {
     let mut near = VecDeque::new();
     let mut later_count = 0;
     for at_path in lost {
@@ -212,7 +246,8 @@ mod tests {
     fn lookup_of_a_heavily_reused_name_is_bounded() {
         const SECOND: i64 = 1_000_000_000;
         let clock = Clock::manual(Timestamp(0));
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let deps = DriveDeps {
             chunks: Arc::<MemoryChunks>::default(),
             catalog: Arc::new(catalog),
@@ -232,10 +267,15 @@ mod tests {
             removed.expect("the folder is removed");
         }
         for (node, time) in times.into_iter().step_by(MAX_NODES_PER_PATH / 2) {
-            let found =
-                drive.history().nodes_named(NodeId::ROOT, &name, time).expect("the history is readable");
+            let found = drive
+                .history()
+                .nodes_named(NodeId::ROOT, &name, time)
+                .expect("the history is readable");
             assert!(found.len() <= MAX_NODES_PER_PATH, "{} nodes", found.len());
-            assert!(found.iter().any(|at_path| at_path.node == node), "the node at {time:?} is missing");
+            assert!(
+                found.iter().any(|at_path| at_path.node == node),
+                "the node at {time:?} is missing"
+            );
         }
     }
 }

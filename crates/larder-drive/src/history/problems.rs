@@ -34,7 +34,11 @@ impl Problems {
         if !affects_one_path(&error) {
             return Err(error);
         }
-        self.push(Problem { path, code: error.code(), message: error.message().to_owned() });
+        self.push(Problem {
+            path,
+            code: error.code(),
+            message: error.message().to_owned(),
+        });
         Ok(())
     }
 

@@ -9,7 +9,9 @@ use super::rollback::{FolderPair, Origin};
 use super::states::RestorePoint;
 use super::tree::{Outcome, TreeRestore};
 use crate::{Actor, History};
-use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing};
+use larder_core::{
+    DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
+};
 use larder_store::Op;
 use larder_store::catalog::{Arrival, Deleted, PAGE_SIZE, Unlink, paginate};
 
@@ -90,7 +92,12 @@ impl History<'_> {
         {
             let root = NodeId::ROOT;
             tree.roll_back(
-                FolderPair { path: path.clone(), past: root, target: root, origin: Origin::Existing },
+                FolderPair {
+                    path: path.clone(),
+                    past: root,
+                    target: root,
+                    origin: Origin::Existing,
+                },
                 time,
             )?;
             return self.result(root, path.clone(), tree.finish(op_id)?);
@@ -98,8 +105,17 @@ impl History<'_> {
         let state = self.state_to_restore(path, point)?;
         // A copy of a folder is as expensive as any other, so it counts as the user's one large copy.
         let is_folder_copy = to.is_some() && state.node.is_folder();
-        let _copy_lock = if is_folder_copy { Some(self.commits.lock_copies(actor)?) } else { None };
-        let request = RestoreRequest { state: &state, point, path, to };
+        let _copy_lock = if is_folder_copy {
+            Some(self.commits.lock_copies(actor)?)
+        } else {
+            None
+        };
+        let request = RestoreRequest {
+            state: &state,
+            point,
+            path,
+            to,
+        };
         let target = self.target(path, to)?;
         let id = match self.tree.lookup(target.0, &target.1) {
             Ok(occupant) => self.restore_to_occupied(&mut tree, &request, target, &occupant)?,
@@ -109,14 +125,29 @@ impl History<'_> {
     }
 
     fn result(&self, id: NodeId, path: DrivePath, outcome: Outcome) -> Result<Restored> {
-        let Outcome { recreated, reverted, skipped, problems } = outcome;
-        Ok(Restored { node: self.tree.node(id)?, path, recreated, reverted, skipped, problems })
+        let Outcome {
+            recreated,
+            reverted,
+            skipped,
+            problems,
+        } = outcome;
+        Ok(Restored {
+            node: self.tree.node(id)?,
+            path,
+            recreated,
+            reverted,
+            skipped,
+            problems,
+        })
     }
 
     /// Checks that `state` is not an earlier version of a published file that can no longer be read.
     pub(super) fn check_content_is_available(&self, state: &Node) -> Result<()> {
-        if self.commits.needs_host(state)? && self.catalog().node(state.id)?.content != state.content {
-            let message = "this version was only on the device that published it, and the server has no copy";
+        if self.commits.needs_host(state)?
+            && self.catalog().node(state.id)?.content != state.content
+        {
+            let message =
+                "this version was only on the device that published it, and the server has no copy";
             return Err(Error::invalid(message));
         }
         Ok(())
@@ -134,10 +165,14 @@ impl History<'_> {
         }
         let states = self.states_near(path, point)?;
         let state = match point {
-            RestorePoint::Latest => states.into_versions().into_iter().rfind(|entry| entry.until.is_some()),
-            RestorePoint::Version(number) => {
-                states.into_versions().into_iter().find(|entry| entry.number == number)
-            }
+            RestorePoint::Latest => states
+                .into_versions()
+                .into_iter()
+                .rfind(|entry| entry.until.is_some()),
+            RestorePoint::Version(number) => states
+                .into_versions()
+                .into_iter()
+                .find(|entry| entry.number == number),
             RestorePoint::At(_) => None,
         };
         state.ok_or_else(|| self.no_such_version(path, point))
@@ -150,14 +185,24 @@ impl History<'_> {
     /// # Errors
     /// `NotFound` if the entry has been restored or purged, or its folder is gone; `Exists` if the path is
     /// taken; `Locked`.
-    pub fn undelete(&self, actor: &Actor, deletion: &Deleted, to: Option<&DrivePath>) -> Result<Restored> {
+    pub fn undelete(
+        &self,
+        actor: &Actor,
+        deletion: &Deleted,
+        to: Option<&DrivePath>,
+    ) -> Result<Restored> {
         let path = match to {
             Some(to) => Ok(to.clone()),
-            None => self.tree.path_of(deletion.parent).map(|folder| folder.join(deletion.name.clone())),
+            None => self
+                .tree
+                .path_of(deletion.parent)
+                .map(|folder| folder.join(deletion.name.clone())),
         };
         if self.is_already_done(actor)? {
             // `path` is not where an entry of a desktop's trash was restored to.
-            let is_at_path = path.as_ref().is_ok_and(|path| self.tree.resolve(path).is_ok());
+            let is_at_path = path
+                .as_ref()
+                .is_ok_and(|path| self.tree.resolve(path).is_ok());
             return self.previous_result(if is_at_path {
                 path?
             } else {
@@ -166,22 +211,42 @@ impl History<'_> {
         }
         if self.is_trashed(deletion)? {
             let path = self.restore_trashed(actor, deletion, to)?;
-            return self.result(deletion.node, path, Outcome { recreated: 1, ..Outcome::default() });
+            return self.result(
+                deletion.node,
+                path,
+                Outcome {
+                    recreated: 1,
+                    ..Outcome::default()
+                },
+            );
         }
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
         let op_id = actor.op_id;
         let actor = &restore_actor(actor);
         let node = self.still_deleted(deletion)?;
-        let node = node.ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;
+        let node = node
+            .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;
         let path = path.map_err(|error| deleted_parent_error(deletion, error))?;
         let target = self.target(&path, to)?;
         if self.tree.lookup(target.0, &target.1).is_ok() {
-            return Err(Error::exists(format!("{path} already exists")).with_hint("choose another path"));
+            return Err(
+                Error::exists(format!("{path} already exists")).with_hint("choose another path")
+            );
         }
-        let state =
-            VersionEntry { number: 0, node, since: deletion.at, until: Some(deletion.at), deleted: true };
-        let request = RestoreRequest { state: &state, point: RestorePoint::Latest, path: &path, to };
+        let state = VersionEntry {
+            number: 0,
+            node,
+            since: deletion.at,
+            until: Some(deletion.at),
+            deleted: true,
+        };
+        let request = RestoreRequest {
+            state: &state,
+            point: RestorePoint::Latest,
+            path: &path,
+            to,
+        };
         let mut tree = TreeRestore::new(*self, actor);
         let id = self.restore_to_vacant(&mut tree, &request, target)?;
         self.result(id, path, tree.finish(op_id)?)
@@ -189,7 +254,9 @@ impl History<'_> {
 
     /// Returns true if a restore with the idempotency key of `actor` has already completed.
     fn is_already_done(&self, actor: &Actor) -> Result<bool> {
-        actor.op_id.map_or(Ok(false), |op_id| self.catalog().is_applied(op_id))
+        actor
+            .op_id
+            .map_or(Ok(false), |op_id| self.catalog().is_applied(op_id))
     }
 
     fn previous_result(&self, path: DrivePath) -> Result<Restored> {
@@ -199,21 +266,30 @@ impl History<'_> {
     /// Returns the error for a missing version. It includes a hint if the file was moved to this path, and
     /// says so if the file or folder was never deleted.
     fn no_such_version(&self, path: &DrivePath, point: RestorePoint) -> Error {
-        let current_node = self.tree.resolve(path).ok().filter(|_| point == RestorePoint::Latest);
+        let current_node = self
+            .tree
+            .resolve(path)
+            .ok()
+            .filter(|_| point == RestorePoint::Latest);
         if current_node.as_ref().is_some_and(Node::is_folder) {
-            return Error::not_found(format!("the folder {path} was not deleted"))
-                .with_hint("specify a deleted file inside it, or a time when its contents were different");
+            return Error::not_found(format!("the folder {path} was not deleted")).with_hint(
+                "specify a deleted file inside it, or a time when its contents were different",
+            );
         }
         let was_moved = || -> Result<bool> {
             let node = self.tree.resolve(path)?;
-            let Some(name) = node.name else { return Ok(false) };
+            let Some(name) = node.name else {
+                return Ok(false);
+            };
             let location = (node.parent, name);
             let mut arrivals = paginate(|last| self.catalog().arrivals(&location, last, PAGE_SIZE));
             let is_move = |arrival: Arrival| arrival.node == node.id && arrival.version > 0;
             Ok(arrivals.any(|arrival| arrival.is_ok_and(is_move)))
         };
         let hint = match was_moved() {
-            Ok(true) => "; for its content before it was moved here, see the versions of its old path",
+            Ok(true) => {
+                "; for its content before it was moved here, see the versions of its old path"
+            }
             _ => "",
         };
         let reason = if current_node.is_some() {
@@ -227,7 +303,9 @@ impl History<'_> {
     /// Returns the folder and the name that the restored node gets.
     pub(super) fn target(&self, path: &DrivePath, to: Option<&DrivePath>) -> Result<Location> {
         let location = to.unwrap_or(path);
-        let (parent, name) = location.split().ok_or_else(|| Error::invalid("the root has no versions"))?;
+        let (parent, name) = location
+            .split()
+            .ok_or_else(|| Error::invalid("the root has no versions"))?;
         let folder = self.tree.resolve(&parent).map_err(|error| match (error.kind(), to) {
             (ErrorKind::NotFound, None) => Error::not_found(format!(
                 "{parent} does not exist: restore that folder first, or choose another path with --to"
@@ -245,7 +323,12 @@ impl History<'_> {
         target: Location,
         occupant: &Node,
     ) -> Result<NodeId> {
-        let RestoreRequest { state, point, path, to } = *request;
+        let RestoreRequest {
+            state,
+            point,
+            path,
+            to,
+        } = *request;
         let is_same_node = state.node.id == occupant.id;
         let is_same_kind = to.is_none() && state.node.kind == occupant.kind;
         if is_same_kind
@@ -254,14 +337,21 @@ impl History<'_> {
         {
             let origin = Origin::Existing;
             tree.roll_back(
-                FolderPair { path: path.clone(), past: state.node.id, target: occupant.id, origin },
+                FolderPair {
+                    path: path.clone(),
+                    past: state.node.id,
+                    target: occupant.id,
+                    origin,
+                },
                 time,
             )?;
             return Ok(occupant.id);
         }
         if !is_same_kind || (occupant.is_folder() && !is_same_node) {
             let location = to.unwrap_or(path);
-            return Err(Error::exists(format!("{location} already exists: choose another path with --to")));
+            return Err(Error::exists(format!(
+                "{location} already exists: choose another path with --to"
+            )));
         }
         if state.node.content == occupant.content {
             return Ok(occupant.id);
@@ -276,7 +366,11 @@ impl History<'_> {
         }
         // The occupant is a symlink, or its other hard links never had this content.
         let id = self.catalog().new_id()?;
-        tree.batches.push(Op::Unlink { parent: target.0, name: target.1.clone(), mode: Unlink::File })?;
+        tree.batches.push(Op::Unlink {
+            parent: target.0,
+            name: target.1.clone(),
+            mode: Unlink::File,
+        })?;
         tree.copy(&state.node, id, target)?;
         Ok(id)
     }
@@ -288,7 +382,9 @@ impl History<'_> {
         request: &RestoreRequest<'_>,
         target: Location,
     ) -> Result<NodeId> {
-        let RestoreRequest { state, point, to, .. } = *request;
+        let RestoreRequest {
+            state, point, to, ..
+        } = *request;
         let current = self.catalog().node(state.node.id)?;
         let is_copy = to.is_some() && matches!(point, RestorePoint::At(_));
         tree.outcome.recreated += 1;
@@ -300,8 +396,15 @@ impl History<'_> {
             tree.undelete(&state.node, target)?;
             return Ok(current.id);
         }
-        if !is_copy && current.content == state.node.content && tree.was_hard_link(&target, current.id)? {
-            tree.batches.push(Op::Link { node: current.id, parent: target.0, name: target.1 })?;
+        if !is_copy
+            && current.content == state.node.content
+            && tree.was_hard_link(&target, current.id)?
+        {
+            tree.batches.push(Op::Link {
+                node: current.id,
+                parent: target.0,
+                name: target.1,
+            })?;
             return Ok(current.id);
         }
         // The file lives elsewhere, or inside a deleted folder. Leave it there.
@@ -318,7 +421,12 @@ impl History<'_> {
         folder: &Node,
         target: Location,
     ) -> Result<NodeId> {
-        let RestoreRequest { state, point, path, to } = *request;
+        let RestoreRequest {
+            state,
+            point,
+            path,
+            to,
+        } = *request;
         let is_deleted = folder.nlink == 0;
         let (time, origin) = match point {
             RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
@@ -327,23 +435,30 @@ impl History<'_> {
             _ if is_deleted => {
                 // A device can remember a folder that its server has purged, or has lost in a restore.
                 if existing(self.catalog().list(folder.id, None, 1))?.is_none() {
-                    let error = Error::not_found(format!("the server no longer has the folder {path}"));
-                    return Err(error
-                        .with_hint("create the folder again; `larder conflicts` lists any recovered files"));
+                    let error =
+                        Error::not_found(format!("the server no longer has the folder {path}"));
+                    return Err(error.with_hint(
+                        "create the folder again; `larder conflicts` lists any recovered files",
+                    ));
                 }
                 tree.restore_folder(folder.id, target, self.deletion_run(folder)?)?;
                 return Ok(folder.id);
             }
             _ => match self.moved_to(state, path) {
                 Some(new_path) => {
-                    let message = format!("{path} was moved to {new_path}: move it back from there");
+                    let message =
+                        format!("{path} was moved to {new_path}: move it back from there");
                     return Err(Error::exists(message));
                 }
                 // The folder is inside a deleted folder. Leave it there.
                 None => (END_OF_HISTORY, Origin::Copy),
             },
         };
-        let id = if origin == Origin::Undeleted { folder.id } else { self.catalog().new_id()? };
+        let id = if origin == Origin::Undeleted {
+            folder.id
+        } else {
+            self.catalog().new_id()?
+        };
         tree.batches.hide_folder(id, target.clone(), time);
         if origin == Origin::Undeleted {
             tree.undelete(folder, target)?;
@@ -351,7 +466,15 @@ impl History<'_> {
             tree.copy(folder, id, target)?;
         }
         let path = to.unwrap_or(path).clone();
-        tree.roll_back(FolderPair { path, past: folder.id, target: id, origin }, time)?;
+        tree.roll_back(
+            FolderPair {
+                path,
+                past: folder.id,
+                target: id,
+                origin,
+            },
+            time,
+        )?;
         Ok(id)
     }
 }
@@ -361,15 +484,22 @@ pub(super) fn restore_actor(actor: &Actor) -> Actor {
     // Drop privileges, because the restored content may have been written by someone other than the user who
     // granted them. Drop the idempotency key, because only the final commit may record it: once the key is
     // recorded, later commits with the same key would be ignored.
-    Actor { keeps_privileges: false, op_id: None, is_restoring: true, ..actor.clone() }
+    Actor {
+        keeps_privileges: false,
+        op_id: None,
+        is_restoring: true,
+        ..actor.clone()
+    }
 }
 
 /// Returns the error to report if the parent folder of a deleted entry has no path, for example because it
 /// was deleted as well.
 fn deleted_parent_error(deletion: &Deleted, error: Error) -> Error {
     match error.kind() {
-        ErrorKind::NotFound => Error::not_found(format!("the folder of {} was also deleted", deletion.name))
-            .with_hint("restore the folder first, or choose another path"),
+        ErrorKind::NotFound => {
+            Error::not_found(format!("the folder of {} was also deleted", deletion.name))
+                .with_hint("restore the folder first, or choose another path")
+        }
         _ => error,
     }
 }

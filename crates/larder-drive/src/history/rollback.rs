@@ -4,7 +4,9 @@
 use super::batches::set_content_op;
 use super::problems::purged_version_error;
 use super::tree::TreeRestore;
-use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing};
+use larder_core::{
+    DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
+};
 use larder_store::Op;
 use larder_store::catalog::{PAGE_SIZE, Unlink, paginate};
 use std::collections::HashSet;
@@ -44,11 +46,17 @@ impl TreeRestore<'_> {
     /// Gives `root.target` the descendants that `root.past` had at `time`.
     pub(super) fn roll_back(&mut self, root: FolderPair, time: Timestamp) -> Result<()> {
         if time < self.history.start() {
-            let message =
-                "the history does not go back that far, so files that changed soon after are missing";
-            self.outcome.problems.add(root.path.clone(), Error::not_found(message))?;
+            let message = "the history does not go back that far, so files that changed soon after are missing";
+            self.outcome
+                .problems
+                .add(root.path.clone(), Error::not_found(message))?;
         }
-        let mut rollback = Rollback { restore: self, time, pending: vec![root], undeleted: HashSet::new() };
+        let mut rollback = Rollback {
+            restore: self,
+            time,
+            pending: vec![root],
+            undeleted: HashSet::new(),
+        };
         while let Some(folder) = rollback.pending.pop() {
             rollback.compare_folder(&folder)?;
         }
@@ -71,8 +79,14 @@ impl Rollback<'_, '_> {
     fn compare_folder(&mut self, folder: &FolderPair) -> Result<()> {
         let history = self.restore.history;
         if folder.origin == Origin::Existing && self.exposes_private_files(folder)? {
-            let error = Error::denied("the folder was private, but the folder that has its path now is not");
-            return self.restore.outcome.problems.add(folder.path.clone(), error);
+            let error = Error::denied(
+                "the folder was private, but the folder that has its path now is not",
+            );
+            return self
+                .restore
+                .outcome
+                .problems
+                .add(folder.path.clone(), error);
         }
         if folder.origin == Origin::Undeleted {
             for entry in history.tree.entries(folder.target) {
@@ -90,19 +104,28 @@ impl Rollback<'_, '_> {
         for entry in history.entries_with_tombstones_at(folder.past, self.time) {
             let entry = entry?;
             if entry.node.draft {
-                self.restore.outcome.problems.add(folder.path.join(entry.name), purged_version_error())?;
+                self.restore
+                    .outcome
+                    .problems
+                    .add(folder.path.join(entry.name), purged_version_error())?;
                 continue;
             }
             let at = (folder.target, entry.name);
             let present = match folder.origin {
-                Origin::Existing | Origin::Undeleted => existing(history.catalog().lookup(at.0, &at.1))?,
+                Origin::Existing | Origin::Undeleted => {
+                    existing(history.catalog().lookup(at.0, &at.1))?
+                }
                 Origin::Recreated | Origin::Copy => None,
             };
             match present {
                 Some(present) => self.compare_entry(folder, at, &present, entry.node)?,
                 None => match self.check_recreatable(folder, &at, &entry.node) {
                     Ok(()) => self.recreate(folder, at, entry.node)?,
-                    Err(error) => self.restore.outcome.problems.add(folder.path.join(at.1), error)?,
+                    Err(error) => self
+                        .restore
+                        .outcome
+                        .problems
+                        .add(folder.path.join(at.1), error)?,
                 },
             }
         }
@@ -125,8 +148,13 @@ impl Rollback<'_, '_> {
     fn check_recreatable(&self, folder: &FolderPair, at: &Location, state: &Node) -> Result<()> {
         let history = self.restore.history;
         if folder.origin == Origin::Existing {
-            let undelete = Op::Undelete { node: state.id, to: at.clone() };
-            history.commits.check_locks(self.restore.batches.actor(), &[undelete])?;
+            let undelete = Op::Undelete {
+                node: state.id,
+                to: at.clone(),
+            };
+            history
+                .commits
+                .check_locks(self.restore.batches.actor(), &[undelete])?;
         }
         history.check_content_is_available(state)
     }
@@ -154,11 +182,19 @@ impl Rollback<'_, '_> {
             }
             return Ok(());
         }
-        let mode = if present.is_folder() { Unlink::Tree } else { Unlink::File };
+        let mode = if present.is_folder() {
+            Unlink::Tree
+        } else {
+            Unlink::File
+        };
         // Writing into a file with other hard links would change those paths too, so replace the name instead.
         let change = match set_content_op(present, &state) {
             Some(op) if present.nlink == 1 => op,
-            _ => Op::Unlink { parent: at.0, name: at.1.clone(), mode },
+            _ => Op::Unlink {
+                parent: at.0,
+                name: at.1.clone(),
+                mode,
+            },
         };
         if is_visible && let Err(error) = self.check_replaceable(present, &state, &change) {
             return self.restore.outcome.problems.add(path, error);
@@ -182,10 +218,15 @@ impl Rollback<'_, '_> {
             return Err(Error::exists("a folder has this path now"));
         }
         if present.draft {
-            return Err(Error::new(ErrorKind::Locked, "a new file is being written to this path"));
+            return Err(Error::new(
+                ErrorKind::Locked,
+                "a new file is being written to this path",
+            ));
         }
         let history = self.restore.history;
-        history.commits.check_locks(self.restore.batches.actor(), std::slice::from_ref(change))?;
+        history
+            .commits
+            .check_locks(self.restore.batches.actor(), std::slice::from_ref(change))?;
         history.check_content_is_available(state)
     }
 
@@ -204,9 +245,21 @@ impl Rollback<'_, '_> {
             } else {
                 let id = catalog.new_id()?;
                 self.restore.copy(&state, id, at)?;
-                (id, if is_copy { Origin::Copy } else { Origin::Recreated })
+                (
+                    id,
+                    if is_copy {
+                        Origin::Copy
+                    } else {
+                        Origin::Recreated
+                    },
+                )
             };
-            self.pending.push(FolderPair { path, past: state.id, target, origin });
+            self.pending.push(FolderPair {
+                path,
+                past: state.id,
+                target,
+                origin,
+            });
             return Ok(());
         }
         if is_deleted && self.undeleted.insert(state.id) {

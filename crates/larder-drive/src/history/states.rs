@@ -30,7 +30,11 @@ impl StateWindow {
     /// Creates an empty window around `wanted`. For [`RestorePoint::Latest`], the window is around the newest
     /// state.
     pub(super) fn around(wanted: RestorePoint) -> Self {
-        Self { wanted, states: Vec::new(), dropped_versions: 0 }
+        Self {
+            wanted,
+            states: Vec::new(),
+            dropped_versions: 0,
+        }
     }
 
     /// Returns true if no state was added.
@@ -70,17 +74,23 @@ impl StateWindow {
         let wanted_position = match self.wanted {
             RestorePoint::Latest => self.states.len(),
             RestorePoint::Version(number) => {
-                let version_count =
-                    usize::try_from(number.saturating_sub(self.dropped_versions)).unwrap_or(usize::MAX);
-                self.states.chunk_by(is_same_version).take(version_count).map(<[_]>::len).sum::<usize>()
+                let version_count = usize::try_from(number.saturating_sub(self.dropped_versions))
+                    .unwrap_or(usize::MAX);
+                self.states
+                    .chunk_by(is_same_version)
+                    .take(version_count)
+                    .map(<[_]>::len)
+                    .sum::<usize>()
             }
             RestorePoint::At(time) => self.states.partition_point(|state| end_time(state) <= time),
         };
-        self.states.truncate(wanted_position.saturating_add(WINDOW_SIZE));
+        self.states
+            .truncate(wanted_position.saturating_add(WINDOW_SIZE));
         let dropped = wanted_position.saturating_sub(WINDOW_SIZE);
         if dropped > 0 {
             // The last dropped state and the first kept state may be the same user-visible version.
-            self.dropped_versions += self.states[..=dropped].chunk_by(is_same_version).count() as u64 - 1;
+            self.dropped_versions +=
+                self.states[..=dropped].chunk_by(is_same_version).count() as u64 - 1;
             self.states.drain(..dropped);
         }
     }

@@ -38,7 +38,9 @@ impl History<'_> {
         if let Some(start) = unfinished_restore(self.catalog(), root.id)? {
             return Ok(RestoreScope::Resume(start));
         }
-        let end = self.last_deletion(root)?.map_or(root.ctime, |deletion| deletion.at);
+        let end = self
+            .last_deletion(root)?
+            .map_or(root.ctime, |deletion| deletion.at);
         let mut times = Vec::new();
         let mut folders = vec![root.id];
         while let Some(folder) = folders.pop() {
@@ -105,7 +107,12 @@ pub(super) struct TreeRestore<'a> {
 impl<'a> TreeRestore<'a> {
     pub(super) fn new(history: History<'a>, actor: &'a Actor) -> Self {
         let batches = RestoreBatches::new(history.commits, actor);
-        Self { history, batches, links: Vec::new(), outcome: Outcome::default() }
+        Self {
+            history,
+            batches,
+            links: Vec::new(),
+            outcome: Outcome::default(),
+        }
     }
 
     /// Commits the remaining operations, with the idempotency key of the restore.
@@ -115,7 +122,12 @@ impl<'a> TreeRestore<'a> {
     }
 
     /// Restores a deleted folder to the location `to`, with the descendants that `scope` selects.
-    pub(super) fn restore_folder(&mut self, folder: NodeId, to: Location, scope: RestoreScope) -> Result<()> {
+    pub(super) fn restore_folder(
+        &mut self,
+        folder: NodeId,
+        to: Location,
+        scope: RestoreScope,
+    ) -> Result<()> {
         self.batches.hide_folder(folder, to.clone(), scope.start());
         self.batches.push(Op::Undelete { node: folder, to })?;
         self.restore_descendants(folder, scope)
@@ -127,12 +139,21 @@ impl<'a> TreeRestore<'a> {
     /// `NotFound` if it was restored meanwhile or has left the history; `Exists` if the name is taken.
     pub(super) fn restore_deletion(&mut self, deletion: &Deleted) -> Result<()> {
         let not_found = || Error::not_found(format!("{} is no longer deleted", deletion.name));
-        let node = self.history.still_deleted(deletion)?.ok_or_else(not_found)?;
-        let scope = if node.is_folder() { Some(self.history.deletion_run(&node)?) } else { None };
+        let node = self
+            .history
+            .still_deleted(deletion)?
+            .ok_or_else(not_found)?;
+        let scope = if node.is_folder() {
+            Some(self.history.deletion_run(&node)?)
+        } else {
+            None
+        };
         if !self.restore_name(deletion.clone(), node, &mut Vec::new())? {
             return Err(Error::exists(format!("{} already exists", deletion.name)));
         }
-        scope.map_or(Ok(()), |scope| self.restore_descendants(deletion.node, scope))
+        scope.map_or(Ok(()), |scope| {
+            self.restore_descendants(deletion.node, scope)
+        })
     }
 
     /// Restores the descendants of the given folder that `scope` selects.
@@ -166,7 +187,10 @@ impl<'a> TreeRestore<'a> {
     }
 
     fn count_entries(&self, folder: NodeId) -> Result<u64> {
-        self.history.tree.entries(folder).try_fold(0, |count, entry| entry.map(|_| count + 1))
+        self.history
+            .tree
+            .entries(folder)
+            .try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
     /// Restores the nodes that were deleted from the folder during the time range `time_range`, using the
@@ -198,8 +222,19 @@ impl<'a> TreeRestore<'a> {
     }
 
     /// Restores a deleted name with the content of `state`. Returns false if the name is taken.
-    fn restore_name(&mut self, deletion: Deleted, state: Node, folders: &mut Vec<NodeId>) -> Result<bool> {
-        if existing(self.history.catalog().lookup(deletion.parent, &deletion.name))?.is_some() {
+    fn restore_name(
+        &mut self,
+        deletion: Deleted,
+        state: Node,
+        folders: &mut Vec<NodeId>,
+    ) -> Result<bool> {
+        if existing(
+            self.history
+                .catalog()
+                .lookup(deletion.parent, &deletion.name),
+        )?
+        .is_some()
+        {
             return Ok(false);
         }
         self.outcome.recreated += 1;
@@ -223,15 +258,39 @@ impl<'a> TreeRestore<'a> {
     /// Creates node `id` as a copy of `state`, without the members of a folder. The copy keeps the ACLs, and on
     /// a server also the owner, because a different owner might gain access to private data. A device cannot
     /// choose the owner.
-    pub(super) fn copy(&mut self, state: &Node, id: NodeId, (parent, name): Location) -> Result<()> {
+    pub(super) fn copy(
+        &mut self,
+        state: &Node,
+        id: NodeId,
+        (parent, name): Location,
+    ) -> Result<()> {
         let catalog = self.history.catalog();
         let actor = self.batches.actor();
         let is_device = self.history.commits.has_outbox();
-        let (uid, gid) = if is_device { (actor.uid, actor.gid) } else { (state.uid, state.gid) };
-        let Node { kind, mode, mtime, .. } = *state;
+        let (uid, gid) = if is_device {
+            (actor.uid, actor.gid)
+        } else {
+            (state.uid, state.gid)
+        };
+        let Node {
+            kind, mode, mtime, ..
+        } = *state;
         let content = state.content.clone();
-        let node = NewNode { id, kind, mode, uid, gid, content, mtime: Some(mtime), draft: false };
-        self.batches.push(Op::Create { parent, name, node: Box::new(node) })?;
+        let node = NewNode {
+            id,
+            kind,
+            mode,
+            uid,
+            gid,
+            content,
+            mtime: Some(mtime),
+            draft: false,
+        };
+        self.batches.push(Op::Create {
+            parent,
+            name,
+            node: Box::new(node),
+        })?;
         for name in catalog.xattrs(state.id)? {
             // The attribute may have been removed since it was listed.
             if let Some(value) = existing(catalog.xattr(state.id, &name))? {
@@ -257,8 +316,14 @@ impl<'a> TreeRestore<'a> {
         let mut undeleted = None;
         for (to, state) in links {
             let current = self.history.catalog().node(state.id)?;
-            if undeleted == Some(current.id) || (current.nlink > 0 && current.content == state.content) {
-                self.batches.push(Op::Link { node: current.id, parent: to.0, name: to.1 })?;
+            if undeleted == Some(current.id)
+                || (current.nlink > 0 && current.content == state.content)
+            {
+                self.batches.push(Op::Link {
+                    node: current.id,
+                    parent: to.0,
+                    name: to.1,
+                })?;
             } else if current.nlink == 0 {
                 undeleted = Some(current.id);
                 self.undelete(&state, to)?;

@@ -39,14 +39,21 @@ impl Locks {
     /// `Locked`; catalog errors.
     pub(crate) fn permit(&self, actor: &Actor, ops: &[Op]) -> Result<Permit<'_>> {
         let guard = if self.removes_tree(actor, ops) {
-            CommitGuard::Exclusive { _guard: self.commit_lock.write() }
+            CommitGuard::Exclusive {
+                _guard: self.commit_lock.write(),
+            }
         } else {
-            CommitGuard::Shared { _guard: self.commit_lock.read() }
+            CommitGuard::Shared {
+                _guard: self.commit_lock.read(),
+            }
         };
         if actor.frontend != Frontend::Mount && !self.files_in_use.is_empty() {
             self.check_files(ops)?;
         }
-        Ok(Permit { locks: self, _guard: guard })
+        Ok(Permit {
+            locks: self,
+            _guard: guard,
+        })
     }
 
     /// Checks locks early for a commit that is expensive to prepare. The commit itself checks again.
@@ -80,19 +87,37 @@ impl Locks {
     }
 
     fn holder(&self, actor: &Actor) -> LockHolder {
-        let Actor { user, lock_tokens, .. } = actor;
-        LockHolder { user: user.clone(), tokens: lock_tokens.clone(), uptime: self.clock.monotonic() }
+        let Actor {
+            user, lock_tokens, ..
+        } = actor;
+        LockHolder {
+            user: user.clone(),
+            tokens: lock_tokens.clone(),
+            uptime: self.clock.monotonic(),
+        }
     }
 
     /// Returns true if a frontend other than a mount is removing a folder recursively. Such a commit must run
     /// exclusively. Otherwise a mount could create or move a file into the folder after the check, and the
     /// file would be lost while open.
     fn removes_tree(&self, actor: &Actor, ops: &[Op]) -> bool {
-        let is_folder = |parent, name| self.catalog.lookup(parent, name).is_ok_and(|node| node.is_folder());
+        let is_folder = |parent, name| {
+            self.catalog
+                .lookup(parent, name)
+                .is_ok_and(|node| node.is_folder())
+        };
         actor.frontend != Frontend::Mount
             && ops.iter().any(|op| match op {
-                Op::Unlink { parent, name, mode: Unlink::Tree } => is_folder(*parent, name),
-                Op::Rename { to, replace: Replace::Tree, .. } => is_folder(to.0, &to.1),
+                Op::Unlink {
+                    parent,
+                    name,
+                    mode: Unlink::Tree,
+                } => is_folder(*parent, name),
+                Op::Rename {
+                    to,
+                    replace: Replace::Tree,
+                    ..
+                } => is_folder(to.0, &to.1),
                 _ => false,
             })
     }
@@ -135,7 +160,9 @@ impl Locks {
 /// Returns true if a name of `file` is below the folder `root`.
 fn has_name_within(catalog: &dyn Catalog, file: NodeId, root: NodeId) -> Result<bool> {
     // The file may have been deleted, or its creation may not be committed yet.
-    let Some(names) = existing(catalog.names(file))? else { return Ok(false) };
+    let Some(names) = existing(catalog.names(file))? else {
+        return Ok(false);
+    };
     let mut folders: Vec<NodeId> = names.into_iter().map(|(folder, _)| folder).collect();
     // The names are sorted by folder, so `dedup` removes all duplicates.
     folders.dedup();

@@ -52,13 +52,28 @@ pub struct Locks {
 
 impl Locks {
     pub(crate) fn new(deps: DriveDeps, files_in_use: Arc<FilesInUse>) -> Self {
-        let DriveDeps { chunks, catalog, clock, random } = deps;
-        Self { catalog, chunks, clock, random, files_in_use, commit_lock: Arc::default() }
+        let DriveDeps {
+            chunks,
+            catalog,
+            clock,
+            random,
+        } = deps;
+        Self {
+            catalog,
+            chunks,
+            clock,
+            random,
+            files_in_use,
+            commit_lock: Arc::default(),
+        }
     }
 
     /// Returns a handle to the same locks that uses the catalog of a view of the drive.
     pub(crate) fn for_view(&self, catalog: Arc<dyn Catalog>) -> Self {
-        Self { catalog, ..self.clone() }
+        Self {
+            catalog,
+            ..self.clone()
+        }
     }
 
     /// Loads the locks left by a previous process. Within the same boot, their monotonic deadlines still
@@ -91,7 +106,11 @@ impl Locks {
         }
         catalog.locks().load(locks);
         // If the disk is full, the next startup removes the expired locks.
-        match commit(catalog, deps.clock.now(), expired.into_iter().map(LockOp::Release)) {
+        match commit(
+            catalog,
+            deps.clock.now(),
+            expired.into_iter().map(LockOp::Release),
+        ) {
             Err(error) if error.kind().is_full() => Ok(()),
             result => result,
         }
@@ -112,16 +131,32 @@ impl Locks {
     /// Same as [`Locks::acquire`].
     pub fn acquire_for_user(&self, actor: &Actor, file: NodeId, timeout_s: u64) -> Result<Lock> {
         let owner_xml = String::new();
-        let request = LockRequest { root: file, deep: false, shared: false, owner_xml, timeout_s };
+        let request = LockRequest {
+            root: file,
+            deep: false,
+            shared: false,
+            owner_xml,
+            timeout_s,
+        };
         self.acquire_inner(actor, request, true)
     }
 
-    fn acquire_inner(&self, actor: &Actor, request: LockRequest, exempts_user: bool) -> Result<Lock> {
+    fn acquire_inner(
+        &self,
+        actor: &Actor,
+        request: LockRequest,
+        exempts_user: bool,
+    ) -> Result<Lock> {
         if self.catalog.node(request.root)?.draft {
-            return Err(Error::not_found(format!("node {} does not exist", request.root)));
+            return Err(Error::not_found(format!(
+                "node {} does not exist",
+                request.root
+            )));
         }
         if request.owner_xml.len() > MAX_LOCK_OWNER_BYTES {
-            return Err(Error::invalid(format!("lock owner is longer than {MAX_LOCK_OWNER_BYTES} bytes")));
+            return Err(Error::invalid(format!(
+                "lock owner is longer than {MAX_LOCK_OWNER_BYTES} bytes"
+            )));
         }
         let exclusive = self.commit_lock.write();
         // A file that is opened for writing from here on finds the new lock.
@@ -149,25 +184,36 @@ impl Locks {
             unconfirmed_boot_id: boot_id,
         };
         // On error, no lock may remain, because the client never receives the token.
-        self.apply(LockOp::Acquire { lock: Box::new(held), uptime })
-            .inspect_err(|_| self.catalog.locks().forget(&lock.token))?;
+        self.apply(LockOp::Acquire {
+            lock: Box::new(held),
+            uptime,
+        })
+        .inspect_err(|_| self.catalog.locks().forget(&lock.token))?;
         // Release before syncing, so that other requests do not wait for the disk.
         drop(exclusive);
-        self.chunks.sync().and_then(|()| self.confirm(&lock.token)).inspect_err(|_| {
-            let _exclusive = self.commit_lock.write();
-            self.catalog.locks().forget(&lock.token);
-            // If the disk has failed, this release fails too. The next startup then finds the lock
-            // unconfirmed and drops it.
-            let _ = self.apply(LockOp::Release(lock.token.clone()));
-        })?;
+        self.chunks
+            .sync()
+            .and_then(|()| self.confirm(&lock.token))
+            .inspect_err(|_| {
+                let _exclusive = self.commit_lock.write();
+                self.catalog.locks().forget(&lock.token);
+                // If the disk has failed, this release fails too. The next startup then finds the lock
+                // unconfirmed and drops it.
+                let _ = self.apply(LockOp::Release(lock.token.clone()));
+            })?;
         Ok(lock)
     }
 
     /// Marks a lock as durable, unless it has been released or has expired.
     fn confirm(&self, token: &str) -> Result<()> {
         let _exclusive = self.commit_lock.write();
-        let Some(held) = self.current().find(token).cloned() else { return Ok(()) };
-        self.apply(LockOp::Renew(Box::new(HeldLock { unconfirmed_boot_id: None, ..held })))
+        let Some(held) = self.current().find(token).cloned() else {
+            return Ok(());
+        };
+        self.apply(LockOp::Renew(Box::new(HeldLock {
+            unconfirmed_boot_id: None,
+            ..held
+        })))
     }
 
     /// Extends a lock to `timeout_s` seconds from now.
@@ -178,12 +224,19 @@ impl Locks {
         let exclusive = self.commit_lock.write();
         let held = self.get_by_token(token)?;
         if held.lock.user != actor.user {
-            return Err(Error::denied(format!("the lock is held by {}", held.lock.user)));
+            return Err(Error::denied(format!(
+                "the lock is held by {}",
+                held.lock.user
+            )));
         }
         let uptime = self.clock.monotonic();
         let timeout_s = timeout_s.min(MAX_LOCK_TIMEOUT_S);
         let deadline = uptime + Duration::from_secs(timeout_s);
-        let mut held = HeldLock { deadline, unconfirmed_boot_id: None, ..held };
+        let mut held = HeldLock {
+            deadline,
+            unconfirmed_boot_id: None,
+            ..held
+        };
         held.lock.timeout_s = timeout_s;
         held.lock = held.with_wall_expiry(self.clock.now(), uptime);
         let lock = held.lock.clone();
@@ -201,7 +254,10 @@ impl Locks {
         let exclusive = self.commit_lock.write();
         let held = self.get_by_token(token)?;
         if held.lock.user != actor.user && !actor.is_owner {
-            return Err(Error::denied(format!("the lock is held by {}", held.lock.user)));
+            return Err(Error::denied(format!(
+                "the lock is held by {}",
+                held.lock.user
+            )));
         }
         self.release_durably(exclusive, vec![held.lock.token])
     }
@@ -216,10 +272,18 @@ impl Locks {
         let ancestors = ancestors(&*self.catalog, node)?;
         let locks = self.current();
         let mut tokens = locks.tokens_within(node);
-        tokens.extend(locks.covering(node, &ancestors).into_iter().map(|held| held.lock.token.clone()));
+        tokens.extend(
+            locks
+                .covering(node, &ancestors)
+                .into_iter()
+                .map(|held| held.lock.token.clone()),
+        );
         tokens.sort();
         tokens.dedup();
-        let broken = tokens.iter().filter_map(|token| locks.find(token)).map(|held| held.lock.clone());
+        let broken = tokens
+            .iter()
+            .filter_map(|token| locks.find(token))
+            .map(|held| held.lock.clone());
         let broken = broken.collect();
         drop(locks);
         self.release_durably(exclusive, tokens)?;
@@ -252,7 +316,11 @@ impl Locks {
         if self.catalog.locks().is_empty() {
             return Vec::new();
         }
-        self.to_public(limit_preferring_user(self.current().locks_on(node).collect(), user, max))
+        self.to_public(limit_preferring_user(
+            self.current().locks_on(node).collect(),
+            user,
+            max,
+        ))
     }
 
     /// Returns up to `max` locks that cover everything in `folder`, preferring locks held by `user`. An
@@ -274,12 +342,22 @@ impl Locks {
             return Ok(None);
         }
         let ancestors = ancestors(&*self.catalog, node)?;
-        Ok(self.to_public(self.current().covering_among(std::iter::once(token), node, &ancestors)).pop())
+        Ok(self
+            .to_public(
+                self.current()
+                    .covering_among(std::iter::once(token), node, &ancestors),
+            )
+            .pop())
     }
 
     /// Returns the tokens in `tokens` whose locks cover `node`, preserving their order. If `deep` is set, the
     /// locks must also cover everything below the node. Walks up the tree only once.
-    pub fn covering_tokens(&self, tokens: &[&str], node: NodeId, deep: bool) -> Result<Vec<String>> {
+    pub fn covering_tokens(
+        &self,
+        tokens: &[&str],
+        node: NodeId,
+        deep: bool,
+    ) -> Result<Vec<String>> {
         if tokens.is_empty() || self.catalog.locks().is_empty() {
             return Ok(Vec::new());
         }
@@ -297,11 +375,21 @@ impl Locks {
         let ancestors = ancestors(&*self.catalog, node)?;
         let locks = self.current();
         let presented: HashSet<&str> = actor.lock_tokens.iter().map(String::as_str).collect();
-        let is_allowed = |lock: &Lock| lock.exempts_holder || presented.contains(lock.token.as_str());
+        let is_allowed =
+            |lock: &Lock| lock.exempts_holder || presented.contains(lock.token.as_str());
         let blocks = |held: &&HeldLock| held.lock.user != actor.user || !is_allowed(&held.lock);
-        let below = if deep { locks.tokens_within(node) } else { Vec::new() };
+        let below = if deep {
+            locks.tokens_within(node)
+        } else {
+            Vec::new()
+        };
         let below = below.iter().filter_map(|token| locks.find(token));
-        Ok(locks.covering(node, &ancestors).into_iter().chain(below).find(blocks).map(|held| held.lock.root))
+        Ok(locks
+            .covering(node, &ancestors)
+            .into_iter()
+            .chain(below)
+            .find(blocks)
+            .map(|held| held.lock.root))
     }
 
     /// Returns the unexpired locks. Do not commit while holding the guard.
@@ -317,7 +405,10 @@ impl Locks {
     fn to_public(&self, locks: Vec<&HeldLock>) -> Vec<Lock> {
         let wall = self.clock.now();
         let uptime = self.clock.monotonic();
-        locks.into_iter().map(|held| held.with_wall_expiry(wall, uptime)).collect()
+        locks
+            .into_iter()
+            .map(|held| held.with_wall_expiry(wall, uptime))
+            .collect()
     }
 
     fn apply(&self, change: LockOp) -> Result<()> {
@@ -325,11 +416,19 @@ impl Locks {
     }
 
     /// Releases locks durably.
-    fn release_durably(&self, exclusive: RwLockWriteGuard<'_, ()>, tokens: Vec<String>) -> Result<()> {
+    fn release_durably(
+        &self,
+        exclusive: RwLockWriteGuard<'_, ()>,
+        tokens: Vec<String>,
+    ) -> Result<()> {
         if tokens.is_empty() {
             return Ok(());
         }
-        commit(&*self.catalog, self.clock.now(), tokens.into_iter().map(LockOp::Release))?;
+        commit(
+            &*self.catalog,
+            self.clock.now(),
+            tokens.into_iter().map(LockOp::Release),
+        )?;
         drop(exclusive);
         self.chunks.sync()
     }
@@ -341,11 +440,22 @@ impl Locks {
         let number = u128::from_be_bytes(bytes);
         let number = (number & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
         let hex = format!("{number:032x}");
-        format!("urn:uuid:{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+        format!(
+            "urn:uuid:{}-{}-{}-{}-{}",
+            &hex[..8],
+            &hex[8..12],
+            &hex[12..16],
+            &hex[16..20],
+            &hex[20..]
+        )
     }
 }
 
-fn limit_preferring_user<'a>(mut locks: Vec<&'a HeldLock>, user: &str, max: usize) -> Vec<&'a HeldLock> {
+fn limit_preferring_user<'a>(
+    mut locks: Vec<&'a HeldLock>,
+    user: &str,
+    max: usize,
+) -> Vec<&'a HeldLock> {
     if locks.len() > max {
         locks.sort_by_key(|held| held.lock.user != user);
         locks.truncate(max);
@@ -354,14 +464,22 @@ fn limit_preferring_user<'a>(mut locks: Vec<&'a HeldLock>, user: &str, max: usiz
 }
 
 fn nanoseconds(seconds: u64) -> i64 {
-    i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000_000)
+    i64::try_from(seconds)
+        .unwrap_or(i64::MAX)
+        .saturating_mul(1_000_000_000)
 }
 
 /// Commits changes of locks without waiting for the disk.
-fn commit(catalog: &dyn Catalog, at: Timestamp, changes: impl Iterator<Item = LockOp>) -> Result<()> {
+fn commit(
+    catalog: &dyn Catalog,
+    at: Timestamp,
+    changes: impl Iterator<Item = LockOp>,
+) -> Result<()> {
     let ops: Vec<Op> = changes.map(Op::Lock).collect();
     if ops.is_empty() {
         return Ok(());
     }
-    catalog.commit(Commit::new(at, ops, Durability::Process)).map(drop)
+    catalog
+        .commit(Commit::new(at, ops, Durability::Process))
+        .map(drop)
 }

@@ -28,7 +28,11 @@ impl WorkingFile {
     /// frontend may have set the mtime since.
     pub(super) fn mtime_to_commit(&self, written_at: Timestamp) -> Timestamp {
         let is_current_mtime = |mtime: &Timestamp| {
-            self.shared.drive.catalog().node(self.id).is_ok_and(|node| node.mtime == *mtime)
+            self.shared
+                .drive
+                .catalog()
+                .node(self.id)
+                .is_ok_and(|node| node.mtime == *mtime)
         };
         let external = self.live.lock().external_mtime();
         external.filter(is_current_mtime).unwrap_or(written_at)
@@ -38,7 +42,9 @@ impl WorkingFile {
     /// commit may happen much later, when the kernel has already cached that time. Returns `None` if the node
     /// no longer exists.
     pub(super) fn preserve_ctime_op(&self) -> Result<Option<Op>> {
-        let Some(node) = existing(self.shared.drive.catalog().node(self.id))? else { return Ok(None) };
+        let Some(node) = existing(self.shared.drive.catalog().node(self.id))? else {
+            return Ok(None);
+        };
         let ctime = self.live.lock().ctime_after(node.ctime);
         Ok(Some(Op::SetTimes(vec![NodeTimes {
             node: self.id,
@@ -56,15 +62,21 @@ impl Mount {
     /// # Errors
     /// `NotFound`.
     pub fn node(&self, id: NodeId) -> Result<Node> {
-        let committed_node = self.table.find(id).is_none().then(|| self.drive.catalog().node(id));
+        let committed_node = self
+            .table
+            .find(id)
+            .is_none()
+            .then(|| self.drive.catalog().node(id));
         match self.table.live_node(id) {
             Ok(Some(node)) => Ok(node),
             // The node was read from the catalog before the table of open files was consulted, so no handle
             // can have older content open.
             Ok(None) => committed_node.unwrap_or_else(|| self.drive.catalog().node(id)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.table.find(id).map(|file| file.live.lock().unlinked_node()).ok_or(error)
-            }
+            Err(error) if error.kind() == ErrorKind::NotFound => self
+                .table
+                .find(id)
+                .map(|file| file.live.lock().unlinked_node())
+                .ok_or(error),
             Err(error) => Err(error),
         }
     }
@@ -82,19 +94,27 @@ impl Mount {
         let file = self.table.find(id);
         // Wait for any content or atime commit in progress, which would otherwise overwrite the new times.
         let sets_times = attrs.mtime.is_some() || attrs.atime.is_some();
-        let _guard = file.as_ref().filter(|_| sets_times).map(|file| file.commit_lock.lock());
+        let _guard = file
+            .as_ref()
+            .filter(|_| sets_times)
+            .map(|file| file.commit_lock.lock());
         // Copy tools set the times, owner and mode before closing a file. Committing each separately would
         // take longer than committing a small file's content.
         if file.as_ref().is_some_and(|file| file.defer_attrs(&attrs)) {
             return self.node(id);
         }
-        let result = self.drive.commit(actor, Vec::new(), vec![op], Durability::Process);
+        let result = self
+            .drive
+            .commit(actor, Vec::new(), vec![op], Durability::Process);
         match (result, self.table.find(id)) {
             (Ok(_), Some(file)) => file.live.lock().record_attrs(&attrs, self.drive.now()),
             (Ok(_), None) => {}
             // A file that lost its name before it was ever published has its attributes only in memory.
             (Err(error), Some(file)) if error.kind() == ErrorKind::NotFound => {
-                return Ok(file.live.lock().set_unlinked_attrs(&attrs, self.drive.now()));
+                return Ok(file
+                    .live
+                    .lock()
+                    .set_unlinked_attrs(&attrs, self.drive.now()));
             }
             (Err(error), _) => return Err(error),
         }
@@ -107,13 +127,25 @@ impl Mount {
     ///
     /// # Errors
     /// `NotFound`; `IsADirectory` or `Invalid` if the node is not a file; `TooLarge`; `NoSpace`; `Locked`.
-    pub fn set_size(&self, actor: &Actor, id: NodeId, size: u64, handle: Option<Handle>) -> Result<()> {
+    pub fn set_size(
+        &self,
+        actor: &Actor,
+        id: NodeId,
+        size: u64,
+        handle: Option<Handle>,
+    ) -> Result<()> {
         if let Some(handle) = handle {
             return self.table.writer(handle)?.file.resize(size);
         }
-        let flags = OpenFlags { write: true, ..OpenFlags::default() };
+        let flags = OpenFlags {
+            write: true,
+            ..OpenFlags::default()
+        };
         let handle = self.open(actor, id, flags)?;
-        let result = self.table.handle(handle).and_then(|open| open.file.resize(size));
+        let result = self
+            .table
+            .handle(handle)
+            .and_then(|open| open.file.resize(size));
         result.and(self.release(handle))
     }
 
@@ -146,8 +178,15 @@ impl Mount {
             return file.live.lock().set_xattr(xattr, self.drive.now());
         }
         let Xattr { name, value, mode } = xattr;
-        let op = Op::SetXattr { node: id, name: name.to_vec(), value, mode };
-        self.drive.commit(actor, Vec::new(), vec![op], Durability::Process).map(drop)
+        let op = Op::SetXattr {
+            node: id,
+            name: name.to_vec(),
+            value,
+            mode,
+        };
+        self.drive
+            .commit(actor, Vec::new(), vec![op], Durability::Process)
+            .map(drop)
     }
 
     /// Removes an extended attribute.
@@ -155,13 +194,25 @@ impl Mount {
     /// # Errors
     /// `NotFound`; `Locked`.
     pub fn remove_xattr(&self, actor: &Actor, id: NodeId, name: &[u8]) -> Result<()> {
-        self.set_xattr(actor, id, Xattr { name, value: None, mode: XattrMode::Any })
+        self.set_xattr(
+            actor,
+            id,
+            Xattr {
+                name,
+                value: None,
+                mode: XattrMode::Any,
+            },
+        )
     }
 
     /// Returns the open file of a node whose last name was removed through this mount. `None` if the file is
     /// not open, or if another frontend has restored it.
     fn unlinked_file(&self, id: NodeId) -> Result<Option<Arc<WorkingFile>>> {
-        match self.table.find(id).filter(|file| file.unlinked_locally.load(Ordering::Acquire)) {
+        match self
+            .table
+            .find(id)
+            .filter(|file| file.unlinked_locally.load(Ordering::Acquire))
+        {
             Some(file) if file.is_removed()? => Ok(Some(file)),
             _ => Ok(None),
         }

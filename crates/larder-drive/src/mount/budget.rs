@@ -18,12 +18,18 @@ pub(super) struct Reservation {
 
 impl Budget {
     pub fn new(max_bytes: usize) -> Self {
-        Self { used: AtomicUsize::new(0), max_bytes }
+        Self {
+            used: AtomicUsize::new(0),
+            max_bytes,
+        }
     }
 
     /// Reserves `bytes`; returns `None` if they are not available.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
-        self.try_take(bytes).then(|| Reservation { budget: self.clone(), bytes })
+        self.try_take(bytes).then(|| Reservation {
+            budget: self.clone(),
+            bytes,
+        })
     }
 
     fn try_take(&self, bytes: usize) -> bool {
@@ -51,7 +57,9 @@ impl Reservation {
     pub fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
             // The addition wraps around if the reservation shrinks.
-            self.budget.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+            self.budget
+                .used
+                .fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
         }
         self.bytes = bytes;
     }
@@ -63,7 +71,10 @@ impl Reservation {
 
     /// Returns an empty reservation of the same budget.
     pub fn new_empty(&self) -> Reservation {
-        Reservation { budget: self.budget.clone(), bytes: 0 }
+        Reservation {
+            budget: self.budget.clone(),
+            bytes: 0,
+        }
     }
 }
 

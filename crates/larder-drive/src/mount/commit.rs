@@ -9,7 +9,9 @@ use super::separate_file::{MAX_NUMBERED_NAMES, ReplacedEdit, numbered_name};
 use super::staging::StagingSnapshot;
 use super::working_file::WorkingFile;
 use crate::rechunk::{ChunkIo, Rechunker};
-use larder_core::{ChunkId, Error, ErrorKind, Manifest, ManifestRoot, NodeId, Result, Timestamp, existing};
+use larder_core::{
+    ChunkId, Error, ErrorKind, Manifest, ManifestRoot, NodeId, Result, Timestamp, existing,
+};
 use larder_store::{Durability, Lease, Op};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -67,16 +69,25 @@ impl ChunkIo for SnapshotIo<'_> {
                 }
                 fetched => fetched?,
             }
-            bytes.iter().for_each(|bytes| buffer.extend_from_slice(bytes));
+            bytes
+                .iter()
+                .for_each(|bytes| buffer.extend_from_slice(bytes));
             return Ok(());
         }
         let from = buffer.len();
         buffer.resize(from + fragment.len as usize, 0);
-        self.snapshot.staged.read(fragment.offset, &mut buffer[from..])
+        self.snapshot
+            .staged
+            .read(fragment.offset, &mut buffer[from..])
     }
 
     fn put(&mut self, id: &ChunkId, body: &[u8]) -> Result<()> {
-        self.file.shared.drive.chunks().put(&self.snapshot.lease, id, body).map(drop)
+        self.file
+            .shared
+            .drive
+            .chunks()
+            .put(&self.snapshot.lease, id, body)
+            .map(drop)
     }
 
     fn push_extent(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
@@ -118,7 +129,11 @@ impl WorkingFile {
             .store_chunks(&snapshot, RemoteContent::Zeros)
             .and_then(|manifest| self.store_manifest(&snapshot, &manifest));
         self.unfreeze();
-        Ok(Some(StoredChanges { root: stored?, mtime: snapshot.mtime, _lease: snapshot.lease }))
+        Ok(Some(StoredChanges {
+            root: stored?,
+            mtime: snapshot.mtime,
+            _lease: snapshot.lease,
+        }))
     }
 
     fn commit_locked(&self, durability: Durability, remote: RemoteContent) -> Result<bool> {
@@ -146,7 +161,8 @@ impl WorkingFile {
         };
         *self.pin.lock() = pin;
         self.finish_commit(snapshot, manifest, root);
-        self.data.lock().interim_since = (durability == Durability::Power).then(|| self.shared.drive.now());
+        self.data.lock().interim_since =
+            (durability == Durability::Power).then(|| self.shared.drive.now());
         Ok(true)
     }
 
@@ -168,7 +184,9 @@ impl WorkingFile {
     pub fn consolidate(&self) -> Result<()> {
         let _guard = self.commit_lock.lock();
         let snapshot = self.snapshot()?;
-        let manifest = self.store_chunks(&snapshot, RemoteContent::Fetch).inspect_err(|_| self.unfreeze())?;
+        let manifest = self
+            .store_chunks(&snapshot, RemoteContent::Fetch)
+            .inspect_err(|_| self.unfreeze())?;
         self.set_base(&snapshot, manifest);
         Ok(())
     }
@@ -182,8 +200,12 @@ impl WorkingFile {
     /// Returns false for a file that the server removed, because local changes revive it.
     pub(super) fn is_removed(&self) -> Result<bool> {
         let catalog = self.shared.drive.catalog();
-        let Some(id) = self.commit_target() else { return Ok(false) };
-        let Some(node) = existing(catalog.node(id))? else { return Ok(!self.was_purged()) };
+        let Some(id) = self.commit_target() else {
+            return Ok(false);
+        };
+        let Some(node) = existing(catalog.node(id))? else {
+            return Ok(!self.was_purged());
+        };
         Ok(node.nlink == 0 && !self.shared.drive.is_removed_on_server(id)?)
     }
 
@@ -197,20 +219,34 @@ impl WorkingFile {
         }
         let mut node = catalog.node(self.id)?;
         let mut first_number = name_conflicts;
-        let Some(name) = node.name.clone() else { return Ok(None) };
-        if !catalog.node(node.parent).is_ok_and(|folder| folder.nlink > 0) {
+        let Some(name) = node.name.clone() else {
+            return Ok(None);
+        };
+        if !catalog
+            .node(node.parent)
+            .is_ok_and(|folder| folder.nlink > 0)
+        {
             node.parent = NodeId::ROOT;
             // The file is revived in the root, where this device's rules may hide its old name. In that case,
             // start with a numbered name.
             first_number = first_number.max(u32::from(self.shared.drive.tree().is_hidden(&node)));
         }
         for number in first_number..=MAX_NUMBERED_NAMES {
-            let candidate = if number == 0 { name.clone() } else { numbered_name(&name, number)? };
+            let candidate = if number == 0 {
+                name.clone()
+            } else {
+                numbered_name(&name, number)?
+            };
             if existing(catalog.lookup(node.parent, &candidate))?.is_none() {
-                return Ok(Some(Op::Revive { node: self.id, to: (node.parent, candidate) }));
+                return Ok(Some(Op::Revive {
+                    node: self.id,
+                    to: (node.parent, candidate),
+                }));
             }
         }
-        Err(Error::exists(format!("cannot restore {name}: {MAX_NUMBERED_NAMES} copies already exist")))
+        Err(Error::exists(format!(
+            "cannot restore {name}: {MAX_NUMBERED_NAMES} copies already exist"
+        )))
     }
 
     fn snapshot(&self) -> Result<Snapshot> {
@@ -220,8 +256,9 @@ impl WorkingFile {
         data.frozen = Some(layer.clone());
         data.min_size = data.size;
         let start = data.stream_start();
-        let bytes =
-            data.stream.as_ref().map_or(Vec::new(), |stream| stream.slices(start, data.size).concat());
+        let bytes = data.stream.as_ref().map_or(Vec::new(), |stream| {
+            stream.slices(start, data.size).concat()
+        });
         Ok(Snapshot {
             size: data.size,
             generation: data.generation,
@@ -236,48 +273,79 @@ impl WorkingFile {
     }
 
     fn store_chunks(&self, snapshot: &Snapshot, remote: RemoteContent) -> Result<Manifest> {
-        let io = SnapshotIo { file: self, snapshot, manifest: Manifest::default(), remote };
+        let io = SnapshotIo {
+            file: self,
+            snapshot,
+            manifest: Manifest::default(),
+            remote,
+        };
         let mut rechunker = Rechunker::new(io);
         let (tail_at, tail) = &snapshot.stream_tail;
-        let walked = walk(&[&snapshot.layer], &snapshot.base, 0..*tail_at, &mut |fragment| {
-            let keep_as_is = remote != RemoteContent::Fetch && fragment.is_whole_chunk();
-            let result = if keep_as_is {
-                rechunker
-                    .force_boundary()
-                    .and_then(|()| rechunker.add(fragment))
-                    .and_then(|()| rechunker.force_boundary())
-            } else {
-                rechunker.add(fragment)
-            };
-            result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
-        });
+        let walked = walk(
+            &[&snapshot.layer],
+            &snapshot.base,
+            0..*tail_at,
+            &mut |fragment| {
+                let keep_as_is = remote != RemoteContent::Fetch && fragment.is_whole_chunk();
+                let result = if keep_as_is {
+                    rechunker
+                        .force_boundary()
+                        .and_then(|()| rechunker.add(fragment))
+                        .and_then(|()| rechunker.force_boundary())
+                } else {
+                    rechunker.add(fragment)
+                };
+                result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+            },
+        );
         walked.break_value().map_or(Ok(()), Err)?;
         rechunker.add_bytes(tail)?;
         let manifest = rechunker.finish()?.manifest;
         if manifest.size_bytes() != snapshot.size {
-            return Err(Error::corrupt(format!("node {} lost bytes during chunking", self.id)));
+            return Err(Error::corrupt(format!(
+                "node {} lost bytes during chunking",
+                self.id
+            )));
         }
         Ok(manifest)
     }
 
     /// Stores the pages of a manifest and returns its root.
     fn store_manifest(&self, snapshot: &Snapshot, manifest: &Manifest) -> Result<ManifestRoot> {
-        manifest.to_root(|id, page| self.shared.drive.chunks().put(&snapshot.lease, &id, page).map(drop))
+        manifest.to_root(|id, page| {
+            self.shared
+                .drive
+                .chunks()
+                .put(&snapshot.lease, &id, page)
+                .map(drop)
+        })
     }
 
     /// Publishes a new version. Returns false if the file was removed.
-    fn publish(&self, snapshot: &Snapshot, root: &ManifestRoot, durability: Durability) -> Result<bool> {
+    fn publish(
+        &self,
+        snapshot: &Snapshot,
+        root: &ManifestRoot,
+        durability: Durability,
+    ) -> Result<bool> {
         let actor = self.commit_actor();
         let mut name_conflicts = 0;
         for _ in 0..MAX_PUBLISH_ATTEMPTS {
             if self.is_separate()? {
-                let edit = ReplacedEdit { base: &snapshot.root, root, mtime: snapshot.mtime };
+                let edit = ReplacedEdit {
+                    base: &snapshot.root,
+                    root,
+                    mtime: snapshot.mtime,
+                };
                 return self.publish_separately(&edit, durability).map(|()| true);
             }
             let revival = self.revive_op(name_conflicts)?;
             let is_revived = revival.is_some();
             let _publishing = self.publish_lock.lock();
-            let deferred = self.live.lock().deferred().map(|attrs| Op::SetAttrs { node: self.id, attrs });
+            let deferred = self.live.lock().deferred().map(|attrs| Op::SetAttrs {
+                node: self.id,
+                attrs,
+            });
             let content = Op::SetContent {
                 node: self.id,
                 root: root.clone(),
@@ -294,7 +362,12 @@ impl WorkingFile {
                 .collect();
             // Locks were checked when the file was opened for writing, and no lock can have been acquired
             // since then.
-            match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {
+            match self
+                .shared
+                .drive
+                .commits()
+                .commit_unchecked(&actor, Vec::new(), ops, durability)
+            {
                 Ok(committed) => {
                     self.live.lock().mark_published();
                     if is_revived {
@@ -304,7 +377,9 @@ impl WorkingFile {
                     return Ok(true);
                 }
                 // Another commit took the name first, or the rules hide the node that has it.
-                Err(error) if error.kind() == ErrorKind::Exists && is_revived => name_conflicts += 1,
+                Err(error) if error.kind() == ErrorKind::Exists && is_revived => {
+                    name_conflicts += 1
+                }
                 // The file was removed after the initial check. If the server removed it, the next attempt
                 // revives it. A local removal is final.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -315,7 +390,10 @@ impl WorkingFile {
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::unavailable(format!("node {}: its name keeps changing", self.id)))
+        Err(Error::unavailable(format!(
+            "node {}: its name keeps changing",
+            self.id
+        )))
     }
 
     /// Merges the frozen changes back into the uncommitted ones.
@@ -341,7 +419,10 @@ impl WorkingFile {
             return true;
         }
         let last = manifest.extents().last();
-        let holes = manifest.extents().iter().filter(|extent| extent.id == ChunkId::HOLE);
+        let holes = manifest
+            .extents()
+            .iter()
+            .filter(|extent| extent.id == ChunkId::HOLE);
         data.hole_bytes = holes.map(|extent| extent.len_bytes).sum();
         data.live = Layer::default();
         data.staging.clear();
@@ -367,7 +448,9 @@ impl WorkingFile {
             data.lease = None;
         }
         let has_newer_changes = has_newer_changes || !data.is_clean();
-        self.live.lock().record_commit(data.size - data.hole_bytes, has_newer_changes);
+        self.live
+            .lock()
+            .record_commit(data.size - data.hole_bytes, has_newer_changes);
         // Another frontend may already have published a newer version, so recheck the catalog on the next
         // access.
         self.stale.store(true, Ordering::Release);

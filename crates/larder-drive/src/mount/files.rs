@@ -29,22 +29,37 @@ impl Mount {
     ) -> Result<(Node, Handle)> {
         let (parent, name) = location;
         let NewMode { mode, umask } = mode.into();
-        let new_node = NewNode { draft: flags.write, ..self.new_node(actor, parent, NodeKind::File, mode)? };
-        let mut new_node = NewNode { content: NodeContent::File(Default::default()), ..new_node };
+        let new_node = NewNode {
+            draft: flags.write,
+            ..self.new_node(actor, parent, NodeKind::File, mode)?
+        };
+        let mut new_node = NewNode {
+            content: NodeContent::File(Default::default()),
+            ..new_node
+        };
         let id = new_node.id;
-        let ops = acl::create_ops(self.drive.catalog(), (parent, name.clone()), &mut new_node, umask)?;
+        let ops = acl::create_ops(
+            self.drive.catalog(),
+            (parent, name.clone()),
+            &mut new_node,
+            umask,
+        )?;
         // Mark the file as in use before the commit. If another frontend replaced the draft, it would be lost
         // permanently.
-        let _writing = flags.is_modifying().then(|| self.drive.files_in_use().mark_writing(id));
-        self.drive.commit(actor, Vec::new(), ops, Durability::Process)?;
+        let _writing = flags
+            .is_modifying()
+            .then(|| self.drive.files_in_use().mark_writing(id));
+        self.drive
+            .commit(actor, Vec::new(), ops, Durability::Process)?;
         let files_in_use = flags.is_modifying().then(|| self.drive.files_in_use());
         let file = self.table.open(id, files_in_use, || {
             let pin = self.drive.commits().pin_snapshot();
             let node = match self.drive.catalog().node(id) {
                 // The draft was already removed. Its creator still gets an open, unlinked file.
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    Node { nlink: 0, ..new_node.into_node(parent, name, self.drive.now()) }
-                }
+                Err(error) if error.kind() == ErrorKind::NotFound => Node {
+                    nlink: 0,
+                    ..new_node.into_node(parent, name, self.drive.now())
+                },
                 result => result?,
             };
             Ok(Arc::new(WorkingFile::new(self.shared.clone(), node, pin)))
@@ -108,8 +123,8 @@ impl Mount {
             // Such a commit may also have removed the file or an ancestor, in which case later writes would
             // be lost. A device only finds out later, and then revives the file. Read `unlinked_locally`
             // last, because that flag is set before this mount removes the file.
-            let is_gone =
-                file.is_removed()? || (!self.shared.is_mirror && !is_in_tree(self.drive.catalog(), file.id)?);
+            let is_gone = file.is_removed()?
+                || (!self.shared.is_mirror && !is_in_tree(self.drive.catalog(), file.id)?);
             if is_gone && !file.unlinked_locally.load(Ordering::Acquire) {
                 return Err(Error::conflict(format!("node {} was removed", file.id)));
             }
@@ -124,7 +139,9 @@ impl Mount {
 
     fn open_handle(&self, id: NodeId, flags: OpenFlags) -> Result<Handle> {
         let files_in_use = flags.is_modifying().then(|| self.drive.files_in_use());
-        let file = self.table.open(id, files_in_use, || self.load_working_file(id))?;
+        let file = self
+            .table
+            .open(id, files_in_use, || self.load_working_file(id))?;
         Ok(self.table.add(OpenHandle { file, flags }))
     }
 
@@ -133,7 +150,11 @@ impl Mount {
         let pin = self.drive.commits().pin_snapshot();
         let node = self.drive.catalog().node(id)?;
         if !node.is_file() {
-            let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
+            let kind = if node.is_folder() {
+                ErrorKind::IsADirectory
+            } else {
+                ErrorKind::Invalid
+            };
             return Err(Error::new(kind, format!("node {id} is not a file")));
         }
         if node.nlink == 0 {
@@ -147,7 +168,10 @@ impl Mount {
     /// device's full disk. `offset` is the offset of the write, or `None` for an append.
     pub fn may_wait(&self, handle: Handle, offset: Option<u64>) -> bool {
         self.drive.chunks().has_waiting_writer()
-            || self.table.handle(handle).is_ok_and(|open| open.file.may_wait(offset))
+            || self
+                .table
+                .handle(handle)
+                .is_ok_and(|open| open.file.may_wait(offset))
     }
 
     /// Writes `data` at `offset`. Returns the number of bytes written, which is less than the length of
@@ -211,7 +235,11 @@ impl Mount {
         let open = self.table.remove(handle)?;
         let is_writer = open.flags.is_modifying();
         let is_last = self.table.unregister_writer(&open.file, is_writer);
-        let result = if is_last { open.file.commit(Durability::Process) } else { Ok(false) };
+        let result = if is_last {
+            open.file.commit(Durability::Process)
+        } else {
+            Ok(false)
+        };
         // Allow other frontends to modify the file only now, since the commit above would have overwritten
         // their change.
         self.close(open);
@@ -226,10 +254,18 @@ impl Mount {
     /// Closes a read-only handle if its file has no unpublished changes. Otherwise does nothing and returns
     /// false, and the caller must use [`Mount::release`]. Never waits for a server.
     pub fn try_close_reader(&self, handle: Handle) -> bool {
-        let Ok(open) = self.table.handle(handle) else { return false };
+        let Ok(open) = self.table.handle(handle) else {
+            return false;
+        };
         // Any later change comes through another handle, whose close will publish it.
-        let is_published = || open.file.data.try_lock().is_some_and(|data| data.is_clean());
-        let closed = !open.flags.is_modifying() && is_published() && self.table.remove(handle).is_ok();
+        let is_published = || {
+            open.file
+                .data
+                .try_lock()
+                .is_some_and(|data| data.is_clean())
+        };
+        let closed =
+            !open.flags.is_modifying() && is_published() && self.table.remove(handle).is_ok();
         if closed {
             self.close(open);
         }
@@ -262,8 +298,12 @@ impl Mount {
     pub(super) fn publish_all(&self, rescue: fn(&WorkingFile, Error) -> Result<()>) -> Result<()> {
         let mut result = Ok(());
         for file in self.table.all() {
-            let saved = file.commit(Durability::Process).map(|_| self.table.drop_saved(file.id));
-            let Err(error) = saved.or_else(|error| rescue(&file, error)) else { continue };
+            let saved = file
+                .commit(Durability::Process)
+                .map(|_| self.table.drop_saved(file.id));
+            let Err(error) = saved.or_else(|error| rescue(&file, error)) else {
+                continue;
+            };
             result = result.and(Err(match self.drive.path_of(file.id) {
                 Ok(path) => error.context(path),
                 Err(_) => error,
@@ -295,8 +335,17 @@ impl Mount {
         };
         let expect = vec![Expect::Version(node.id, node.version)];
         let root = node.manifest_root().cloned().unwrap_or_default();
-        let op = Op::SetContent { node: node.id, root, mtime: node.mtime, interim: None, base: None };
+        let op = Op::SetContent {
+            node: node.id,
+            root,
+            mtime: node.mtime,
+            interim: None,
+            base: None,
+        };
         let actor = Actor::for_mount(self.shared.mount, node.uid, node.gid);
-        self.drive.commits().commit_unchecked(&actor, expect, vec![op], Durability::Process).map(drop)
+        self.drive
+            .commits()
+            .commit_unchecked(&actor, expect, vec![op], Durability::Process)
+            .map(drop)
     }
 }

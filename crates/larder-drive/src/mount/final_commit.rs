@@ -18,18 +18,26 @@ impl Mount {
     /// separate file, the error names that file.
     pub fn final_sync(&self) -> Result<()> {
         self.publish_all(|file, cause| {
-            if is_unreadable_content(&cause) { save_separately(file, cause) } else { Err(cause) }
+            if is_unreadable_content(&cause) {
+                save_separately(file, cause)
+            } else {
+                Err(cause)
+            }
         })
     }
 }
 
 /// Stores the changes in a new file next to `file`. The returned error names that file.
 fn save_separately(file: &WorkingFile, cause: Error) -> Result<()> {
-    let Some(salvaged) = file.salvage()? else { return Ok(()) };
-    let name = match file.create_separate_file(&salvaged.root, salvaged.mtime, Durability::Process) {
+    let Some(salvaged) = file.salvage()? else {
+        return Ok(());
+    };
+    let name = match file.create_separate_file(&salvaged.root, salvaged.mtime, Durability::Process)
+    {
         Err(error) if error.kind() == ErrorKind::Exists => return Err(cause),
         name => name?.name,
     };
-    let message = format!("changes were saved in \"{name}\", with zeros for content that could not be read");
+    let message =
+        format!("changes were saved in \"{name}\", with zeros for content that could not be read");
     Err(Error::new(cause.kind(), message).with_source(cause))
 }

@@ -51,14 +51,22 @@ impl IdBlocks {
     /// Reads the blocks that `drive` has stored.
     pub fn load(drive: &Arc<Drive>) -> Self {
         let mut map = BlockMap::default();
-        let stored = drive.catalog().record(RawTable::Settings, INODE_BLOCKS).unwrap_or_else(|error| {
-            tracing::error!(%error, "failed to load the inode number map");
-            None
-        });
+        let stored = drive
+            .catalog()
+            .record(RawTable::Settings, INODE_BLOCKS)
+            .unwrap_or_else(|error| {
+                tracing::error!(%error, "failed to load the inode number map");
+                None
+            });
         for block in stored.unwrap_or_default().chunks_exact(8) {
-            map.add(u64::from_be_bytes(block.try_into().expect("the chunk has 8 bytes")));
+            map.add(u64::from_be_bytes(
+                block.try_into().expect("the chunk has 8 bytes"),
+            ));
         }
-        Self { drive: Arc::downgrade(drive), map: RwLock::new(map) }
+        Self {
+            drive: Arc::downgrade(drive),
+            map: RwLock::new(map),
+        }
     }
 
     /// Returns the inode number of a node.
@@ -68,7 +76,9 @@ impl IdBlocks {
             return id.0;
         }
         let block_number = self.map.read().numbers.get(&block).copied();
-        block_number.or_else(|| self.add(block)).map_or(id.0, |number| rebase(number, id.0))
+        block_number
+            .or_else(|| self.add(block))
+            .map_or(id.0, |number| rebase(number, id.0))
     }
 
     /// Returns the node with this inode number.
@@ -99,13 +109,29 @@ impl IdBlocks {
     }
 
     fn store(&self, blocks: &[u64]) -> Result<()> {
-        let Some(drive) = self.drive.upgrade().filter(|drive| drive.past_time().is_none()) else {
+        let Some(drive) = self
+            .drive
+            .upgrade()
+            .filter(|drive| drive.past_time().is_none())
+        else {
             return Ok(());
         };
-        let value = Some(blocks.iter().flat_map(|block| block.to_be_bytes()).collect());
-        let ops = vec![Op::SetRecord { table: RawTable::Settings, key: INODE_BLOCKS.to_vec(), value }];
+        let value = Some(
+            blocks
+                .iter()
+                .flat_map(|block| block.to_be_bytes())
+                .collect(),
+        );
+        let ops = vec![Op::SetRecord {
+            table: RawTable::Settings,
+            key: INODE_BLOCKS.to_vec(),
+            value,
+        }];
         let actor = Actor::new(Frontend::Mount, 0, 0, "");
-        drive.commits().commit_unchecked(&actor, Vec::new(), ops, Durability::Power).map(drop)
+        drive
+            .commits()
+            .commit_unchecked(&actor, Vec::new(), ops, Durability::Power)
+            .map(drop)
     }
 }
 
@@ -124,7 +150,8 @@ mod tests {
 
     #[test]
     fn device_nodes_get_stable_32_bit_inode_numbers() {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
         let deps = DriveDeps {
             chunks: Arc::new(MemoryChunks::default()),
             catalog: Arc::new(catalog),
@@ -138,13 +165,21 @@ mod tests {
             .collect();
         let blocks = IdBlocks::load(&drive);
         let numbers: Vec<u64> = ids.iter().map(|id| blocks.number(*id)).collect();
-        assert_eq!(numbers[..3], [1, 2, 70_000], "the server's own nodes keep their ids");
-        assert!(numbers.iter().all(|number| *number < 1 << 32), "{numbers:x?}");
+        assert_eq!(
+            numbers[..3],
+            [1, 2, 70_000],
+            "the server's own nodes keep their ids"
+        );
+        assert!(
+            numbers.iter().all(|number| *number < 1 << 32),
+            "{numbers:x?}"
+        );
         // After a restart, an NFS client's old handles must resolve to the same files.
         let blocks = IdBlocks::load(&drive);
         let found: Vec<NodeId> = numbers.iter().map(|number| blocks.id(*number)).collect();
         assert_eq!(found, ids);
-        let numbers_after_restart: Vec<u64> = ids.iter().rev().map(|id| blocks.number(*id)).collect();
+        let numbers_after_restart: Vec<u64> =
+            ids.iter().rev().map(|id| blocks.number(*id)).collect();
         assert!(numbers_after_restart.iter().eq(numbers.iter().rev()));
     }
 }

@@ -79,7 +79,10 @@ struct ReplacedContent {
 impl Inodes {
     /// Creates the inode number table for a mount of `drive`.
     pub(super) fn new(drive: &Arc<Drive>) -> Self {
-        Self { id_blocks: IdBlocks::load(drive), ..Self::default() }
+        Self {
+            id_blocks: IdBlocks::load(drive),
+            ..Self::default()
+        }
     }
 
     /// Returns the number of a node's current content.
@@ -88,7 +91,12 @@ impl Inodes {
         if self.renumbered.load(Ordering::Acquire) == 0 {
             return original;
         }
-        self.state.read().current.get(&id).copied().unwrap_or(original)
+        self.state
+            .read()
+            .current
+            .get(&id)
+            .copied()
+            .unwrap_or(original)
     }
 
     /// Returns the folder with this inode number. Folders are never renumbered.
@@ -142,8 +150,13 @@ impl Inodes {
         let original = Inode(self.id_blocks.number(id));
         let mut state = self.state.write();
         let old = state.current.get(&id).copied().unwrap_or(original);
-        let replaced =
-            ReplacedContent { id, file: Arc::downgrade(file), node, forgotten: false, was_writable };
+        let replaced = ReplacedContent {
+            id,
+            file: Arc::downgrade(file),
+            node,
+            forgotten: false,
+            was_writable,
+        };
         state.replaced.insert(old, replaced);
         state.replaced_by_node.entry(id).or_default().push(old);
         let new = Inode(REPLACEMENT_RANGE.start + state.allocated_count);
@@ -154,19 +167,27 @@ impl Inodes {
         state.nodes.insert(new, id);
         state.needs_lookup.insert(id);
         state.enforce_limit(|id| Inode(self.id_blocks.number(id)));
-        self.renumbered.store(state.current.len(), Ordering::Release);
+        self.renumbered
+            .store(state.current.len(), Ordering::Release);
     }
 
     /// Returns the open file of replaced content, if a handle has it open, and the node at the time of the
     /// replacement.
     pub(super) fn replaced(&self, inode: Inode) -> Option<(Option<Arc<WorkingFile>>, Node)> {
         let state = self.state.read();
-        state.replaced.get(&inode).map(|replaced| (replaced.file.upgrade(), replaced.node.clone()))
+        state
+            .replaced
+            .get(&inode)
+            .map(|replaced| (replaced.file.upgrade(), replaced.node.clone()))
     }
 
     /// Returns true if the content was open for writing when it was replaced.
     pub(super) fn was_writable(&self, inode: Inode) -> bool {
-        self.state.read().replaced.get(&inode).is_some_and(|replaced| replaced.was_writable)
+        self.state
+            .read()
+            .replaced
+            .get(&inode)
+            .is_some_and(|replaced| replaced.was_writable)
     }
 
     /// Registers `file`, which has opened the replaced content again, for later opens of `inode`.
@@ -190,12 +211,15 @@ impl Inodes {
 impl InodeMaps {
     /// Drops replaced content that is neither open nor known to the kernel.
     fn sweep(&mut self, inode: Inode) {
-        let is_unused = |replaced: &ReplacedContent| replaced.forgotten && replaced.file.strong_count() == 0;
+        let is_unused =
+            |replaced: &ReplacedContent| replaced.forgotten && replaced.file.strong_count() == 0;
         if !self.replaced.get(&inode).is_some_and(is_unused) {
             return;
         }
         let id = self.replaced.remove(&inode).map(|replaced| replaced.id);
-        if let Some((id, inodes)) = id.and_then(|id| Some((id, self.replaced_by_node.get_mut(&id)?))) {
+        if let Some((id, inodes)) =
+            id.and_then(|id| Some((id, self.replaced_by_node.get_mut(&id)?)))
+        {
             inodes.retain(|old| *old != inode);
             if inodes.is_empty() {
                 self.replaced_by_node.remove(&id);
@@ -207,8 +231,13 @@ impl InodeMaps {
     /// whose original number still refers to replaced content. The kernel bounds how many of those exist.
     fn enforce_limit(&mut self, original: impl Fn(NodeId) -> Inode) {
         while self.current.len() > MAX_RENUMBERED {
-            let can_revert = |(_, id): &(&Inode, &NodeId)| !self.replaced.contains_key(&original(**id));
-            let Some((inode, id)) = self.nodes.iter().find(can_revert).map(|(inode, id)| (*inode, *id))
+            let can_revert =
+                |(_, id): &(&Inode, &NodeId)| !self.replaced.contains_key(&original(**id));
+            let Some((inode, id)) = self
+                .nodes
+                .iter()
+                .find(can_revert)
+                .map(|(inode, id)| (*inode, *id))
             else {
                 return;
             };

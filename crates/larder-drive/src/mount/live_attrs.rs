@@ -43,7 +43,10 @@ impl LiveAttrs {
     /// Switches to a version that another frontend published.
     pub fn reset_to(&mut self, node: Node) {
         let xattrs = std::mem::take(&mut self.xattrs);
-        *self = LiveAttrs { xattrs, ..LiveAttrs::new(node) };
+        *self = LiveAttrs {
+            xattrs,
+            ..LiveAttrs::new(node)
+        };
     }
 
     /// Marks the file as newly created by this mount. Other frontends cannot see it before its first commit.
@@ -63,7 +66,9 @@ impl LiveAttrs {
 
     /// Defers a new file's attributes to its first commit. Returns false if the file is not new.
     pub fn defer(&mut self, attrs: &Attrs, now: Timestamp) -> bool {
-        let Some(deferred) = &mut self.deferred else { return false };
+        let Some(deferred) = &mut self.deferred else {
+            return false;
+        };
         deferred.merge(attrs);
         self.record_attrs(attrs, now);
         true
@@ -71,7 +76,8 @@ impl LiveAttrs {
 
     /// Returns the attributes that the next commit has to store; `None` if there are none.
     pub fn deferred(&self) -> Option<Attrs> {
-        self.deferred.filter(|deferred| *deferred != Attrs::default())
+        self.deferred
+            .filter(|deferred| *deferred != Attrs::default())
     }
 
     /// Registers a commit of the attributes that [`LiveAttrs::deferred`] returned.
@@ -141,7 +147,11 @@ impl LiveAttrs {
     /// frontend changed the node after the last local change, the result is one nanosecond later than
     /// `stored`, so that the other frontend notices the commit.
     pub fn ctime_after(&self, stored: Timestamp) -> Timestamp {
-        if stored > self.ctime { Timestamp(stored.0.saturating_add(1)) } else { self.ctime }
+        if stored > self.ctime {
+            Timestamp(stored.0.saturating_add(1))
+        } else {
+            self.ctime
+        }
     }
 
     /// Returns the mtime that another frontend has set or is about to set. A commit must preserve it if the
@@ -178,8 +188,12 @@ impl LiveAttrs {
     fn overlay_content(&self, node: &mut Node) {
         let size_bytes = self.size_bytes;
         let allocated_bytes = self.allocated_bytes;
-        node.content =
-            NodeContent::File(ManifestRoot { size_bytes, allocated_bytes, depth: 0, extents: Vec::new() });
+        node.content = NodeContent::File(ManifestRoot {
+            size_bytes,
+            allocated_bytes,
+            depth: 0,
+            extents: Vec::new(),
+        });
         if self.external_mtime != Some(node.mtime) {
             node.mtime = self.mtime;
         }
@@ -208,7 +222,11 @@ pub struct Xattr<'a> {
 impl<'a> Xattr<'a> {
     /// Describes an attribute to set, whether or not it already exists.
     pub fn new(name: &'a [u8], value: &[u8]) -> Self {
-        Self { name, value: Some(value.to_vec()), mode: XattrMode::Any }
+        Self {
+            name,
+            value: Some(value.to_vec()),
+            mode: XattrMode::Any,
+        }
     }
 }
 
@@ -220,7 +238,10 @@ impl UnlinkedXattrs {
     /// Reads the attributes of a file that is about to lose its last name.
     pub fn read(catalog: &dyn Catalog, id: NodeId) -> Result<Self> {
         let names = catalog.xattrs(id)?.into_iter();
-        names.map(|name| catalog.xattr(id, &name).map(|value| (name, value))).collect::<Result<_>>().map(Self)
+        names
+            .map(|name| catalog.xattr(id, &name).map(|value| (name, value)))
+            .collect::<Result<_>>()
+            .map(Self)
     }
 
     /// Returns the value of an attribute.
@@ -259,8 +280,9 @@ impl UnlinkedXattrs {
         let others = self.0.iter().filter(|(other, _)| *other != name);
         let bytes: usize = others.map(|(name, value)| name.len() + value.len()).sum();
         if bytes + name.len() + value.len() > MAX_UNLINKED_XATTR_BYTES {
-            let message =
-                format!("the attributes of a removed file are limited to {MAX_UNLINKED_XATTR_BYTES} bytes");
+            let message = format!(
+                "the attributes of a removed file are limited to {MAX_UNLINKED_XATTR_BYTES} bytes"
+            );
             return Err(Error::new(ErrorKind::NoSpace, message));
         }
         self.0.insert(name.to_vec(), value);
@@ -269,5 +291,8 @@ impl UnlinkedXattrs {
 }
 
 fn not_found(name: &[u8]) -> Error {
-    Error::not_found(format!("attribute {} not found", String::from_utf8_lossy(name)))
+    Error::not_found(format!(
+        "attribute {} not found",
+        String::from_utf8_lossy(name)
+    ))
 }

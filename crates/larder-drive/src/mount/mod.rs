@@ -67,7 +67,10 @@ pub struct Handle(pub u64);
 impl Handle {
     /// Returns the position `offset` bytes into this file.
     pub fn at(self, offset: u64) -> FileOffset {
-        FileOffset { handle: self, offset }
+        FileOffset {
+            handle: self,
+            offset,
+        }
     }
 }
 
@@ -152,7 +155,10 @@ pub enum RenameFlags {
 impl RenameFlags {
     /// Returns true if an existing target is replaced.
     pub fn replace(self) -> bool {
-        matches!(self, RenameFlags::Replace | RenameFlags::Whiteout { replace: true })
+        matches!(
+            self,
+            RenameFlags::Replace | RenameFlags::Whiteout { replace: true }
+        )
     }
 }
 
@@ -239,14 +245,23 @@ impl Drive {
                 file.live.lock().expect_external_attrs(attrs);
             }
         };
-        let subscription = self.subscribers().add(Box::new(mark_stale), None, Some(Box::new(expect_attrs)));
+        let subscription =
+            self.subscribers()
+                .add(Box::new(mark_stale), None, Some(Box::new(expect_attrs)));
         let retry_table = Arc::downgrade(&table);
         self.unsaved().add_retry(Box::new(move || {
-            retry_table.upgrade().inspect(|table| table.retry_unsaved()).is_some()
+            retry_table
+                .upgrade()
+                .inspect(|table| table.retry_unsaved())
+                .is_some()
         }));
         let manifest_table = Arc::downgrade(&table);
-        let evict_manifests =
-            move || manifest_table.upgrade().iter().for_each(|table| table.evict_manifests());
+        let evict_manifests = move || {
+            manifest_table
+                .upgrade()
+                .iter()
+                .for_each(|table| table.evict_manifests())
+        };
         let staging_dir = temp_file::staging_dir(self.settings());
         let shared = Arc::new(SharedMountState {
             drive: self.clone(),
@@ -258,7 +273,13 @@ impl Drive {
             staging_dir,
             queue,
         });
-        Mount { drive: self.clone(), shared, table, _subscription: subscription, _worker: worker }
+        Mount {
+            drive: self.clone(),
+            shared,
+            table,
+            _subscription: subscription,
+            _worker: worker,
+        }
     }
 }
 

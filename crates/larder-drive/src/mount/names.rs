@@ -4,7 +4,9 @@ use super::live_attrs::UnlinkedXattrs;
 use super::{MakeKind, Mount, NewMode, RenameFlags};
 use crate::drive::tree::is_concurrent_change;
 use crate::{Actor, acl, desktop_trash, retry_on_conflict};
-use larder_core::{Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing};
+use larder_core::{
+    Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing,
+};
 use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::{DirEntry, Durability, Expect, Op};
 use std::sync::atomic::Ordering;
@@ -36,7 +38,10 @@ impl Mount {
             Ok(None) => Ok(node),
             Ok(Some(node)) if node.nlink > 0 => Ok(node),
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Err(Error::new(ErrorKind::Conflict, format!("{name} was removed or replaced concurrently"))),
+            _ => Err(Error::new(
+                ErrorKind::Conflict,
+                format!("{name} was removed or replaced concurrently"),
+            )),
         }
     }
 
@@ -45,7 +50,8 @@ impl Mount {
     pub fn lookup_local(&self, parent: NodeId, name: &Name) -> Option<Node> {
         let close_count = self.table.close_count();
         let node = self.drive.catalog().lookup_local(parent, name).ok()?;
-        let was_open = self.table.find(node.id).is_some() || self.table.was_closed(node.id, close_count);
+        let was_open =
+            self.table.find(node.id).is_some() || self.table.was_closed(node.id, close_count);
         (!was_open).then_some(node)
     }
 
@@ -53,7 +59,12 @@ impl Mount {
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
-    pub fn list(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+    pub fn list(
+        &self,
+        folder: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<Vec<DirEntry>> {
         let close_count = self.table.close_count();
         let mut entries = self.drive.catalog().list(folder, after, limit)?;
         for entry in &mut entries {
@@ -77,13 +88,21 @@ impl Mount {
     ) -> Result<NewNode> {
         let parent = self.drive.catalog().node(parent)?;
         let inherits_group = parent.is_folder() && parent.mode & SET_GID != 0;
-        let set_gid_bit = if inherits_group && kind == NodeKind::Folder { SET_GID } else { 0 };
+        let set_gid_bit = if inherits_group && kind == NodeKind::Folder {
+            SET_GID
+        } else {
+            0
+        };
         Ok(NewNode {
             id: self.drive.catalog().new_id()?,
             kind,
             mode: (mode & 0o7777) | set_gid_bit,
             uid: actor.uid,
-            gid: if inherits_group { parent.gid } else { actor.gid },
+            gid: if inherits_group {
+                parent.gid
+            } else {
+                actor.gid
+            },
             content: NodeContent::None,
             mtime: None,
             draft: false,
@@ -106,9 +125,13 @@ impl Mount {
             MakeKind::File => (NodeKind::File, NodeContent::File(Default::default())),
             MakeKind::Folder => (NodeKind::Folder, NodeContent::None),
             MakeKind::Symlink(target) => {
-                if target.is_empty() || target.len() > MAX_SYMLINK_TARGET_BYTES || target.contains(&0) {
-                    let message =
-                        format!("symlink target: expected 1 to {MAX_SYMLINK_TARGET_BYTES} bytes without NUL");
+                if target.is_empty()
+                    || target.len() > MAX_SYMLINK_TARGET_BYTES
+                    || target.contains(&0)
+                {
+                    let message = format!(
+                        "symlink target: expected 1 to {MAX_SYMLINK_TARGET_BYTES} bytes without NUL"
+                    );
                     return Err(Error::new(ErrorKind::NameTooLong, message));
                 }
                 (NodeKind::Symlink, NodeContent::Target(target))
@@ -119,9 +142,13 @@ impl Mount {
             MakeKind::BlockDevice(number) => (NodeKind::BlockDevice, NodeContent::Device(number)),
         };
         let NewMode { mode, umask } = mode.into();
-        let mut new_node = NewNode { content, ..self.new_node(actor, location.0, kind, mode)? };
+        let mut new_node = NewNode {
+            content,
+            ..self.new_node(actor, location.0, kind, mode)?
+        };
         let ops = acl::create_ops(self.drive.catalog(), location, &mut new_node, umask)?;
-        self.drive.commit(actor, Vec::new(), ops, Durability::Process)?;
+        self.drive
+            .commit(actor, Vec::new(), ops, Durability::Process)?;
         self.drive.catalog().node(new_node.id)
     }
 
@@ -130,9 +157,12 @@ impl Mount {
     /// # Errors
     /// `Exists`; `NotFound`; `Denied` for a folder; `TooManyLinks`; `Locked`.
     pub fn link(&self, actor: &Actor, node: NodeId, parent: NodeId, name: Name) -> Result<Node> {
-        retry_on_conflict(is_concurrent_change, || self.publish_draft(&self.drive.catalog().node(node)?))?;
+        retry_on_conflict(is_concurrent_change, || {
+            self.publish_draft(&self.drive.catalog().node(node)?)
+        })?;
         let op = Op::Link { node, parent, name };
-        self.drive.commit(actor, Vec::new(), vec![op], Durability::Process)?;
+        self.drive
+            .commit(actor, Vec::new(), vec![op], Durability::Process)?;
         self.node(node)
     }
 
@@ -159,7 +189,12 @@ impl Mount {
     ///
     /// # Errors
     /// `NotFound`; `Locked`.
-    pub fn trash(&self, actor: &Actor, from: &Location, to: Location) -> Result<Vec<(Location, Node)>> {
+    pub fn trash(
+        &self,
+        actor: &Actor,
+        from: &Location,
+        to: Location,
+    ) -> Result<Vec<(Location, Node)>> {
         let info = desktop_trash::info_location(self.drive.catalog(), &to)?;
         let mut removed = vec![(to, self.remove(actor, from.0, &from.1, Unlink::Tree)?)];
         // Desktops ignore a record without a file, so a failure does not matter.
@@ -177,7 +212,11 @@ impl Mount {
         let removed = retry_on_conflict(is_concurrent_change, || {
             let node = self.lookup(parent, name)?;
             let expect = vec![Expect::Name(parent, name.clone(), Some(node.id))];
-            let op = Op::Unlink { parent, name: name.clone(), mode };
+            let op = Op::Unlink {
+                parent,
+                name: name.clone(),
+                mode,
+            };
             self.commit_removal(actor, Some(&node), expect, vec![op])?;
             Ok(node)
         })?;
@@ -212,10 +251,14 @@ impl Mount {
         let file = removed.and_then(|node| self.table.find(node.id));
         if let (Some(file), Some(node)) = (&file, removed) {
             let is_last = node.nlink <= 1;
-            let xattrs = is_last.then(|| UnlinkedXattrs::read(self.drive.catalog(), node.id)).transpose()?;
+            let xattrs = is_last
+                .then(|| UnlinkedXattrs::read(self.drive.catalog(), node.id))
+                .transpose()?;
             // Keep a copy of the node and its attributes, because the catalog deletes a draft together with
             // its name.
-            file.live.lock().store_unlinked(node.clone(), xattrs.unwrap_or_default());
+            file.live
+                .lock()
+                .store_unlinked(node.clone(), xattrs.unwrap_or_default());
             file.unlinked_locally.store(is_last, Ordering::Release);
         }
         let result = self.drive.commit(actor, expect, ops, Durability::Process);
@@ -231,7 +274,13 @@ impl Mount {
     /// # Errors
     /// `NotFound`; `Exists` unless [`RenameFlags::replace`]; `IsADirectory`, `NotADirectory` and `NotEmpty`
     /// as in rename(2); `Invalid` for moving a folder into itself; `Locked`.
-    pub fn rename(&self, actor: &Actor, from: Location, to: Location, flags: RenameFlags) -> Result<()> {
+    pub fn rename(
+        &self,
+        actor: &Actor,
+        from: Location,
+        to: Location,
+        flags: RenameFlags,
+    ) -> Result<()> {
         let (node, target) = retry_on_conflict(is_concurrent_change, || {
             self.try_rename(actor, from.clone(), to.clone(), flags)
         })?;
@@ -258,11 +307,17 @@ impl Mount {
             Expect::Name(to.0, to.1.clone(), node_ids.1),
         ];
         self.publish_draft(&node)?;
-        let replace = if flags.replace() { Replace::Posix } else { Replace::Nothing };
+        let replace = if flags.replace() {
+            Replace::Posix
+        } else {
+            Replace::Nothing
+        };
         let ops = match flags {
             RenameFlags::Replace | RenameFlags::NoReplace => vec![Op::Rename { from, to, replace }],
             RenameFlags::Exchange => {
-                target.as_ref().map_or(Ok(()), |target| self.publish_draft(target))?;
+                target
+                    .as_ref()
+                    .map_or(Ok(()), |target| self.publish_draft(target))?;
                 vec![Op::Exchange { a: from, b: to }]
             }
             RenameFlags::Whiteout { .. } => {
@@ -279,7 +334,14 @@ impl Mount {
     fn whiteout_op(&self, actor: &Actor, location: Location) -> Result<Op> {
         let (parent, name) = location;
         let content = NodeContent::Device(0);
-        let node = NewNode { content, ..self.new_node(actor, parent, NodeKind::CharDevice, 0)? };
-        Ok(Op::Create { parent, name, node: Box::new(node) })
+        let node = NewNode {
+            content,
+            ..self.new_node(actor, parent, NodeKind::CharDevice, 0)?
+        };
+        Ok(Op::Create {
+            parent,
+            name,
+            node: Box::new(node),
+        })
     }
 }

@@ -23,7 +23,11 @@ const MAX_EXEMPT_EXTENTS: usize = MAX_ROOT_EXTENTS + PAGE_EXTENTS;
 
 /// Returns the bytes charged to the budget for this many extents.
 fn charged_bytes(extents: usize) -> usize {
-    if extents > MAX_EXEMPT_EXTENTS { extents * EXTENT_BYTES } else { 0 }
+    if extents > MAX_EXEMPT_EXTENTS {
+        extents * EXTENT_BYTES
+    } else {
+        0
+    }
 }
 
 impl OpenFileData {
@@ -43,8 +47,11 @@ impl OpenFileData {
     /// Sets the reservation to the manifest's current size, releasing any memory reserved for pages not yet
     /// loaded.
     fn update_reservation(&mut self) {
-        self.manifest_memory
-            .set(self.manifest.as_ref().map_or(0, |manifest| charged_bytes(manifest.entry_count())));
+        self.manifest_memory.set(
+            self.manifest
+                .as_ref()
+                .map_or(0, |manifest| charged_bytes(manifest.entry_count())),
+        );
     }
 }
 
@@ -60,8 +67,10 @@ impl WorkingFile {
         if data.manifest.is_none() {
             data.unload_pages()?;
         }
-        let is_loaded =
-            data.manifest.as_ref().is_some_and(|manifest| manifest.unread_pages(range, 1).is_empty());
+        let is_loaded = data
+            .manifest
+            .as_ref()
+            .is_some_and(|manifest| manifest.unread_pages(range, 1).is_empty());
         Ok(is_loaded.then_some(data))
     }
 
@@ -69,7 +78,8 @@ impl WorkingFile {
         let mut data = self.data.lock();
         if self.stale.load(Ordering::Acquire) && data.is_clean() {
             self.stale.store(false, Ordering::Release);
-            self.sync_with_catalog(&mut data).inspect_err(|_| self.stale.store(true, Ordering::Release))?;
+            self.sync_with_catalog(&mut data)
+                .inspect_err(|_| self.stale.store(true, Ordering::Release))?;
         }
         Ok(data)
     }
@@ -111,7 +121,10 @@ impl WorkingFile {
             }
             let pages = unlocked(&mut data, || {
                 self.with_source_node(|node| {
-                    self.shared.drive.contents().pages(node, &manifest, range, context)
+                    self.shared
+                        .drive
+                        .contents()
+                        .pages(node, &manifest, range, context)
                 })
             });
             // The lock was released in the meantime, so the file may have switched to another version, or
@@ -151,7 +164,11 @@ impl WorkingFile {
         }
         if data.is_clean() && (is_whole_file || !std::mem::replace(has_unloaded, true)) {
             data.unload_pages()?;
-            return if is_whole_file { Err(out_of_memory_error()) } else { Ok(false) };
+            return if is_whole_file {
+                Err(out_of_memory_error())
+            } else {
+                Ok(false)
+            };
         }
         // Exceed the budget, because written bytes must be saved, and because a read needs only a few pages.
         data.manifest_memory.set(bytes);

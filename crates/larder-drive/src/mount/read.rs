@@ -65,7 +65,10 @@ impl Mount {
         len: usize,
         context: ReadContext,
     ) -> Result<Vec<Bytes>> {
-        self.table.handle(handle)?.file.read(to_range(offset, len), context)
+        self.table
+            .handle(handle)?
+            .file
+            .read(to_range(offset, len), context)
     }
 
     /// Starts a read like [`Mount::read_with_context`], but blocks only on the local disk.
@@ -79,7 +82,10 @@ impl Mount {
         len: usize,
         context: ReadContext,
     ) -> Result<StartedRead> {
-        self.table.handle(handle)?.file.start_read(to_range(offset, len), context)
+        self.table
+            .handle(handle)?
+            .file
+            .start_read(to_range(offset, len), context)
     }
 }
 
@@ -102,12 +108,20 @@ impl PartialRead {
         let drive = self.file.shared.drive.clone();
         let chunks = std::mem::take(&mut self.missing);
         let upcoming = std::mem::take(&mut self.upcoming);
-        let missing_chunks =
-            MissingChunks { file: self.node, file_bytes: Some(self.file_bytes), chunks, upcoming, context };
-        let finish =
-            move |bodies: Result<ChunkBodies>| callback(bodies.and_then(|bodies| self.finish(&bodies)));
-        let fetch =
-            drive.contents().fetcher().expect("chunks can be missing only if the drive has a fetcher");
+        let missing_chunks = MissingChunks {
+            file: self.node,
+            file_bytes: Some(self.file_bytes),
+            chunks,
+            upcoming,
+            context,
+        };
+        let finish = move |bodies: Result<ChunkBodies>| {
+            callback(bodies.and_then(|bodies| self.finish(&bodies)))
+        };
+        let fetch = drive
+            .contents()
+            .fetcher()
+            .expect("chunks can be missing only if the drive has a fetcher");
         fetch.request(missing_chunks, Box::new(finish));
     }
 
@@ -134,7 +148,13 @@ impl WorkingFile {
         let data = self.lock_range_with_context(&range, context)?;
         let mut read = self.gather(data, range, context)?;
         let chunks = std::mem::take(&mut read.missing);
-        let Some(fetcher) = self.shared.drive.contents().fetcher().filter(|_| !chunks.is_empty()) else {
+        let Some(fetcher) = self
+            .shared
+            .drive
+            .contents()
+            .fetcher()
+            .filter(|_| !chunks.is_empty())
+        else {
             return self.complete(read, context);
         };
         let missing_chunks = |node| MissingChunks {
@@ -148,22 +168,35 @@ impl WorkingFile {
         read.finish(&bodies)
     }
 
-    fn start_read(self: &Arc<Self>, range: Range<u64>, context: ReadContext) -> Result<StartedRead> {
-        let Some(data) = self.try_lock_range(&range)? else { return Ok(StartedRead::Blocked) };
+    fn start_read(
+        self: &Arc<Self>,
+        range: Range<u64>,
+        context: ReadContext,
+    ) -> Result<StartedRead> {
+        let Some(data) = self.try_lock_range(&range)? else {
+            return Ok(StartedRead::Blocked);
+        };
         let read = self.gather(data, range, context)?;
         if read.missing.is_empty() {
             return self.complete(read, context).map(StartedRead::Done);
         }
         // A replaced file's content may belong to either of two nodes, which must be tried in turn.
         let has_single_source = self.separate_file.lock().is_none();
-        Ok(if has_single_source { StartedRead::Partial(read) } else { StartedRead::Blocked })
+        Ok(if has_single_source {
+            StartedRead::Partial(read)
+        } else {
+            StartedRead::Blocked
+        })
     }
 
     /// Completes a read that has no missing chunks, and starts readahead.
     fn complete(&self, mut read: PartialRead, context: ReadContext) -> Result<Vec<Bytes>> {
         let upcoming = std::mem::take(&mut read.upcoming);
         if !upcoming.is_empty() {
-            self.shared.drive.contents().read_ahead(read.node, upcoming, context);
+            self.shared
+                .drive
+                .contents()
+                .read_ahead(read.node, upcoming, context);
         }
         read.finish(&ChunkBodies::new())
     }
@@ -181,19 +214,26 @@ impl WorkingFile {
         let mut fragments = Vec::new();
         data.for_each_fragment(offset..end, |fragment| fragments.push(fragment));
         let mut staged = Vec::new();
-        for fragment in fragments.iter().filter(|fragment| fragment.backing == BackingStore::Staged) {
+        for fragment in fragments
+            .iter()
+            .filter(|fragment| fragment.backing == BackingStore::Staged)
+        {
             staged.push(data.staging.slice(fragment.offset, fragment.len)?);
         }
         let tail = match &data.stream {
-            Some(stream) if offset < end && end > stream.start() => {
-                stream.slices(offset.max(stream.start()), end).map(Bytes::copy_from_slice)
-            }
+            Some(stream) if offset < end && end > stream.start() => stream
+                .slices(offset.max(stream.start()), end)
+                .map(Bytes::copy_from_slice),
             _ => Default::default(),
         };
         let drive = &self.shared.drive;
-        let should_prefetch =
-            offset < end && (drive.contents().fetcher().is_some() || drive.chunks().has_offloaded());
-        let upcoming = if should_prefetch { self.upcoming(&data, offset..end) } else { Chunks::new() };
+        let should_prefetch = offset < end
+            && (drive.contents().fetcher().is_some() || drive.chunks().has_offloaded());
+        let upcoming = if should_prefetch {
+            self.upcoming(&data, offset..end)
+        } else {
+            Chunks::new()
+        };
         let file = self.clone();
         let lease = data.lease.clone();
         let file_bytes = data.size;
@@ -210,7 +250,10 @@ impl WorkingFile {
         };
         let fetcher = self.shared.drive.contents().fetcher();
         let was_guessed = fetcher.is_some_and(|fetcher| {
-            fragments.iter().filter_map(|fragment| fragment.chunk()).any(|id| fetcher.is_guessed(&id))
+            fragments
+                .iter()
+                .filter_map(|fragment| fragment.chunk())
+                .any(|id| fetcher.is_guessed(&id))
         });
         let mut staged = staged.into_iter();
         for fragment in fragments {
@@ -225,10 +268,17 @@ impl WorkingFile {
                 BackingStore::Chunk { .. } => read.add_fragment(fragment)?,
             }
         }
-        read.parts.extend(tail.into_iter().filter(|bytes| !bytes.is_empty()).map(ReadPart::Bytes));
+        read.parts.extend(
+            tail.into_iter()
+                .filter(|bytes| !bytes.is_empty())
+                .map(ReadPart::Bytes),
+        );
         let is_remote = was_guessed || !read.missing.is_empty();
         if let Some(fetcher) = fetcher
-            && self.read_progress.lock().record(end.saturating_sub(offset), file_bytes, is_remote)
+            && self
+                .read_progress
+                .lock()
+                .record(end.saturating_sub(offset), file_bytes, is_remote)
         {
             fetcher.record_file_read(read.node, context);
         }
@@ -250,7 +300,8 @@ impl WorkingFile {
         match fragment.chunk() {
             None => out.extend(zeros(fragment.len)),
             Some(id) => {
-                let body = self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))?;
+                let body =
+                    self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))?;
                 out.push(slice_chunk(&body, &fragment)?);
             }
         }
@@ -261,10 +312,23 @@ impl WorkingFile {
 impl PartialRead {
     /// Adds a fragment's bytes if its chunk is local, and otherwise records the chunk as missing.
     fn add_fragment(&mut self, fragment: Fragment) -> Result<()> {
-        let Some(id) = fragment.chunk() else { return Ok(()) };
-        let usage = ChunkUse { bytes: fragment.len as usize, should_cache: !fragment.is_whole_chunk() };
-        match self.file.shared.drive.contents().local_chunk(self.node, &id, usage)? {
-            Some(body) => self.parts.push(ReadPart::Bytes(slice_chunk(&body, &fragment)?)),
+        let Some(id) = fragment.chunk() else {
+            return Ok(());
+        };
+        let usage = ChunkUse {
+            bytes: fragment.len as usize,
+            should_cache: !fragment.is_whole_chunk(),
+        };
+        match self
+            .file
+            .shared
+            .drive
+            .contents()
+            .local_chunk(self.node, &id, usage)?
+        {
+            Some(body) => self
+                .parts
+                .push(ReadPart::Bytes(slice_chunk(&body, &fragment)?)),
             None => {
                 add_chunk(&mut self.missing, &fragment);
                 self.parts.push(ReadPart::Missing(fragment));
@@ -276,11 +340,20 @@ impl PartialRead {
 
 /// Adds the chunk or page of a fragment, with its length, if it is not in the list.
 fn add_chunk(chunks: &mut Chunks, fragment: &Fragment) {
-    let BackingStore::Chunk { id, chunk_len, .. } = fragment.backing else { return };
+    let BackingStore::Chunk { id, chunk_len, .. } = fragment.backing else {
+        return;
+    };
     if chunks.iter().all(|(other, _)| *other != id) {
         // A fragment that stands for an unloaded manifest page does not have the length of the page, so
         // assume the maximum.
-        chunks.push((id, if chunk_len == u32::MAX { PAGE_BYTES } else { chunk_len }));
+        chunks.push((
+            id,
+            if chunk_len == u32::MAX {
+                PAGE_BYTES
+            } else {
+                chunk_len
+            },
+        ));
     }
 }
 
@@ -289,9 +362,18 @@ fn add_chunk(chunks: &mut Chunks, fragment: &Fragment) {
 /// # Errors
 /// `Corrupt` if the chunk's length differs from the length in the manifest.
 fn slice_chunk(body: &Bytes, fragment: &Fragment) -> Result<Bytes> {
-    let BackingStore::Chunk { id, skip, chunk_len } = fragment.backing else { return Ok(Bytes::new()) };
+    let BackingStore::Chunk {
+        id,
+        skip,
+        chunk_len,
+    } = fragment.backing
+    else {
+        return Ok(Bytes::new());
+    };
     if body.len() != chunk_len as usize {
-        return Err(Error::corrupt(format!("the length of chunk {id} does not match its extent")));
+        return Err(Error::corrupt(format!(
+            "the length of chunk {id} does not match its extent"
+        )));
     }
     Ok(body.slice(skip as usize..skip as usize + fragment.len as usize))
 }

@@ -20,7 +20,9 @@ impl WorkingFile {
         // Return true while the data is locked, because the reader that holds the lock may have cleared
         // `stale` without having set `replaced` yet.
         let data = self.data.try_lock();
-        data.is_none() || self.stale.load(Ordering::Acquire) || self.replaced.load(Ordering::Acquire)
+        data.is_none()
+            || self.stale.load(Ordering::Acquire)
+            || self.replaced.load(Ordering::Acquire)
     }
 
     /// Returns true if another frontend has replaced the open content.
@@ -30,7 +32,12 @@ impl WorkingFile {
         }
         let data = self.data.lock();
         data.is_clean()
-            && self.shared.drive.catalog().node(self.id).is_ok_and(|node| content_differs(&node, &data))
+            && self
+                .shared
+                .drive
+                .catalog()
+                .node(self.id)
+                .is_ok_and(|node| content_differs(&node, &data))
     }
 
     /// Returns true if the open handles keep their content when another frontend replaces the file. `writers`
@@ -42,13 +49,16 @@ impl WorkingFile {
     /// Returns the node with its live attributes, or [`OpenFileState::Replaced`] if the node has new content
     /// that the open handles will not see.
     pub fn state(&self, writers: usize) -> Result<OpenFileState> {
-        let data = self.keeps_replaced_content(writers).then(|| self.data.lock());
+        let data = self
+            .keeps_replaced_content(writers)
+            .then(|| self.data.lock());
         // Lock the live attributes before reading the node. A commit between the two steps is then harmless,
         // because it only moves those attributes into the catalog.
         let live = self.live.lock();
         let mut node = self.shared.drive.catalog().node(self.id)?;
         let is_replaced = self.replaced.load(Ordering::Acquire);
-        if is_replaced || data.is_some_and(|data| data.is_clean() && content_differs(&node, &data)) {
+        if is_replaced || data.is_some_and(|data| data.is_clean() && content_differs(&node, &data))
+        {
             return Ok(OpenFileState::Replaced);
         }
         live.overlay(&mut node);
@@ -62,9 +72,13 @@ impl WorkingFile {
         // Pin before the checks, so that the versions that they find are not purged.
         let pin = self.shared.drive.commits().pin_snapshot();
         // If the file is busy, skip it until the next retry.
-        let Some(data) = self.data.try_lock() else { return };
+        let Some(data) = self.data.try_lock() else {
+            return;
+        };
         let is_current = !self.replaced.load(Ordering::Acquire)
-            && catalog.node(self.id).is_ok_and(|node| !content_differs(&node, &data))
+            && catalog
+                .node(self.id)
+                .is_ok_and(|node| !content_differs(&node, &data))
             && is_in_tree(catalog, self.id).unwrap_or(false);
         if is_current {
             *self.pin.lock() = pin;
@@ -122,7 +136,9 @@ impl Mount {
                     }
                 }
                 InodeTarget::Replaced(id) => {
-                    let Some((file, mut node)) = self.inodes().replaced(inode) else { continue };
+                    let Some((file, mut node)) = self.inodes().replaced(inode) else {
+                        continue;
+                    };
                     // Handles that still write to the replaced content may have changed it since.
                     node = file.map_or(node, |file| file.replaced_node());
                     if let Ok(current) = self.drive.catalog().node(id) {
@@ -153,7 +169,10 @@ impl Mount {
         if flags.is_modifying() {
             return Err(replaced_error(inode));
         }
-        let (file, node) = self.inodes().replaced(inode).ok_or_else(|| replaced_error(inode))?;
+        let (file, node) = self
+            .inodes()
+            .replaced(inode)
+            .ok_or_else(|| replaced_error(inode))?;
         let file = match file {
             Some(file) => file,
             // The content may have been modified after it was replaced, so `node` may be outdated.
@@ -173,7 +192,8 @@ impl Mount {
         if !self.drive.is_remote() {
             // Read the node before its earlier versions, because a concurrent commit may move its current
             // content into the history.
-            let mut is_retained = self.drive.catalog().node(node.id)?.manifest_root() == node.manifest_root();
+            let mut is_retained =
+                self.drive.catalog().node(node.id)?.manifest_root() == node.manifest_root();
             for old in versions(self.drive.catalog(), node.id) {
                 is_retained |= old?.node.manifest_root() == node.manifest_root();
                 if is_retained {

@@ -10,7 +10,8 @@ use crate::acl;
 use crate::conflict::{Conflict, ConflictSubject};
 use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{
-    Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp, existing,
+    Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp,
+    existing,
 };
 use larder_store::catalog::{NewNode, RawTable, records};
 use larder_store::{Committed, Durability, Expect, Op};
@@ -42,13 +43,18 @@ impl WorkingFile {
     /// Returns the node that changes are committed to, or `None` if the next commit has to create a separate
     /// file.
     pub(super) fn commit_target(&self) -> Option<NodeId> {
-        if self.replaced.load(Ordering::Acquire) { *self.separate_file.lock() } else { Some(self.id) }
+        if self.replaced.load(Ordering::Acquire) {
+            *self.separate_file.lock()
+        } else {
+            Some(self.id)
+        }
     }
 
     /// Returns true if changes must go to a separate file, because another frontend replaced the open content
     /// or the file was purged. A device may purge a file that was opened after the server removed its folder.
     pub(super) fn is_separate(&self) -> Result<bool> {
-        let is_gone = || Ok::<_, Error>(existing(self.shared.drive.catalog().node(self.id))?.is_none());
+        let is_gone =
+            || Ok::<_, Error>(existing(self.shared.drive.catalog().node(self.id))?.is_none());
         if !self.replaced.load(Ordering::Acquire) && self.was_purged() && is_gone()? {
             self.replaced.store(true, Ordering::Release);
         }
@@ -65,8 +71,12 @@ impl WorkingFile {
     pub(super) fn source_node(&self) -> NodeId {
         let copy = *self.separate_file.lock();
         // Until the server has the separate file, missing content is in the history of the original one.
-        let is_uploaded =
-            |copy: &NodeId| self.shared.drive.is_unsent(*copy).is_ok_and(|is_unsent| !is_unsent);
+        let is_uploaded = |copy: &NodeId| {
+            self.shared
+                .drive
+                .is_unsent(*copy)
+                .is_ok_and(|is_unsent| !is_unsent)
+        };
         copy.filter(is_uploaded).unwrap_or(self.id)
     }
 
@@ -74,7 +84,11 @@ impl WorkingFile {
     /// other candidate (the original or the separate file).
     pub(super) fn with_source_node<T>(&self, read: impl Fn(NodeId) -> Result<T>) -> Result<T> {
         let first = self.source_node();
-        let other = if first == self.id { *self.separate_file.lock() } else { Some(self.id) };
+        let other = if first == self.id {
+            *self.separate_file.lock()
+        } else {
+            Some(self.id)
+        };
         match (read(first), other) {
             // The server may have an older version of the separate file, because it is written repeatedly.
             (Err(error), Some(other)) if !affects_both(error.kind()) => read(other),
@@ -87,7 +101,11 @@ impl WorkingFile {
     ///
     /// # Errors
     /// Store errors; `Exists` if no name is free.
-    pub(super) fn publish_separately(&self, edit: &ReplacedEdit<'_>, durability: Durability) -> Result<()> {
+    pub(super) fn publish_separately(
+        &self,
+        edit: &ReplacedEdit<'_>,
+        durability: Durability,
+    ) -> Result<()> {
         let actor = self.commit_actor();
         for _ in 0..MAX_ATTEMPTS {
             let Some(copy) = self.find_separate_file(edit.base)? else {
@@ -104,12 +122,23 @@ impl WorkingFile {
                 base: None,
             };
             let expect = vec![Expect::Version(copy.id, copy.version)];
-            match self.shared.drive.commits().commit_unchecked(&actor, expect, vec![op], durability) {
-                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
-                result => return result.map(|committed| self.set_separate_file(copy.id, &committed)),
+            match self
+                .shared
+                .drive
+                .commits()
+                .commit_unchecked(&actor, expect, vec![op], durability)
+            {
+                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {
+                }
+                result => {
+                    return result.map(|committed| self.set_separate_file(copy.id, &committed));
+                }
             }
         }
-        Err(Error::unavailable(format!("node {}: the separate copy of its changes keeps changing", self.id)))
+        Err(Error::unavailable(format!(
+            "node {}: the separate copy of its changes keeps changing",
+            self.id
+        )))
     }
 
     /// Registers the separate file that now has the changes.
@@ -134,13 +163,21 @@ impl WorkingFile {
                 let mut copies = Vec::new();
                 for record in records(catalog, RawTable::Conflicts) {
                     let conflict = Conflict::decode(&record?.1).ok();
-                    copies.extend(conflict.filter(|conflict| conflict.theirs == self.id).map(|c| c.ours));
+                    copies.extend(
+                        conflict
+                            .filter(|conflict| conflict.theirs == self.id)
+                            .map(|c| c.ours),
+                    );
                 }
                 copies
             }
         };
-        let copies = copies.into_iter().filter_map(|copy| catalog.node(copy).ok());
-        Ok(copies.into_iter().find(|copy| copy.nlink > 0 && copy.manifest_root() == Some(base)))
+        let copies = copies
+            .into_iter()
+            .filter_map(|copy| catalog.node(copy).ok());
+        Ok(copies
+            .into_iter()
+            .find(|copy| copy.nlink > 0 && copy.manifest_root() == Some(base)))
     }
 
     /// Creates a sibling file with the same owner and permissions, for content that cannot be published in
@@ -155,19 +192,33 @@ impl WorkingFile {
         durability: Durability,
     ) -> Result<SeparateFile> {
         let catalog = self.shared.drive.catalog();
-        let mut node = catalog.node(self.id).or_else(|_| Ok::<_, Error>(self.live.lock().unlinked_node()))?;
+        let mut node = catalog
+            .node(self.id)
+            .or_else(|_| Ok::<_, Error>(self.live.lock().unlinked_node()))?;
         // The catalog does not yet have a new file's deferred owner and mode.
         self.live.lock().overlay(&mut node);
-        let name = node.name.clone().map_or_else(|| Name::new(node.id.to_string()), Ok)?;
-        let parent_exists = catalog.node(node.parent).is_ok_and(|folder| folder.nlink > 0);
-        let parent = if parent_exists { node.parent } else { NodeId::ROOT };
+        let name = node
+            .name
+            .clone()
+            .map_or_else(|| Name::new(node.id.to_string()), Ok)?;
+        let parent_exists = catalog
+            .node(node.parent)
+            .is_ok_and(|folder| folder.nlink > 0);
+        let parent = if parent_exists {
+            node.parent
+        } else {
+            NodeId::ROOT
+        };
         let actor = self.commit_actor();
         let id = catalog.new_id()?;
         // On a server, the unchanged chunks may exist only on a host device, so register the new content as
         // derived from device-hosted content.
         let drive = &self.shared.drive;
         drive.hosted().register_derived(root, || {
-            Ok(drive.hosted().newest_record(self.id)?.map_or_else(Vec::new, |record| record.hosts))
+            Ok(drive
+                .hosted()
+                .newest_record(self.id)?
+                .map_or_else(Vec::new, |record| record.hosts))
         })?;
         for number in 1..=MAX_NUMBERED_NAMES {
             let name = numbered_name(&name, number)?;
@@ -181,22 +232,45 @@ impl WorkingFile {
                 mtime: Some(mtime),
                 draft: false,
             };
-            let mut ops = vec![Op::Create { parent, name: name.clone(), node: Box::new(new_node) }];
+            let mut ops = vec![Op::Create {
+                parent,
+                name: name.clone(),
+                node: Box::new(new_node),
+            }];
             ops.extend(acl::copy_op(catalog, self.id, id)?);
             if self.replaced.load(Ordering::Acquire) && self.shared.is_mirror {
                 let theirs = self.id;
                 let at = self.shared.drive.now();
                 ops.push(
-                    Conflict { theirs, ours: id, subject: ConflictSubject::Content, at, old: None }
-                        .record_op(),
+                    Conflict {
+                        theirs,
+                        ours: id,
+                        subject: ConflictSubject::Content,
+                        at,
+                        old: None,
+                    }
+                    .record_op(),
                 );
             }
-            match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {
+            match self
+                .shared
+                .drive
+                .commits()
+                .commit_unchecked(&actor, Vec::new(), ops, durability)
+            {
                 Err(error) if error.kind() == ErrorKind::Exists => {}
-                result => return result.map(|committed| SeparateFile { id, name, committed }),
+                result => {
+                    return result.map(|committed| SeparateFile {
+                        id,
+                        name,
+                        committed,
+                    });
+                }
             }
         }
-        Err(Error::exists(format!("cannot save a copy of {name}: {MAX_NUMBERED_NAMES} copies already exist")))
+        Err(Error::exists(format!(
+            "cannot save a copy of {name}: {MAX_NUMBERED_NAMES} copies already exist"
+        )))
     }
 }
 
@@ -212,7 +286,10 @@ pub(super) fn numbered_name(name: &Name, number: u32) -> Result<Name> {
 
 /// Returns true if reading the other file would fail as well.
 fn affects_both(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::Unavailable | ErrorKind::OutOfMemory | ErrorKind::Denied | ErrorKind::ReadOnly)
+    matches!(
+        kind,
+        ErrorKind::Unavailable | ErrorKind::OutOfMemory | ErrorKind::Denied | ErrorKind::ReadOnly
+    )
 }
 
 #[cfg(test)]
@@ -221,13 +298,19 @@ mod tests {
 
     #[test]
     fn numbered_names_fit_and_stay_valid_utf8() {
-        let numbered_name = |text: &str| numbered_name(&Name::new(text).expect("the name is valid"), 1);
+        let numbered_name =
+            |text: &str| numbered_name(&Name::new(text).expect("the name is valid"), 1);
         for text in ["a".repeat(255), format!("a{}", "ü".repeat(127))] {
             let kept = numbered_name(&text).expect("the name fits");
             let kept = std::str::from_utf8(kept.as_bytes()).expect("no character is cut in half");
-            let start = kept.strip_suffix(" (kept 1)").expect("the name has a number");
+            let start = kept
+                .strip_suffix(" (kept 1)")
+                .expect("the name has a number");
             assert!(text.starts_with(start) && start.len() > 240, "{kept}");
         }
-        assert_eq!(numbered_name("ä").expect("the name fits").as_bytes(), "ä (kept 1)".as_bytes());
+        assert_eq!(
+            numbered_name("ä").expect("the name fits").as_bytes(),
+            "ä (kept 1)".as_bytes()
+        );
     }
 }

@@ -26,7 +26,11 @@ impl Mount {
             return Err(Error::invalid("fallocate: the range is empty"));
         }
         let end = offset.checked_add(len).filter(|end| *end <= MAX_FILE_BYTES);
-        open.file.allocate(offset, end.ok_or_else(|| too_large_error("fallocate"))?, mode)
+        open.file.allocate(
+            offset,
+            end.ok_or_else(|| too_large_error("fallocate"))?,
+            mode,
+        )
     }
 
     /// Returns the start of the next data or hole, at or after `offset`. There is a hole at the end of every
@@ -50,7 +54,10 @@ impl Mount {
         target: Seek,
         context: ReadContext,
     ) -> Result<u64> {
-        self.table.handle(handle)?.file.seek(offset, target, context)
+        self.table
+            .handle(handle)?
+            .file
+            .seek(offset, target, context)
     }
 
     /// Copies up to `len` bytes between open files, or within one file, like copy_file_range(2). Returns the
@@ -72,9 +79,14 @@ impl Mount {
         }
         // Callers may request more bytes than a file can hold, so clamp the length.
         let len = len.min(MAX_FILE_BYTES - target_offset);
-        let source_end = from.checked_add(len).ok_or_else(|| too_large_error("copy"))?;
+        let source_end = from
+            .checked_add(len)
+            .ok_or_else(|| too_large_error("copy"))?;
         let target_end = target_offset + len;
-        if Arc::ptr_eq(&source.file, &target.file) && from < target_end && target_offset < source_end {
+        if Arc::ptr_eq(&source.file, &target.file)
+            && from < target_end
+            && target_offset < source_end
+        {
             return Err(Error::invalid("copy: the ranges overlap"));
         }
         let (parts, _lease) = source.file.copy_parts(from, source_end)?;
@@ -83,11 +95,14 @@ impl Mount {
         for part in parts {
             let len = part.len();
             let written = match part {
-                CopyPart::Bytes(bytes) => {
-                    target.file.write(Some(target_offset + copied), &bytes).map(|len| len as u64)
-                }
+                CopyPart::Bytes(bytes) => target
+                    .file
+                    .write(Some(target_offset + copied), &bytes)
+                    .map(|len| len as u64),
                 CopyPart::Fragment(fragment) => {
-                    target.file.insert_reference(target_offset + copied, fragment, &on_server)
+                    target
+                        .file
+                        .insert_reference(target_offset + copied, fragment, &on_server)
                 }
             };
             match written {
@@ -108,7 +123,9 @@ impl Mount {
     fn confirm_on_server(&self, source: NodeId, parts: &[CopyPart]) -> Result<HashSet<ChunkId>> {
         let drive = &self.drive;
         let mut confirmed = HashSet::new();
-        let fetcher = drive.fetcher().filter(|fetcher| fetcher.sending_pause().is_none());
+        let fetcher = drive
+            .fetcher()
+            .filter(|fetcher| fetcher.sending_pause().is_none());
         let Some(server) = fetcher.and_then(|fetcher| fetcher.source().server()) else {
             return Ok(confirmed);
         };
@@ -178,7 +195,10 @@ impl WorkingFile {
         }
         let mut data = self.lock_for_change()?;
         self.wait_for_chunking(&mut data);
-        let grows = matches!(mode, Allocate::Extend | Allocate::ZeroRange { keep_size: false });
+        let grows = matches!(
+            mode,
+            Allocate::Extend | Allocate::ZeroRange { keep_size: false }
+        );
         let clears = matches!(mode, Allocate::PunchHole | Allocate::ZeroRange { .. });
         let is_longer = grows && end > data.size;
         if is_longer || (clears && end > data.stream_start()) {
@@ -193,14 +213,25 @@ impl WorkingFile {
             ranges.push((offset, end_in_file - offset));
         } else if !clears {
             data.for_each_fragment(offset..end_in_file, |part| {
-                ranges.extend((part.backing == BackingStore::Hole).then_some((part.offset, part.len)))
+                ranges
+                    .extend((part.backing == BackingStore::Hole).then_some((part.offset, part.len)))
             });
         }
         if ranges.is_empty() && !is_longer {
             return Ok(());
         }
-        let backing = if mode == Allocate::PunchHole { BackingStore::Hole } else { BackingStore::Unwritten };
-        ranges.into_iter().for_each(|(offset, len)| data.overlay(Fragment { offset, len, backing }));
+        let backing = if mode == Allocate::PunchHole {
+            BackingStore::Hole
+        } else {
+            BackingStore::Unwritten
+        };
+        ranges.into_iter().for_each(|(offset, len)| {
+            data.overlay(Fragment {
+                offset,
+                len,
+                backing,
+            })
+        });
         self.record_change(&mut data);
         Ok(())
     }
@@ -217,12 +248,20 @@ impl WorkingFile {
             return Err(no_data());
         }
         if data.hole_bytes == 0 {
-            return Ok(if target == Seek::Data { offset } else { data.size });
+            return Ok(if target == Seek::Data {
+                offset
+            } else {
+                data.size
+            });
         }
         let stream_start = data.stream_start();
         let found = data.walk(offset..stream_start, |fragment| {
             let is_match = (fragment.backing == BackingStore::Hole) == (target == Seek::Hole);
-            if is_match { ControlFlow::Break(fragment.offset) } else { ControlFlow::Continue(()) }
+            if is_match {
+                ControlFlow::Break(fragment.offset)
+            } else {
+                ControlFlow::Continue(())
+            }
         });
         match (found, target) {
             (Some(at), _) => Ok(at),
@@ -248,14 +287,25 @@ impl WorkingFile {
             }
             let len = fragment.len.min(remaining);
             remaining -= len;
-            let read = data.staging.slice(fragment.offset, len).and_then(|part| part.bytes());
+            let read = data
+                .staging
+                .slice(fragment.offset, len)
+                .and_then(|part| part.bytes());
             let read = read.map(|bytes| parts.push(CopyPart::Bytes(bytes)));
-            if remaining == 0 || read.is_err() { ControlFlow::Break(read) } else { ControlFlow::Continue(()) }
+            if remaining == 0 || read.is_err() {
+                ControlFlow::Break(read)
+            } else {
+                ControlFlow::Continue(())
+            }
         });
         if let Some(read) = stopped {
             return read.map(|()| (parts, lease));
         }
-        if let Some(stream) = data.stream.as_ref().filter(|stream| to > from.max(stream.start())) {
+        if let Some(stream) = data
+            .stream
+            .as_ref()
+            .filter(|stream| to > from.max(stream.start()))
+        {
             for bytes in stream.slices(from.max(stream.start()), to) {
                 parts.push(CopyPart::Bytes(Bytes::copy_from_slice(bytes)));
             }
@@ -267,15 +317,25 @@ impl WorkingFile {
     ///
     /// # Errors
     /// `Unsupported` if the chunk is neither on this device nor in `on_server`.
-    fn insert_reference(&self, offset: u64, fragment: Fragment, on_server: &HashSet<ChunkId>) -> Result<u64> {
+    fn insert_reference(
+        &self,
+        offset: u64,
+        fragment: Fragment,
+        on_server: &HashSet<ChunkId>,
+    ) -> Result<u64> {
         let mut data = self.lock_for_change()?;
         self.wait_for_chunking(&mut data);
         if let BackingStore::Chunk { id, .. } = fragment.backing {
             // Lease before the lookup, so that a chunk found to be present stays present.
             self.lease(&mut data).protect(&id);
             let drive = &self.shared.drive;
-            if drive.is_remote() && !on_server.contains(&id) && !drive.chunks().missing(&[id])?.is_empty() {
-                return Err(Error::unsupported("copy: the content is not on this device"));
+            if drive.is_remote()
+                && !on_server.contains(&id)
+                && !drive.chunks().missing(&[id])?.is_empty()
+            {
+                return Err(Error::unsupported(
+                    "copy: the content is not on this device",
+                ));
             }
         }
         if offset + fragment.len > data.stream_start() {

@@ -34,8 +34,14 @@ pub(super) enum StagingSnapshot {
 
 impl Staging {
     pub fn new(dir: StagingDir, budget: Arc<Budget>) -> Self {
-        let reserved = budget.reserve(0).expect("reserving 0 bytes always succeeds");
-        Self { dir, budget, bytes: Storage::Memory(Vec::new(), reserved) }
+        let reserved = budget
+            .reserve(0)
+            .expect("reserving 0 bytes always succeeds");
+        Self {
+            dir,
+            budget,
+            bytes: Storage::Memory(Vec::new(), reserved),
+        }
     }
 
     /// Writes `bytes` at `at`.
@@ -147,11 +153,18 @@ mod tests {
         for dir in [None, Some(Arc::new(folder.path().to_path_buf()))] {
             let mut staging = Staging::new(dir, Arc::new(Budget::new(1 << 20)));
             staging.write(5, b"first").expect("the data is in memory");
-            staging.write(MAX_MEMORY_BYTES + 5, b"second").expect("the data is in a file");
+            staging
+                .write(MAX_MEMORY_BYTES + 5, b"second")
+                .expect("the data is in a file");
             let mut read_back = [0; 5];
-            staging.snapshot().read(5, &mut read_back).expect("bytes were moved to the file");
+            staging
+                .snapshot()
+                .read(5, &mut read_back)
+                .expect("bytes were moved to the file");
             assert_eq!(&read_back, b"first");
-            let part = staging.slice(MAX_MEMORY_BYTES + 5, 6).expect("the data is in a file");
+            let part = staging
+                .slice(MAX_MEMORY_BYTES + 5, 6)
+                .expect("the data is in a file");
             assert_eq!(part.bytes().expect("the data is in a file"), &b"second"[..]);
         }
     }

@@ -33,7 +33,12 @@ impl Block {
 
     fn new(budget: &Arc<Budget>, len: usize, from: usize) -> Option<Self> {
         let reserved = budget.reserve(len)?;
-        Some(Self { bytes: vec![0; len], from, to: from, reserved })
+        Some(Self {
+            bytes: vec![0; len],
+            from,
+            to: from,
+            reserved,
+        })
     }
 
     fn len(&self) -> usize {
@@ -101,7 +106,14 @@ impl AppendStream {
     pub fn new(budget: &Arc<Budget>, start: u64, tail: &[u8]) -> Option<Self> {
         let mut filling = Block::new(budget, 0, 0)?;
         filling.append(tail).then_some(())?;
-        Some(Self { start, chunking: None, in_flight: false, filling, spare: None, dirty: false })
+        Some(Self {
+            start,
+            chunking: None,
+            in_flight: false,
+            filling,
+            spare: None,
+            dirty: false,
+        })
     }
 
     pub fn start(&self) -> u64 {
@@ -146,7 +158,8 @@ impl AppendStream {
         if end < self.filling_start()
             && let Some(block) = self.chunking.take()
         {
-            self.filling = Arc::into_inner(block).expect("a block whose chunking failed has no other owner");
+            self.filling =
+                Arc::into_inner(block).expect("a block whose chunking failed has no other owner");
         }
         self.filling.to = self.filling.from + (end - self.filling_start()) as usize;
         self.dirty = true;
@@ -162,13 +175,19 @@ impl AppendStream {
     /// Returns the bytes from `from` to `to`, in at most two parts.
     pub fn slices(&self, from: u64, to: u64) -> [&[u8]; 2] {
         let middle = self.filling_start();
-        let chunking = self.chunking.as_ref().map_or(&[][..], |block| block.pending());
+        let chunking = self
+            .chunking
+            .as_ref()
+            .map_or(&[][..], |block| block.pending());
         let part = |bytes: &'_ [u8], start: u64| {
             let clip = |at: u64| at.saturating_sub(start).min(bytes.len() as u64) as usize;
             clip(from)..clip(to)
         };
         let filling = self.filling.pending();
-        [&chunking[part(chunking, self.start)], &filling[part(filling, middle)]]
+        [
+            &chunking[part(chunking, self.start)],
+            &filling[part(filling, middle)],
+        ]
     }
 
     /// Swaps out the full block for chunking. Returns `None` if the previous block is not done yet, or if
@@ -196,11 +215,16 @@ impl AppendStream {
     }
 
     /// Chunks the current block in place. Used when there is no memory for a second block.
-    pub fn chunk_in_place(&mut self, put: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<ChunkList> {
+    pub fn chunk_in_place(
+        &mut self,
+        put: impl FnMut(&ChunkId, &[u8]) -> Result<()>,
+    ) -> Result<ChunkList> {
         let chunks = split_into_chunks(self.filling.pending(), put)?;
         let chunked_bytes: usize = chunks.iter().map(|(_, len)| len).sum();
         let block = &mut self.filling;
-        block.bytes.copy_within(block.from + chunked_bytes..block.to, 0);
+        block
+            .bytes
+            .copy_within(block.from + chunked_bytes..block.to, 0);
         (block.from, block.to) = (0, block.len() - chunked_bytes);
         self.start += chunked_bytes as u64;
         Ok(chunks)
@@ -213,7 +237,9 @@ impl AppendStream {
         self.start += chunked_bytes as u64;
         self.filling.prepend(&block.pending()[chunked_bytes..]);
         // Reuse the buffer, unless it belongs to the stream's first block and never grew to full size.
-        self.spare = Arc::try_unwrap(block).ok().filter(|block| block.bytes.len() >= BLOCK_CAPACITY);
+        self.spare = Arc::try_unwrap(block)
+            .ok()
+            .filter(|block| block.bytes.len() >= BLOCK_CAPACITY);
     }
 }
 
@@ -233,15 +259,20 @@ mod tests {
                 assert!(stream.append(part));
                 if stream.is_full() {
                     let block = stream.rotate(&budget).expect("no block is being chunked");
-                    let block_chunks =
-                        split_into_chunks(block.pending(), |_, _| Ok(())).expect("the chunks are stored");
+                    let block_chunks = split_into_chunks(block.pending(), |_, _| Ok(()))
+                        .expect("the chunks are stored");
                     stream.finish_chunking(block, block_chunks.iter().map(|(_, len)| len).sum());
                     chunks.extend(block_chunks);
                 }
             }
             let [_, rest] = stream.slices(stream.start(), stream.end());
-            assert_eq!(rest, &content[stream.start() as usize..], "writes of {write_len}");
-            let expected = split_into_chunks(&content, |_, _| Ok(())).expect("the chunks are stored");
+            assert_eq!(
+                rest,
+                &content[stream.start() as usize..],
+                "writes of {write_len}"
+            );
+            let expected =
+                split_into_chunks(&content, |_, _| Ok(())).expect("the chunks are stored");
             assert_eq!(chunks, expected[..chunks.len()], "writes of {write_len}");
         }
     }

@@ -118,7 +118,10 @@ pub(super) struct OpenFileTable {
 impl OpenFileTable {
     /// Creates the table of a mount of `drive`.
     pub fn new(drive: &Arc<Drive>) -> Self {
-        Self { inodes: Arc::new(Inodes::new(drive)), ..Self::default() }
+        Self {
+            inodes: Arc::new(Inodes::new(drive)),
+            ..Self::default()
+        }
     }
 
     /// Returns the open file of a node, if there is one.
@@ -126,7 +129,11 @@ impl OpenFileTable {
         if self.count.load(Ordering::SeqCst) == 0 {
             return None;
         }
-        self.shard(id).lock().current.get(&id).map(|slot| slot.file.clone())
+        self.shard(id)
+            .lock()
+            .current
+            .get(&id)
+            .map(|slot| slot.file.clone())
     }
 
     /// Returns the number of files that have been closed after modification so far, for use with
@@ -142,7 +149,12 @@ impl OpenFileTable {
         let closed = self.closed.lock();
         let newly_closed = (closed.count - closes) as usize;
         newly_closed > closed.recent.len()
-            || closed.recent.iter().rev().take(newly_closed).any(|closed_id| *closed_id == id)
+            || closed
+                .recent
+                .iter()
+                .rev()
+                .take(newly_closed)
+                .any(|closed_id| *closed_id == id)
     }
 
     fn shard(&self, id: NodeId) -> &Mutex<Shard> {
@@ -157,7 +169,9 @@ impl OpenFileTable {
             return Ok(None);
         }
         let mut files = self.shard(id).lock();
-        let Some(slot) = files.current.get(&id) else { return Ok(None) };
+        let Some(slot) = files.current.get(&id) else {
+            return Ok(None);
+        };
         let file = slot.file.clone();
         match file.state(slot.writers)? {
             OpenFileState::Open(node) => Ok(Some(*node)),
@@ -177,17 +191,17 @@ impl OpenFileTable {
     }
 
     fn detach_replaced(&self, files: &mut Shard, id: NodeId) {
-        if files
-            .current
-            .get(&id)
-            .is_some_and(|slot| slot.file.keeps_replaced_content(slot.writers) && slot.file.is_replaced())
-        {
+        if files.current.get(&id).is_some_and(|slot| {
+            slot.file.keeps_replaced_content(slot.writers) && slot.file.is_replaced()
+        }) {
             self.detach(files, id);
         }
     }
 
     fn detach(&self, files: &mut Shard, id: NodeId) {
-        let Some(mut slot) = files.current.remove(&id) else { return };
+        let Some(mut slot) = files.current.remove(&id) else {
+            return;
+        };
         slot.file.replaced.store(true, Ordering::Release);
         // A file without a handle is only waiting to be saved, so it needs no inode number of its own.
         if slot.handles > 0 {
@@ -227,7 +241,11 @@ impl OpenFileTable {
         let mut files = self.shard(id).lock();
         // A read-only open is allowed to get the old content until the other frontend's commit returns, so
         // the cheap check in `may_be_replaced` is enough for it.
-        if files.current.get(&id).is_some_and(|slot| files_in_use.is_some() || slot.file.may_be_replaced()) {
+        if files
+            .current
+            .get(&id)
+            .is_some_and(|slot| files_in_use.is_some() || slot.file.may_be_replaced())
+        {
             self.detach_replaced(&mut files, id);
         }
         let slot = match files.current.entry(id) {
@@ -242,14 +260,20 @@ impl OpenFileTable {
                 let file = load_file().inspect_err(|_| {
                     self.count.fetch_sub(1, Ordering::SeqCst);
                 })?;
-                vacant.insert(Slot { file, handles: 0, writers: 0, write_guard: None })
+                vacant.insert(Slot {
+                    file,
+                    handles: 0,
+                    writers: 0,
+                    write_guard: None,
+                })
             }
         };
         slot.handles += 1;
         if let Some(files_in_use) = files_in_use {
             slot.writers += 1;
             slot.file.writers.store(slot.writers, Ordering::Release);
-            slot.write_guard.get_or_insert_with(|| files_in_use.mark_writing(id));
+            slot.write_guard
+                .get_or_insert_with(|| files_in_use.mark_writing(id));
         }
         Ok(slot.file.clone())
     }
@@ -258,7 +282,9 @@ impl OpenFileTable {
     /// read. Returns true if no writer is left: the caller then has to save the file.
     pub fn unregister_writer(&self, file: &Arc<WorkingFile>, is_writer: bool) -> bool {
         let mut files = self.shard(file.id).lock();
-        let Some(slot) = files.slot_mut(file) else { return false };
+        let Some(slot) = files.slot_mut(file) else {
+            return false;
+        };
         slot.writers = slot.writers.saturating_sub(usize::from(is_writer));
         file.writers.store(slot.writers, Ordering::Release);
         slot.writers == 0
@@ -269,14 +295,20 @@ impl OpenFileTable {
     pub fn close(&self, file: &Arc<WorkingFile>) {
         let id = file.id;
         let mut files = self.shard(id).lock();
-        let Some(slot) = files.slot_mut(file) else { return };
+        let Some(slot) = files.slot_mut(file) else {
+            return;
+        };
         slot.handles = slot.handles.saturating_sub(1);
         if !slot.drop_saved() {
-            if slot.handles > 0 || self.unsaved.fetch_add(1, Ordering::Relaxed) < MAX_UNSAVED_FILES {
+            if slot.handles > 0 || self.unsaved.fetch_add(1, Ordering::Relaxed) < MAX_UNSAVED_FILES
+            {
                 return;
             }
             self.unsaved.fetch_sub(1, Ordering::Relaxed);
-            tracing::error!(node = id.0, "discarded the changes of a closed file that could not be saved");
+            tracing::error!(
+                node = id.0,
+                "discarded the changes of a closed file that could not be saved"
+            );
         }
         self.remove_file(&mut files, file);
     }
@@ -296,9 +328,13 @@ impl OpenFileTable {
     pub fn drop_saved(&self, id: NodeId) {
         let mut files = self.shard(id).lock();
         let Shard { current, detached } = &mut *files;
-        let slots =
-            current.get_mut(&id).into_iter().chain(detached.iter_mut().filter(|slot| slot.file.id == id));
-        let saved: Vec<_> = slots.filter_map(|slot| slot.drop_saved().then(|| slot.file.clone())).collect();
+        let slots = current
+            .get_mut(&id)
+            .into_iter()
+            .chain(detached.iter_mut().filter(|slot| slot.file.id == id));
+        let saved: Vec<_> = slots
+            .filter_map(|slot| slot.drop_saved().then(|| slot.file.clone()))
+            .collect();
         for file in saved {
             self.remove_file(&mut files, &file);
             self.unsaved.fetch_sub(1, Ordering::Relaxed);
@@ -343,7 +379,13 @@ impl OpenFileTable {
     fn files_where(&self, predicate: fn(&Slot) -> bool) -> Vec<Arc<WorkingFile>> {
         let mut files = Vec::new();
         for shard in &self.files {
-            files.extend(shard.lock().all().filter(|slot| predicate(slot)).map(|slot| slot.file.clone()));
+            files.extend(
+                shard
+                    .lock()
+                    .all()
+                    .filter(|slot| predicate(slot))
+                    .map(|slot| slot.file.clone()),
+            );
         }
         files
     }
@@ -351,7 +393,11 @@ impl OpenFileTable {
     /// Makes open files drop their manifests, except for files that are in use or have changes.
     pub fn evict_manifests(&self) {
         for shard in &self.handles {
-            let files: Vec<_> = shard.read().values().map(|open| open.file.clone()).collect();
+            let files: Vec<_> = shard
+                .read()
+                .values()
+                .map(|open| open.file.clone())
+                .collect();
             files.iter().for_each(|file| file.evict_manifest());
         }
     }
@@ -359,28 +405,40 @@ impl OpenFileTable {
     /// Creates a handle.
     pub fn add(&self, open: OpenHandle) -> Handle {
         let number = self.next_handle.fetch_add(1, Ordering::Relaxed);
-        self.handles[number as usize % SHARDS].write().insert(number, Arc::new(open));
+        self.handles[number as usize % SHARDS]
+            .write()
+            .insert(number, Arc::new(open));
         Handle(number)
     }
 
     /// Returns the open file behind a handle.
     pub fn handle(&self, handle: Handle) -> Result<Arc<OpenHandle>> {
-        let open = self.handles[handle.0 as usize % SHARDS].read().get(&handle.0).cloned();
+        let open = self.handles[handle.0 as usize % SHARDS]
+            .read()
+            .get(&handle.0)
+            .cloned();
         open.ok_or_else(|| bad_handle_error(handle))
     }
 
     /// Returns the open file behind a handle that is open for writing.
     pub fn writer(&self, handle: Handle) -> Result<Arc<OpenHandle>> {
-        Some(self.handle(handle)?).filter(|open| open.flags.write).ok_or_else(|| bad_handle_error(handle))
+        Some(self.handle(handle)?)
+            .filter(|open| open.flags.write)
+            .ok_or_else(|| bad_handle_error(handle))
     }
 
     /// Removes a handle.
     pub fn remove(&self, handle: Handle) -> Result<Arc<OpenHandle>> {
-        let open = self.handles[handle.0 as usize % SHARDS].write().remove(&handle.0);
+        let open = self.handles[handle.0 as usize % SHARDS]
+            .write()
+            .remove(&handle.0);
         open.ok_or_else(|| bad_handle_error(handle))
     }
 }
 
 fn bad_handle_error(handle: Handle) -> Error {
-    Error::invalid(format!("handle {} is closed, or not open for writing", handle.0))
+    Error::invalid(format!(
+        "handle {} is closed, or not open for writing",
+        handle.0
+    ))
 }

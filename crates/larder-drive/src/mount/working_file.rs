@@ -111,9 +111,16 @@ impl WorkingFile {
     /// Opens `node`, which must have been read after `pin` was taken.
     pub fn new(shared: Arc<SharedMountState>, node: Node, pin: SnapshotPin) -> Self {
         let root = node.manifest_root().cloned().unwrap_or_default();
-        let manifest_memory = shared.manifest_budget.reserve(0).expect("reserving 0 bytes always succeeds");
-        let data =
-            OpenFileData::new(root, shared.staging_dir.clone(), shared.budget.clone(), manifest_memory);
+        let manifest_memory = shared
+            .manifest_budget
+            .reserve(0)
+            .expect("reserving 0 bytes always succeeds");
+        let data = OpenFileData::new(
+            root,
+            shared.staging_dir.clone(),
+            shared.budget.clone(),
+            manifest_memory,
+        );
         Self {
             id: node.id,
             data: Mutex::new(data),
@@ -138,7 +145,11 @@ impl WorkingFile {
 
     /// Returns the actor of the commits that publish content.
     pub fn commit_actor(&self) -> Actor {
-        Actor::for_mount(self.shared.mount, self.writer_uid.load(Ordering::Relaxed), 0)
+        Actor::for_mount(
+            self.shared.mount,
+            self.writer_uid.load(Ordering::Relaxed),
+            0,
+        )
     }
 
     /// Locks the data, brings it up to date, and loads the whole manifest.
@@ -159,16 +170,20 @@ impl WorkingFile {
                 None => data.root.depth > 0,
             };
             // A new append stream begins with the file's last chunk, which may have to be fetched.
-            let starts_stream = data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
-            let consolidates =
-                data.live.len() > MAX_CHANGED_RANGES || data.staged_since_recount > MAX_STAGED_BYTES;
+            let starts_stream =
+                data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
+            let consolidates = data.live.len() > MAX_CHANGED_RANGES
+                || data.staged_since_recount > MAX_STAGED_BYTES;
             lacks_pages || starts_stream || consolidates
         })
     }
 
     /// Records whether saving this file succeeded, so that tools can report it.
     pub fn record_outcome(&self, failure: Option<&Error>) {
-        self.shared.drive.unsaved().record(self.id, std::ptr::from_ref(self).addr(), failure);
+        self.shared
+            .drive
+            .unsaved()
+            .record(self.id, std::ptr::from_ref(self).addr(), failure);
     }
 
     /// Switches to the version that another frontend published. If local handles must keep their old content,
@@ -177,7 +192,9 @@ impl WorkingFile {
         if self.replaced.load(Ordering::Acquire) {
             return Ok(());
         }
-        let Some(node) = existing(self.shared.drive.catalog().node(self.id))? else { return Ok(()) };
+        let Some(node) = existing(self.shared.drive.catalog().node(self.id))? else {
+            return Ok(());
+        };
         let new_root = node.manifest_root().filter(|root| **root != data.root);
         if new_root.is_some() && self.keeps_replaced_content(self.writers.load(Ordering::Acquire)) {
             self.replaced.store(true, Ordering::Release);
@@ -236,7 +253,9 @@ impl WorkingFile {
 
     fn chunk_block(&self, lease: &Lease, block: &Block) -> Result<stream::ChunkList> {
         let chunks = self.shared.drive.chunks();
-        stream::split_into_chunks(block.pending(), |id, body| chunks.put(lease, id, body).map(drop))
+        stream::split_into_chunks(block.pending(), |id, body| {
+            chunks.put(lease, id, body).map(drop)
+        })
     }
 
     /// Chunks a block on the worker thread. On error the block is kept, and the next write or commit retries
@@ -249,7 +268,9 @@ impl WorkingFile {
     }
 
     pub fn lease(&self, data: &mut OpenFileData) -> Arc<Lease> {
-        data.lease.get_or_insert_with(|| Arc::new(self.shared.drive.chunks().lease())).clone()
+        data.lease
+            .get_or_insert_with(|| Arc::new(self.shared.drive.chunks().lease()))
+            .clone()
     }
 
     /// Writes `bytes` at offset `at`, or at the end of the file if `at` is `None`. Returns the number of
@@ -275,7 +296,9 @@ impl WorkingFile {
         let mut has_memory = true;
         loop {
             let at = at.unwrap_or(data.size);
-            let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= MAX_FILE_BYTES);
+            let end = at
+                .checked_add(bytes.len() as u64)
+                .filter(|end| *end <= MAX_FILE_BYTES);
             let end = end.ok_or_else(|| too_large_error("write"))?;
             if at > data.size {
                 self.wait_for_chunking(data);
@@ -303,7 +326,11 @@ impl WorkingFile {
                 self.chunk_full_block(data)?;
             } else if data.write_to_stream(at, bytes)? {
                 self.record_change(data);
-                if data.stream.as_ref().is_some_and(|stream| stream.is_full() && !stream.is_chunking()) {
+                if data
+                    .stream
+                    .as_ref()
+                    .is_some_and(|stream| stream.is_full() && !stream.is_chunking())
+                {
                     // If storing fails, the bytes are kept, and the next write or commit reports the error.
                     let _ = self.chunk_full_block(data);
                 }
@@ -329,9 +356,15 @@ impl WorkingFile {
         data.generation += 1;
         let lease = self.lease(data);
         let budget = data.budget.clone();
-        let Some(stream) = &mut data.stream else { return Ok(()) };
+        let Some(stream) = &mut data.stream else {
+            return Ok(());
+        };
         if let Some(block) = stream.rotate(&budget) {
-            let job = ChunkJob { file: self.clone(), block, lease };
+            let job = ChunkJob {
+                file: self.clone(),
+                block,
+                lease,
+            };
             return match self.shared.queue.try_push(job) {
                 Ok(()) => Ok(()),
                 Err(ChunkJob { block, .. }) => self.chunk_inline(data, block),
@@ -353,13 +386,18 @@ impl WorkingFile {
             data.stream = AppendStream::new(&budget, data.size, &[]);
             return Ok(data.stream.is_some());
         };
-        let BackingStore::Chunk { id, .. } = last.backing else { return Ok(false) };
+        let BackingStore::Chunk { id, .. } = last.backing else {
+            return Ok(false);
+        };
         let size = data.size;
-        let body =
-            unlocked(data, || self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id)));
+        let body = unlocked(data, || {
+            self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))
+        });
         if data.stream.is_none() && data.size == size && data.last_chunk() == Some(last) {
             data.stream = match body {
-                Err(error) if is_unreadable_content(&error) => AppendStream::new(&budget, size, &[]),
+                Err(error) if is_unreadable_content(&error) => {
+                    AppendStream::new(&budget, size, &[])
+                }
                 body => AppendStream::new(&budget, last.offset, &body?),
             };
             return Ok(data.stream.is_some());
@@ -377,7 +415,11 @@ impl WorkingFile {
         }
         // Truncating to zero needs no pages of the old manifest, which is important because they may be only
         // on the server.
-        let mut data = if size == 0 { self.lock_range(&(0..0))? } else { self.lock_all()? };
+        let mut data = if size == 0 {
+            self.lock_range(&(0..0))?
+        } else {
+            self.lock_all()?
+        };
         if size != data.size {
             // Truncating needs no space, so a block that could not be stored is not retried.
             self.wait_for_chunking(&mut data);
@@ -391,7 +433,11 @@ impl WorkingFile {
     /// later sees that more changes exist.
     pub fn record_change(&self, data: &mut OpenFileData) {
         data.generation += 1;
-        self.live.lock().record_write(data.size, data.size - data.hole_bytes, self.shared.drive.now());
+        self.live.lock().record_write(
+            data.size,
+            data.size - data.hole_bytes,
+            self.shared.drive.now(),
+        );
     }
 }
 

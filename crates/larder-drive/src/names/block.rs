@@ -30,7 +30,10 @@ impl NameBlock {
 
     /// Returns the name at this position, with its folder.
     pub(super) fn location(&self, index: usize) -> Location {
-        (self.folders[index], Name::new(self.name(index)).expect("only valid names are added"))
+        (
+            self.folders[index],
+            Name::new(self.name(index)).expect("only valid names are added"),
+        )
     }
 
     fn name(&self, index: usize) -> &[u8] {
@@ -67,8 +70,11 @@ impl NameBlock {
 
     /// Returns true if another name fits.
     pub(super) fn has_room(&self, name: &Name, folded: &[u8]) -> bool {
-        let has_room = |texts: &StringTable, text: &[u8]| texts.bytes.len() + text.len() < MAX_TEXT_BYTES;
-        self.len() < MAX_NAMES && has_room(&self.names, name.as_bytes()) && has_room(&self.folded, folded)
+        let has_room =
+            |texts: &StringTable, text: &[u8]| texts.bytes.len() + text.len() < MAX_TEXT_BYTES;
+        self.len() < MAX_NAMES
+            && has_room(&self.names, name.as_bytes())
+            && has_room(&self.folded, folded)
     }
 
     pub(super) fn insert(&mut self, index: usize, location: &Location, folded: &[u8]) {
@@ -102,7 +108,10 @@ impl NameBlock {
         };
         let is_small = self.len() + next.len() < MAX_NAMES / 2;
         let is_empty = self.len() == 0 || next.len() == 0;
-        is_empty || is_small && is_short(&self.names, &next.names) && is_short(&self.folded, &next.folded)
+        is_empty
+            || is_small
+                && is_short(&self.names, &next.names)
+                && is_short(&self.folded, &next.folded)
     }
 
     /// Adds the names of the next block.
@@ -114,7 +123,9 @@ impl NameBlock {
 
     /// Returns true if the name at this position contains all of the normalized `words`.
     pub(super) fn contains_all(&self, index: usize, words: &[Finder<'_>]) -> bool {
-        words.iter().all(|word| word.find(self.folded.get(index)).is_some())
+        words
+            .iter()
+            .all(|word| word.find(self.folded.get(index)).is_some())
     }
 
     /// Iterates over the indexes, starting at `from`, of the names that contain the normalized `text`.
@@ -141,7 +152,9 @@ impl StringTable {
     /// Returns the start offset of the string with the given index, or the total length if the index is one
     /// past the end.
     fn start(&self, index: usize) -> usize {
-        index.checked_sub(1).map_or(0, |before| usize::from(self.ends[before]))
+        index
+            .checked_sub(1)
+            .map_or(0, |before| usize::from(self.ends[before]))
     }
 
     fn get(&self, index: usize) -> &[u8] {
@@ -156,22 +169,32 @@ impl StringTable {
 
     fn insert(&mut self, index: usize, text: &[u8]) {
         let start = self.start(index);
-        self.bytes.splice(start..start, text.iter().copied().chain([0]));
+        self.bytes
+            .splice(start..start, text.iter().copied().chain([0]));
         self.ends.insert(index, start as u16);
-        self.ends[index..].iter_mut().for_each(|end| *end += text.len() as u16 + 1);
+        self.ends[index..]
+            .iter_mut()
+            .for_each(|end| *end += text.len() as u16 + 1);
     }
 
     fn remove(&mut self, index: usize) {
         let start = self.start(index);
         let end = self.ends.remove(index);
         self.bytes.drain(start..usize::from(end));
-        self.ends[index..].iter_mut().for_each(|later| *later -= end - start as u16);
+        self.ends[index..]
+            .iter_mut()
+            .for_each(|later| *later -= end - start as u16);
     }
 
     fn split_off(&mut self, index: usize) -> Self {
         let start = self.start(index);
         let bytes = self.bytes.split_off(start);
-        let ends = self.ends.split_off(index).into_iter().map(|end| end - start as u16).collect();
+        let ends = self
+            .ends
+            .split_off(index)
+            .into_iter()
+            .map(|end| end - start as u16)
+            .collect();
         Self { bytes, ends }
     }
 

@@ -12,7 +12,10 @@ pub(crate) fn folded(name: &[u8]) -> Vec<u8> {
     }
     let text = String::from_utf8_lossy(name);
     let mut folded = String::with_capacity(text.len());
-    for character in text.nfkd().filter(|character| canonical_combining_class(*character) == 0) {
+    for character in text
+        .nfkd()
+        .filter(|character| canonical_combining_class(*character) == 0)
+    {
         // Uppercasing maps `ß` to `SS` and unifies all forms of sigma. It leaves `ẞ` unchanged, so lowercase
         // first.
         let upper = character.to_lowercase().flat_map(char::to_uppercase);
@@ -62,9 +65,13 @@ mod tests {
         let starts: Vec<usize> = name.char_indices().map(|(start, _)| start).collect();
         for (index, start) in starts.iter().enumerate() {
             for end in starts[index..].iter().copied().chain([name.len()]) {
-                let part =
-                    String::from_utf8(folded(&name.as_bytes()[*start..end])).expect("the name is UTF-8");
-                assert!(folded_name.contains(&part), "{:?}: {part:?} in {folded_name:?}", &name[*start..end]);
+                let part = String::from_utf8(folded(&name.as_bytes()[*start..end]))
+                    .expect("the name is UTF-8");
+                assert!(
+                    folded_name.contains(&part),
+                    "{:?}: {part:?} in {folded_name:?}",
+                    &name[*start..end]
+                );
             }
         }
     }

@@ -63,11 +63,20 @@ mod tests {
                 draft: false,
             });
             let name = Name::new(format!("{number:04}")).expect("the name is valid");
-            Op::Create { parent: NodeId::ROOT, name, node }
+            Op::Create {
+                parent: NodeId::ROOT,
+                name,
+                node,
+            }
         };
         let ops = (0..1000 * blocks).map(create).collect();
-        let commit =
-            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        };
         catalog.commit(commit).expect("the files are made");
         NameIndex::new(Arc::new(catalog), memory.clone())
     }
@@ -78,7 +87,12 @@ mod tests {
         let memory = Arc::new(SearchMemory::new(max_bytes));
         let projects: Vec<_> = (0..4).map(|_| project(&memory, 1)).collect();
         let search = |names: &Arc<NameIndex>| names.find("0007", None, 10).map(|found| found.len());
-        let loaded = || projects.iter().map(|names| names.size_bytes() > 0).collect::<Vec<bool>>();
+        let loaded = || {
+            projects
+                .iter()
+                .map(|names| names.size_bytes() > 0)
+                .collect::<Vec<bool>>()
+        };
         for at in [0, 1, 2, 0, 3] {
             assert_eq!(search(&projects[at]).expect("there is room"), 1);
         }
@@ -87,20 +101,29 @@ mod tests {
         assert_eq!(loaded(), [true, true, false, true]);
 
         let large = project(&memory, 4);
-        assert_eq!(search(&large).expect_err("too many names").kind(), ErrorKind::Unsupported);
+        assert_eq!(
+            search(&large).expect_err("too many names").kind(),
+            ErrorKind::Unsupported
+        );
         assert_eq!(loaded(), [false; 4]);
         assert_eq!(large.size_bytes(), 0);
         for names in &projects[..3] {
             assert_eq!(search(names).expect("there is room"), 1);
         }
-        assert_eq!(search(&large).expect_err("too many names").kind(), ErrorKind::Unsupported);
+        assert_eq!(
+            search(&large).expect_err("too many names").kind(),
+            ErrorKind::Unsupported
+        );
         assert_eq!(
             loaded(),
             [true, true, true, false],
             "an index that is known to be too large is not rebuilt"
         );
         let busy = [0, 1, 2].map(|at| projects[at].state.lock());
-        assert_eq!(search(&projects[3]).expect_err("there is no room").kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            search(&projects[3]).expect_err("there is no room").kind(),
+            ErrorKind::Unavailable
+        );
         drop(busy);
         assert_eq!(search(&projects[3]).expect("there is room"), 1);
     }

@@ -72,7 +72,12 @@ impl IndexState {
 impl NameIndex {
     /// Creates an empty index, which the first search populates.
     pub(crate) fn new(catalog: Arc<dyn Catalog>, memory: Arc<SearchMemory>) -> Arc<Self> {
-        Arc::new(Self { catalog, memory, state: Mutex::default(), size_bytes: AtomicUsize::new(0) })
+        Arc::new(Self {
+            catalog,
+            memory,
+            state: Mutex::default(),
+            size_bytes: AtomicUsize::new(0),
+        })
     }
 
     /// Returns up to `limit` names that contain every word of `text`, starting after `after` and ordered by
@@ -117,13 +122,21 @@ impl NameIndex {
                 *state = IndexState::default();
             }
             let is_current = self.read_page(state)?;
-            self.size_bytes.store(state.names.size_bytes(), Ordering::Relaxed);
+            self.size_bytes
+                .store(state.names.size_bytes(), Ordering::Relaxed);
             if let Err(error) = self.memory.make_room(self) {
                 let is_too_large = error.kind() == ErrorKind::Unsupported;
                 // An index built by incremental inserts is less compact than a freshly built index.
                 let can_shrink = is_too_large && state.is_complete;
-                let nodes_when_too_large = if is_too_large && !can_shrink { nodes } else { 0 };
-                *state = IndexState { nodes_when_too_large, ..IndexState::default() };
+                let nodes_when_too_large = if is_too_large && !can_shrink {
+                    nodes
+                } else {
+                    0
+                };
+                *state = IndexState {
+                    nodes_when_too_large,
+                    ..IndexState::default()
+                };
                 self.size_bytes.store(0, Ordering::Relaxed);
                 if !can_shrink {
                     return Err(error);
@@ -132,7 +145,9 @@ impl NameIndex {
                 return Ok(());
             }
         }
-        Err(Error::unavailable("names are changing faster than they can be indexed"))
+        Err(Error::unavailable(
+            "names are changing faster than they can be indexed",
+        ))
     }
 
     /// Reads the next page of the initial scan of all names or, once that scan is complete, the next page of
@@ -144,17 +159,25 @@ impl NameIndex {
             return Ok(false);
         };
         if !state.is_complete {
-            let page = self.catalog.all_names(state.names.last().as_ref(), PAGE_SIZE)?;
-            page.iter().for_each(|location| state.names.insert(location));
+            let page = self
+                .catalog
+                .all_names(state.names.last().as_ref(), PAGE_SIZE)?;
+            page.iter()
+                .for_each(|location| state.names.insert(location));
             state.is_complete = page.is_empty();
-            state.extra_links = state.names.count().saturating_sub(self.catalog.counts()?.nodes);
+            state.extra_links = state
+                .names
+                .count()
+                .saturating_sub(self.catalog.counts()?.nodes);
             return Ok(false);
         }
         let Some((changes, end)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? else {
             *state = IndexState::default();
             return Ok(false);
         };
-        changes.iter().for_each(|change| self.apply_change(change, &mut state.names));
+        changes
+            .iter()
+            .for_each(|change| self.apply_change(change, &mut state.names));
         state.cursor = Some(end);
         Ok(changes.len() < PAGE_SIZE)
     }
@@ -165,9 +188,12 @@ impl NameIndex {
             CatalogChange::Unlinked { parent, name, .. } => {
                 // The feed also reports the removal of a draft folder that was never published, and another
                 // node may have that name. If the lookup fails, keep the name, which only costs memory.
-                let is_gone = self.catalog.lookup_local(*parent, name).is_err_and(|error| {
-                    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
-                });
+                let is_gone = self
+                    .catalog
+                    .lookup_local(*parent, name)
+                    .is_err_and(|error| {
+                        matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+                    });
                 if is_gone {
                     names.remove(&(*parent, name.clone()));
                 }

@@ -30,12 +30,17 @@ impl SortedNames {
 
     pub(super) fn last(&self) -> Option<Location> {
         let block = self.blocks.last()?;
-        block.len().checked_sub(1).map(|position| block.location(position))
+        block
+            .len()
+            .checked_sub(1)
+            .map(|position| block.location(position))
     }
 
     /// Returns the index of the block that would contain `location`.
     fn block_index(&self, location: &Location) -> usize {
-        self.blocks.partition_point(|block| !block.is_after(location)).saturating_sub(1)
+        self.blocks
+            .partition_point(|block| !block.is_after(location))
+            .saturating_sub(1)
     }
 
     /// Adds a name, unless it is already present.
@@ -45,7 +50,9 @@ impl SortedNames {
         }
         let mut number = self.block_index(location);
         let block = &self.blocks[number];
-        let Err(mut position) = block.position(location) else { return };
+        let Err(mut position) = block.position(location) else {
+            return;
+        };
         let folded = folded(location.1.as_bytes());
         if !block.has_room(&location.1, &folded) {
             let length = block.len();
@@ -67,8 +74,12 @@ impl SortedNames {
     /// Removes a name if it is there.
     pub(super) fn remove(&mut self, location: &Location) {
         let number = self.block_index(location);
-        let Some(block) = self.blocks.get_mut(number) else { return };
-        let Ok(position) = block.position(location) else { return };
+        let Some(block) = self.blocks.get_mut(number) else {
+            return;
+        };
+        let Ok(position) = block.position(location) else {
+            return;
+        };
         block.remove(position);
         self.count -= 1;
         let left = number.min(self.blocks.len().saturating_sub(2));
@@ -81,27 +92,40 @@ impl SortedNames {
     }
 
     /// Returns up to `limit` names that contain every word of the normalized `text`, starting after `after`.
-    pub(super) fn find(&self, text: &[u8], after: Option<&Location>, limit: usize) -> Vec<Location> {
+    pub(super) fn find(
+        &self,
+        text: &[u8],
+        after: Option<&Location>,
+        limit: usize,
+    ) -> Vec<Location> {
         let mut found = Vec::new();
         // Zero bytes separate the names, so a query that contains one cannot match any name.
         if text.contains(&0) {
             return found;
         }
-        let words = text.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        let words = text
+            .split(u8::is_ascii_whitespace)
+            .filter(|word| !word.is_empty());
         let mut words: Vec<Finder<'_>> = words.take(MAX_WORDS).map(Finder::new).collect();
         // Scan for the longest word, which is probably the rarest, and check only its matches for the others.
         words.sort_by_key(|word| Reverse(word.needle().len()));
-        let longest = if words.is_empty() { Finder::new("") } else { words.remove(0) };
+        let longest = if words.is_empty() {
+            Finder::new("")
+        } else {
+            words.remove(0)
+        };
         let first = after.map_or(0, |after| self.block_index(after));
         let mut from = match (after, self.blocks.get(first)) {
-            (Some(after), Some(block)) => {
-                block.position(after).map_or_else(|position| position, |position| position + 1)
-            }
+            (Some(after), Some(block)) => block
+                .position(after)
+                .map_or_else(|position| position, |position| position + 1),
             _ => 0,
         };
         for block in self.blocks.iter().skip(first) {
             let room = limit - found.len();
-            let matches = block.find(&longest, from).filter(|position| block.contains_all(*position, &words));
+            let matches = block
+                .find(&longest, from)
+                .filter(|position| block.contains_all(*position, &words));
             found.extend(matches.take(room).map(|position| block.location(position)));
             if found.len() == limit {
                 break;
@@ -124,7 +148,10 @@ mod tests {
     fn location(random: &mut Random) -> Location {
         let number = random.below(4000);
         let text = format!("{}{number}\u{c4}", "x".repeat(number as usize % 200));
-        (NodeId(number % 7), Name::new(text).expect("the name is valid"))
+        (
+            NodeId(number % 7),
+            Name::new(text).expect("the name is valid"),
+        )
     }
 
     #[test]
@@ -146,25 +173,40 @@ mod tests {
             if random.one_in(200) {
                 let after = self::location(&mut random);
                 let text = random.below(1000).to_string();
-                let rest = expected.range::<Location, _>((Bound::Excluded(&after), Bound::Unbounded));
-                let rest = rest.filter(|location| location.1.to_string_lossy().contains(&text)).take(5);
+                let rest =
+                    expected.range::<Location, _>((Bound::Excluded(&after), Bound::Unbounded));
+                let rest = rest
+                    .filter(|location| location.1.to_string_lossy().contains(&text))
+                    .take(5);
                 let found = names.find(text.as_bytes(), Some(&after), 5);
-                assert!(found.iter().eq(rest), "step {step}: {text} after {after:?}: {found:?}");
+                assert!(
+                    found.iter().eq(rest),
+                    "step {step}: {text} after {after:?}: {found:?}"
+                );
             }
         }
         assert!(names.find(b"", None, usize::MAX).iter().eq(&expected));
-        assert_eq!((names.last().as_ref(), names.count()), (expected.last(), expected.len() as u64));
+        assert_eq!(
+            (names.last().as_ref(), names.count()),
+            (expected.last(), expected.len() as u64)
+        );
         for location in &expected {
             names.remove(location);
         }
-        assert_eq!((names.last(), names.count(), names.blocks.len()), (None, 0, 1));
+        assert_eq!(
+            (names.last(), names.count(), names.blocks.len()),
+            (None, 0, 1)
+        );
     }
 
     #[test]
     fn sorted_inserts_fill_whole_blocks() {
         let mut names = SortedNames::default();
         for number in 0..100_000 {
-            names.insert(&(NodeId(1), Name::new(format!("{number:07}")).expect("the name is valid")));
+            names.insert(&(
+                NodeId(1),
+                Name::new(format!("{number:07}")).expect("the name is valid"),
+            ));
         }
         assert_eq!(names.blocks.len(), 100_000_usize.div_ceil(1024));
         assert_eq!(names.find(b"99999", None, 10).len(), 1);

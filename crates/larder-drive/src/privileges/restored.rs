@@ -47,20 +47,27 @@ impl<'a> RestoredPrivileges<'a> {
     /// Returns `root`, and the files with privileges below it.
     pub(super) fn take(&mut self, root: NodeId) -> Result<Vec<NodeId>> {
         // A tree that is not in the map was deleted after the scan.
-        self.files.remove(&root).map_or_else(|| privileged_below(self.catalog, root), Ok)
+        self.files
+            .remove(&root)
+            .map_or_else(|| privileged_below(self.catalog, root), Ok)
     }
 }
 
 /// Returns the node at the location if the location is inside a deleted folder, because moving the node out
 /// of that folder restores it.
-pub(super) fn restored_by_move(catalog: &dyn Catalog, (parent, name): &Location) -> Result<Option<NodeId>> {
+pub(super) fn restored_by_move(
+    catalog: &dyn Catalog,
+    (parent, name): &Location,
+) -> Result<Option<NodeId>> {
     if is_in_tree(catalog, *parent)? {
         return Ok(None);
     }
     match catalog.lookup(*parent, name) {
         Ok(node) => Ok(Some(node.id)),
         // The commit itself reports the error.
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
         Err(error) => Err(error),
     }
 }
@@ -74,7 +81,9 @@ fn privileged_below(catalog: &dyn Catalog, root: NodeId) -> Result<Vec<NodeId>> 
             let node = entry?.node;
             if node.is_folder() {
                 folders.push(node.id);
-            } else if mode_without_set_id(&node, || false).is_some() || has_capabilities(catalog, node.id)? {
+            } else if mode_without_set_id(&node, || false).is_some()
+                || has_capabilities(catalog, node.id)?
+            {
                 found.push(node.id);
             }
         }

@@ -52,7 +52,14 @@ pub(crate) struct Rechunker<M> {
 
 impl<M: ChunkIo> Rechunker<M> {
     pub(crate) fn new(io: M) -> Self {
-        Self { io, pending: Vec::new(), cut: 0, deferred_small_chunk: None, resync_bytes: 0, extent_count: 0 }
+        Self {
+            io,
+            pending: Vec::new(),
+            cut: 0,
+            deferred_small_chunk: None,
+            resync_bytes: 0,
+            extent_count: 0,
+        }
     }
 
     /// Returns the underlying storage.
@@ -123,8 +130,13 @@ impl<M: ChunkIo> Rechunker<M> {
     fn add_hole(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
         let pending_bytes = (self.pending.len() - self.cut) as u64;
         let is_island = self.has_many_extents() && (1..MIN_ISLAND_BYTES).contains(&pending_bytes);
-        let padding = if is_island { len_bytes.min(MIN_ISLAND_BYTES - pending_bytes) } else { 0 };
-        self.pending.resize(self.pending.len() + padding as usize, 0);
+        let padding = if is_island {
+            len_bytes.min(MIN_ISLAND_BYTES - pending_bytes)
+        } else {
+            0
+        };
+        self.pending
+            .resize(self.pending.len() + padding as usize, 0);
         self.flush()?;
         self.extent_count += 1;
         self.io.push_extent(id, len_bytes - padding)
@@ -133,7 +145,9 @@ impl<M: ChunkIo> Rechunker<M> {
     fn resolve_small_chunk(&mut self, new_bytes_follow: bool) -> Result<()> {
         let is_long = self.has_many_extents();
         match self.deferred_small_chunk.take() {
-            Some(small) if new_bytes_follow || (is_long && small.len < MIN_ISLAND_BYTES) => self.feed(small),
+            Some(small) if new_bytes_follow || (is_long && small.len < MIN_ISLAND_BYTES) => {
+                self.feed(small)
+            }
             Some(small) => self.reuse(small),
             None => Ok(()),
         }
@@ -149,7 +163,9 @@ impl<M: ChunkIo> Rechunker<M> {
 
     fn reuse(&mut self, fragment: Fragment) -> Result<()> {
         self.extent_count += 1;
-        fragment.chunk().map_or(Ok(()), |id| self.io.push_extent(id, fragment.len))
+        fragment
+            .chunk()
+            .map_or(Ok(()), |id| self.io.push_extent(id, fragment.len))
     }
 
     /// Buffers the bytes of `fragment`, and stores the chunks whose boundaries cannot be affected by later
@@ -164,7 +180,9 @@ impl<M: ChunkIo> Rechunker<M> {
             self.pending.drain(..self.cut);
             self.cut = 0;
             match part.hole_id() {
-                Some(_) => self.pending.resize(self.pending.len() + part.len as usize, 0),
+                Some(_) => self
+                    .pending
+                    .resize(self.pending.len() + part.len as usize, 0),
                 None => self.io.read(part, &mut self.pending)?,
             }
             self.cut_stable_chunks()?;

@@ -40,7 +40,8 @@ fn path(text: &str) -> DrivePath {
 impl Fixture {
     fn new() -> Self {
         let clock = Clock::manual(Timestamp(0));
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let catalog = Arc::new(catalog);
         let deps = DriveDeps {
             chunks: Arc::new(MemoryChunks::default()),
@@ -49,13 +50,21 @@ impl Fixture {
             random: |bytes| bytes.fill(7),
         };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-        Fixture { drive, catalog, clock, actor: Actor::new(Frontend::Dav, 0, 0, "ann") }
+        Fixture {
+            drive,
+            catalog,
+            clock,
+            actor: Actor::new(Frontend::Dav, 0, 0, "ann"),
+        }
     }
 
     fn location(&self, text: &str) -> (NodeId, Name) {
         let path = path(text);
         let (parent, name) = path.split().expect("the path is not the root");
-        (self.drive.resolve(&parent).expect("folder exists").id, name.clone())
+        (
+            self.drive.resolve(&parent).expect("folder exists").id,
+            name.clone(),
+        )
     }
 
     fn advance_secs(&self, seconds: i64) {
@@ -65,7 +74,10 @@ impl Fixture {
     fn mkdir(&self, text: &str) -> NodeId {
         self.advance_secs(1);
         let (parent, name) = self.location(text);
-        self.drive.make_folder(&self.actor, parent, name, 0o755).expect("folder was created").id
+        self.drive
+            .make_folder(&self.actor, parent, name, 0o755)
+            .expect("folder was created")
+            .id
     }
 
     fn put(&self, text: &str, bytes: &str) {
@@ -73,13 +85,23 @@ impl Fixture {
         let (parent, name) = self.location(text);
         let mut upload = self.drive.upload();
         upload.write(bytes.as_bytes()).expect("the file is stored");
-        let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-        upload.finish(&self.actor, target).expect("the content is stored");
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime: None,
+            mode: 0o644,
+        };
+        upload
+            .finish(&self.actor, target)
+            .expect("the content is stored");
     }
 
     fn unlink(&self, text: &str, mode: Unlink) {
         let (parent, name) = self.location(text);
-        self.drive.remove(&self.actor, parent, &name, mode).expect("the name is removed");
+        self.drive
+            .remove(&self.actor, parent, &name, mode)
+            .expect("the name is removed");
     }
 
     /// Deletes like `rm -r`: children first, one by one.
@@ -89,7 +111,12 @@ impl Fixture {
         if !node.is_folder() {
             return self.unlink(text, Unlink::File);
         }
-        for entry in self.drive.tree().list(node.id, None, usize::MAX).expect("the folder is listed") {
+        for entry in self
+            .drive
+            .tree()
+            .list(node.id, None, usize::MAX)
+            .expect("the folder is listed")
+        {
             self.rm(&format!("{text}/{}", entry.name));
         }
         self.unlink(text, Unlink::EmptyFolder);
@@ -99,12 +126,16 @@ impl Fixture {
         self.advance_secs(1);
         let from = self.location(from);
         let to = self.location(to);
-        self.drive.rename(&self.actor, from, to).expect("the file is renamed");
+        self.drive
+            .rename(&self.actor, from, to)
+            .expect("the file is renamed");
     }
 
     fn restore(&self, text: &str, point: RestorePoint, to: Option<&str>) -> Result<Restored> {
         self.advance_secs(1);
-        self.drive.history().restore(&self.actor, &path(text), point, to.map(path).as_ref())
+        self.drive
+            .history()
+            .restore(&self.actor, &path(text), point, to.map(path).as_ref())
     }
 
     /// Returns every path with its content; `None` for folders.
@@ -112,12 +143,22 @@ impl Fixture {
         let mut found = BTreeMap::new();
         let mut folders = vec![(NodeId::ROOT, String::new())];
         while let Some((folder, entry_path)) = folders.pop() {
-            for entry in self.drive.tree().list(folder, None, usize::MAX).expect("the folder is listed") {
+            for entry in self
+                .drive
+                .tree()
+                .list(folder, None, usize::MAX)
+                .expect("the folder is listed")
+            {
                 let entry_path = format!("{entry_path}/{}", entry.name);
                 let content = entry.node.is_file().then(|| {
                     let reader = self.drive.reader(&entry.node).expect("node is a file");
-                    String::from_utf8(reader.read(0, usize::MAX).expect("the file is read").to_vec())
-                        .expect("content is text")
+                    String::from_utf8(
+                        reader
+                            .read(0, usize::MAX)
+                            .expect("the file is read")
+                            .to_vec(),
+                    )
+                    .expect("content is text")
                 });
                 if entry.node.is_folder() {
                     folders.push((entry.node.id, entry_path.clone()));
@@ -131,7 +172,11 @@ impl Fixture {
     }
 
     fn subfolders(&self, folder: NodeId) -> u32 {
-        let listed = self.drive.tree().list(folder, None, usize::MAX).expect("the folder is listed");
+        let listed = self
+            .drive
+            .tree()
+            .list(folder, None, usize::MAX)
+            .expect("the folder is listed");
         u32::try_from(listed.iter().filter(|entry| entry.node.is_folder()).count())
             .expect("count fits in 32 bits")
     }
@@ -141,9 +186,16 @@ impl Fixture {
         let mut names = Vec::new();
         let mut after = None;
         loop {
-            let page =
-                self.drive.history().deleted_in(&path(text), after.as_ref(), 2).expect("folder is readable");
-            names.extend(page.entries.iter().map(|entry| entry.deletion.name.to_string()));
+            let page = self
+                .drive
+                .history()
+                .deleted_in(&path(text), after.as_ref(), 2)
+                .expect("folder is readable");
+            names.extend(
+                page.entries
+                    .iter()
+                    .map(|entry| entry.deletion.name.to_string()),
+            );
             match page.next {
                 Some(next) => after = Some(next),
                 None => return names,
@@ -153,7 +205,10 @@ impl Fixture {
 }
 
 fn error_kind(outcome: Result<Restored>) -> ErrorKind {
-    outcome.as_ref().map_err(Error::kind).expect_err("the call is rejected")
+    outcome
+        .as_ref()
+        .map_err(Error::kind)
+        .expect_err("the call is rejected")
 }
 
 #[test]
@@ -162,7 +217,14 @@ fn restores_a_folder_with_the_entries_deleted_alongside_it() {
     f.mkdir("/g");
     f.mkdir("/g/h");
     f.mkdir("/g/h/deep");
-    for file in ["/g/a", "/g/old", "/g/h/a0", "/g/h/a1", "/g/h/old", "/g/h/deep/x"] {
+    for file in [
+        "/g/a",
+        "/g/old",
+        "/g/h/a0",
+        "/g/h/a1",
+        "/g/h/old",
+        "/g/h/deep/x",
+    ] {
         f.put(file, file);
     }
     f.unlink("/g/old", Unlink::File);
@@ -174,8 +236,14 @@ fn restores_a_folder_with_the_entries_deleted_alongside_it() {
     assert_eq!(f.deleted("/"), ["g"]);
     assert_eq!(f.deleted("/g"), ["a", "h", "old"]);
     f.advance_secs(24 * 3600);
-    let restored = f.restore("/g", RestorePoint::Latest, None).expect("the path is restored");
-    assert_eq!(f.tree(), before, "nodes deleted a week before are not restored");
+    let restored = f
+        .restore("/g", RestorePoint::Latest, None)
+        .expect("the path is restored");
+    assert_eq!(
+        f.tree(),
+        before,
+        "nodes deleted a week before are not restored"
+    );
     assert_eq!((restored.recreated, restored.skipped), (7, 2));
     assert_eq!(f.deleted("/g"), ["old"]);
     assert_eq!(f.deleted("/g/h"), ["old"]);
@@ -191,7 +259,8 @@ fn restores_an_atomically_deleted_folder() {
     f.unlink("/g/gone", Unlink::File);
     let before = f.tree();
     f.unlink("/g", Unlink::Tree);
-    f.restore("/g", RestorePoint::Latest, None).expect("the path is restored");
+    f.restore("/g", RestorePoint::Latest, None)
+        .expect("the path is restored");
     assert_eq!(f.tree(), before);
 }
 
@@ -202,22 +271,39 @@ fn a_deleted_folder_is_found_under_a_reused_name() {
     f.put("/d/a", "one");
     f.rm("/d");
     f.mkdir("/d");
-    let versions = f.drive.history().versions(&path("/d/a")).expect("path has versions");
+    let versions = f
+        .drive
+        .history()
+        .versions(&path("/d/a"))
+        .expect("path has versions");
     assert_eq!(versions.len(), 1);
     assert!(versions[0].deleted);
     // The old folder is never merged with the new one. It can be restored next to the new folder, and its
     // file can be restored into the new folder.
-    assert_eq!(error_kind(f.restore("/d", RestorePoint::Version(1), None)), ErrorKind::Exists);
-    f.restore("/d", RestorePoint::Version(1), Some("/d.old")).expect("restored to another path");
-    assert_eq!(f.tree().keys().collect::<Vec<_>>(), ["/d", "/d.old", "/d.old/a"]);
+    assert_eq!(
+        error_kind(f.restore("/d", RestorePoint::Version(1), None)),
+        ErrorKind::Exists
+    );
+    f.restore("/d", RestorePoint::Version(1), Some("/d.old"))
+        .expect("restored to another path");
+    assert_eq!(
+        f.tree().keys().collect::<Vec<_>>(),
+        ["/d", "/d.old", "/d.old/a"]
+    );
     f.rm("/d.old");
-    f.restore("/d/a", RestorePoint::Latest, None).expect("restored into the new folder");
+    f.restore("/d/a", RestorePoint::Latest, None)
+        .expect("restored into the new folder");
     assert_eq!(f.tree()["/d/a"].as_deref(), Some("one"));
     f.put("/d/a", "two");
-    f.restore("/d/a", RestorePoint::Version(1), None).expect("restored in place");
+    f.restore("/d/a", RestorePoint::Version(1), None)
+        .expect("restored in place");
     assert_eq!(f.tree()["/d/a"].as_deref(), Some("one"));
-    assert_eq!(error_kind(f.restore("/d/a", RestorePoint::Version(1), Some("/d"))), ErrorKind::Exists);
-    f.restore("/d/a", RestorePoint::Version(2), Some("/copy")).expect("restored as a new file");
+    assert_eq!(
+        error_kind(f.restore("/d/a", RestorePoint::Version(1), Some("/d"))),
+        ErrorKind::Exists
+    );
+    f.restore("/d/a", RestorePoint::Version(2), Some("/copy"))
+        .expect("restored as a new file");
     assert_eq!(f.tree()["/copy"].as_deref(), Some("two"));
     assert_eq!(f.tree()["/d/a"].as_deref(), Some("one"));
 }
@@ -230,30 +316,55 @@ fn a_moved_folder_is_found_by_its_old_path() {
     f.put("/e/a", "two");
     f.mv("/e", "/e2");
     f.put("/e2/a", "three");
-    let versions = f.drive.history().versions(&path("/e/a")).expect("path has versions");
-    let current_path =
-        |version| f.drive.history().moved_to(version, &path("/e/a")).map(|new_path| new_path.to_string());
-    let summaries: Vec<(u64, bool, Option<String>)> =
-        versions.iter().map(|v| (v.node.size_bytes(), v.deleted, current_path(v))).collect();
+    let versions = f
+        .drive
+        .history()
+        .versions(&path("/e/a"))
+        .expect("path has versions");
+    let current_path = |version| {
+        f.drive
+            .history()
+            .moved_to(version, &path("/e/a"))
+            .map(|new_path| new_path.to_string())
+    };
+    let summaries: Vec<(u64, bool, Option<String>)> = versions
+        .iter()
+        .map(|v| (v.node.size_bytes(), v.deleted, current_path(v)))
+        .collect();
     let new_path = Some("/e2/a".to_string());
     assert_eq!(
         summaries,
         [(3, false, new_path.clone()), (3, false, new_path)],
         "only the contents before the move"
     );
-    let versions_at_new_path = f.drive.history().versions(&path("/e2/a")).expect("path has versions");
+    let versions_at_new_path = f
+        .drive
+        .history()
+        .versions(&path("/e2/a"))
+        .expect("path has versions");
     assert_eq!(
-        versions_at_new_path.iter().map(|v| v.node.size_bytes()).collect::<Vec<_>>(),
+        versions_at_new_path
+            .iter()
+            .map(|v| v.node.size_bytes())
+            .collect::<Vec<_>>(),
         [3, 5],
         "only the contents since the move"
     );
-    assert_eq!(error_kind(f.restore("/e/a", RestorePoint::Latest, None)), ErrorKind::NotFound);
-    assert_eq!(error_kind(f.restore("/e", RestorePoint::Latest, None)), ErrorKind::Exists);
-    f.restore("/e/a", RestorePoint::Version(1), Some("/back")).expect("restored as a copy");
+    assert_eq!(
+        error_kind(f.restore("/e/a", RestorePoint::Latest, None)),
+        ErrorKind::NotFound
+    );
+    assert_eq!(
+        error_kind(f.restore("/e", RestorePoint::Latest, None)),
+        ErrorKind::Exists
+    );
+    f.restore("/e/a", RestorePoint::Version(1), Some("/back"))
+        .expect("restored as a copy");
     assert_eq!(f.tree()["/back"].as_deref(), Some("one"));
     assert_eq!(f.tree()["/e2/a"].as_deref(), Some("three"));
     f.rm("/e2");
-    f.restore("/e", RestorePoint::Latest, None).expect("restored after its deletion");
+    f.restore("/e", RestorePoint::Latest, None)
+        .expect("restored after its deletion");
     assert_eq!(f.tree()["/e/a"].as_deref(), Some("three"));
 }
 
@@ -272,34 +383,57 @@ fn a_folder_is_restored_to_a_point_in_time() {
     f.rm("/w/sub");
     f.put("/w/new", "new");
     f.advance_secs(3600);
-    f.restore("/w", RestorePoint::At(then), None).expect("restored to that time");
+    f.restore("/w", RestorePoint::At(then), None)
+        .expect("restored to that time");
     let mut expected = before.clone();
     expected.insert("/w/new".into(), Some("new".into()));
     assert_eq!(f.tree(), expected, "newer files stay");
     f.rm("/w");
-    f.restore("/w", RestorePoint::At(then), None).expect("restored to a time before its deletion");
+    f.restore("/w", RestorePoint::At(then), None)
+        .expect("restored to a time before its deletion");
     assert_eq!(f.tree(), before);
-    assert_eq!(error_kind(f.restore("/w", RestorePoint::At(Timestamp(0)), None)), ErrorKind::NotFound);
+    assert_eq!(
+        error_kind(f.restore("/w", RestorePoint::At(Timestamp(0)), None)),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
 fn restore_with_an_idempotency_key_applies_once() {
     let f = Fixture::new();
-    let actor = |key| Actor { op_id: Some(OpId(key)), ..f.actor.clone() };
+    let actor = |key| Actor {
+        op_id: Some(OpId(key)),
+        ..f.actor.clone()
+    };
     f.put("/a", "right");
     f.put("/a", "wrong");
     for _ in 0..2 {
         f.advance_secs(1);
-        let restored = f.drive.history().restore(&actor(1), &path("/a"), RestorePoint::Latest, None);
+        let restored =
+            f.drive
+                .history()
+                .restore(&actor(1), &path("/a"), RestorePoint::Latest, None);
         assert_eq!(restored.expect("the file is restored").path, path("/a"));
         assert_eq!(f.tree()["/a"].as_deref(), Some("right"));
     }
     let file = f.drive.resolve(&path("/a")).expect("path exists").id;
     f.rm("/a");
-    let deletion = f.drive.history().find_deletion(file).expect("it is deleted");
-    let undelete = || f.drive.history().undelete(&actor(2), &deletion, None).expect("the file is restored");
+    let deletion = f
+        .drive
+        .history()
+        .find_deletion(file)
+        .expect("it is deleted");
+    let undelete = || {
+        f.drive
+            .history()
+            .undelete(&actor(2), &deletion, None)
+            .expect("the file is restored")
+    };
     let (first, second) = (undelete(), undelete());
-    assert_eq!((first.node, first.recreated, second.recreated), (second.node, 1, 0));
+    assert_eq!(
+        (first.node, first.recreated, second.recreated),
+        (second.node, 1, 0)
+    );
 }
 
 #[test]
@@ -311,11 +445,22 @@ fn finds_the_deletion_of_a_node_whose_name_was_reused() {
         nodes.push(f.drive.resolve(&path("/a")).expect("path exists").id);
         f.rm("/a");
     }
-    let deletion = f.drive.history().find_deletion(nodes[1]).expect("it is deleted");
-    f.drive.history().undelete(&f.actor, &deletion, None).expect("the file is restored");
+    let deletion = f
+        .drive
+        .history()
+        .find_deletion(nodes[1])
+        .expect("it is deleted");
+    f.drive
+        .history()
+        .undelete(&f.actor, &deletion, None)
+        .expect("the file is restored");
     f.rm("/a");
     for node in nodes {
-        let deletion = f.drive.history().find_deletion(node).expect("it is deleted");
+        let deletion = f
+            .drive
+            .history()
+            .find_deletion(node)
+            .expect("it is deleted");
         let deleted_node = f.drive.node(node).expect("it is in the history");
         assert_eq!((deletion.node, deletion.at), (node, deleted_node.ctime));
     }
@@ -331,7 +476,14 @@ fn lists_and_purges_deletions_across_folders() {
         f.put(file, "content");
     }
     let two = f.drive.resolve(&path("/two")).expect("path exists").id;
-    assert_eq!(f.drive.history().find_deletion(two).expect_err("it exists").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        f.drive
+            .history()
+            .find_deletion(two)
+            .expect_err("it exists")
+            .kind(),
+        ErrorKind::NotFound
+    );
     for deleted in ["/a/one", "/two", "/b"] {
         f.rm(deleted);
     }
@@ -339,19 +491,45 @@ fn lists_and_purges_deletions_across_folders() {
         let mut names = Vec::new();
         let mut after = None;
         loop {
-            let page = f.drive.history().all_deleted(after.as_ref(), 1).expect("the history is readable");
-            names.extend(page.entries.iter().map(|entry| entry.deletion.name.to_string()));
+            let page = f
+                .drive
+                .history()
+                .all_deleted(after.as_ref(), 1)
+                .expect("the history is readable");
+            names.extend(
+                page.entries
+                    .iter()
+                    .map(|entry| entry.deletion.name.to_string()),
+            );
             match page.next {
                 Some(next) => after = Some(next),
                 None => return names,
             }
         }
     };
-    assert_eq!(listed(), ["b", "two", "one"], "the contents of a deleted folder are not listed separately");
+    assert_eq!(
+        listed(),
+        ["b", "two", "one"],
+        "the contents of a deleted folder are not listed separately"
+    );
     let deletion = f.drive.history().find_deletion(two).expect("it is deleted");
-    f.drive.history().undelete(&f.actor, &deletion, None).expect("the file is restored");
+    f.drive
+        .history()
+        .undelete(&f.actor, &deletion, None)
+        .expect("the file is restored");
     assert_eq!(listed(), ["b", "one"]);
-    assert!(f.drive.history().purge_all_deleted(&f.actor, None).expect("the history is changed").is_some());
-    assert!(f.catalog.all_deleted(None, 1).expect("the history is readable").is_empty());
+    assert!(
+        f.drive
+            .history()
+            .purge_all_deleted(&f.actor, None)
+            .expect("the history is changed")
+            .is_some()
+    );
+    assert!(
+        f.catalog
+            .all_deleted(None, 1)
+            .expect("the history is readable")
+            .is_empty()
+    );
     assert_eq!(f.tree().len(), 2, "live files are kept");
 }

@@ -4,7 +4,9 @@
 mod model;
 
 use larder_core::{ErrorKind, Name, NodeId, Timestamp};
-use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Lock, LockRequest, WriteTarget};
+use larder_drive::{
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Lock, LockRequest, WriteTarget,
+};
 use larder_store::KvCatalog;
 use larder_store::catalog::{CatalogRecords, RawTable, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -34,15 +36,25 @@ impl Fixture {
     fn new() -> Fixture {
         let clock = Clock::manual(Timestamp(1000 * DAY));
         let chunks = Arc::new(MemoryChunks::default());
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         Fixture::open(chunks, Arc::new(catalog), clock)
     }
 
     fn open(chunks: Arc<MemoryChunks>, catalog: Arc<KvCatalog>, clock: Clock) -> Fixture {
-        let deps =
-            DriveDeps { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
+        let deps = DriveDeps {
+            chunks: chunks.clone(),
+            catalog: catalog.clone(),
+            clock: clock.clone(),
+            random,
+        };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-        Fixture { drive, chunks, catalog, clock }
+        Fixture {
+            drive,
+            chunks,
+            catalog,
+            clock,
+        }
     }
 
     fn restarted(self) -> Fixture {
@@ -51,20 +63,41 @@ impl Fixture {
 
     fn folder(&self, parent: NodeId, text: &str) -> NodeId {
         let owner = Actor::new(Frontend::Api, 0, 0, "creator");
-        self.drive.make_folder(&owner, parent, name(text), 0o755).expect("folder was created").id
+        self.drive
+            .make_folder(&owner, parent, name(text), 0o755)
+            .expect("folder was created")
+            .id
     }
 
-    fn lock(&self, user: &str, root: NodeId, deep: bool, shared: bool) -> larder_core::Result<Lock> {
-        let request = LockRequest { root, deep, shared, owner_xml: String::new(), timeout_s: 60 };
+    fn lock(
+        &self,
+        user: &str,
+        root: NodeId,
+        deep: bool,
+        shared: bool,
+    ) -> larder_core::Result<Lock> {
+        let request = LockRequest {
+            root,
+            deep,
+            shared,
+            owner_xml: String::new(),
+            timeout_s: 60,
+        };
         self.drive.locks().acquire(&actor(user), request)
     }
 
     fn is_free(&self, node: NodeId) -> bool {
-        self.drive.locks().check(&actor("owner"), node, true).is_ok()
+        self.drive
+            .locks()
+            .check(&actor("owner"), node, true)
+            .is_ok()
     }
 
     fn records(&self) -> usize {
-        self.catalog.records_page(RawTable::Locks, None, usize::MAX).expect("the records are readable").len()
+        self.catalog
+            .records_page(RawTable::Locks, None, usize::MAX)
+            .expect("the records are readable")
+            .len()
     }
 }
 
@@ -79,11 +112,22 @@ fn name(text: &str) -> Name {
 #[test]
 fn only_an_owner_can_release_the_lock_of_another_user() {
     let f = Fixture::new();
-    let lock = f.lock("ed", NodeId::ROOT, true, false).expect("lock was acquired");
+    let lock = f
+        .lock("ed", NodeId::ROOT, true, false)
+        .expect("lock was acquired");
     let release = |caller: &Actor| f.drive.locks().release(caller, &lock.token);
-    assert_eq!(release(&actor("vi")).expect_err("another user's lock").kind(), ErrorKind::Denied);
+    assert_eq!(
+        release(&actor("vi"))
+            .expect_err("another user's lock")
+            .kind(),
+        ErrorKind::Denied
+    );
     assert!(!f.is_free(NodeId::ROOT));
-    release(&Actor { is_owner: true, ..actor("owner") }).expect("an owner may release any lock");
+    release(&Actor {
+        is_owner: true,
+        ..actor("owner")
+    })
+    .expect("an owner may release any lock");
     assert!(f.is_free(NodeId::ROOT));
     assert_eq!(f.records(), 0);
 }
@@ -95,26 +139,47 @@ fn failed_acquire_leaves_no_lock() {
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
     let chunks = Arc::new(Faulty::new(MemoryChunks::default(), faults.clone()));
-    let deps = DriveDeps { chunks, catalog: catalog.clone(), clock, random };
+    let deps = DriveDeps {
+        chunks,
+        catalog: catalog.clone(),
+        clock,
+        random,
+    };
     let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-    let root =
-        drive.make_folder(&actor("ed"), NodeId::ROOT, name("a"), 0o755).expect("folder was created").id;
+    let root = drive
+        .make_folder(&actor("ed"), NodeId::ROOT, name("a"), 0o755)
+        .expect("folder was created")
+        .id;
     for call in [StoreCall::Read, StoreCall::Commit, StoreCall::Sync] {
         // Fail each call of this kind in turn, until the lock is acquired.
         for successful_calls in 0.. {
             faults.fail(call, successful_calls, 1, ErrorKind::Unavailable);
-            let request =
-                LockRequest { root, deep: true, shared: false, owner_xml: String::new(), timeout_s: 60 };
+            let request = LockRequest {
+                root,
+                deep: true,
+                shared: false,
+                owner_xml: String::new(),
+                timeout_s: 60,
+            };
             let taken = drive.locks().acquire(&actor("ed"), request);
             faults.clear();
             if let Ok(lock) = taken {
                 assert!(successful_calls > 0, "{call:?} was never called");
-                drive.locks().release(&actor("ed"), &lock.token).expect("the handle is released");
+                drive
+                    .locks()
+                    .release(&actor("ed"), &lock.token)
+                    .expect("the handle is released");
                 break;
             }
-            drive.locks().check(&actor("vi"), root, true).expect("no lock is held");
+            drive
+                .locks()
+                .check(&actor("vi"), root, true)
+                .expect("no lock is held");
             assert!(
-                catalog.records_page(RawTable::Locks, None, 1).expect("the index lookup succeeds").is_empty()
+                catalog
+                    .records_page(RawTable::Locks, None, 1)
+                    .expect("the index lookup succeeds")
+                    .is_empty()
             );
         }
     }
@@ -129,11 +194,20 @@ fn lock_rejected_by_a_failing_disk_stays_gone_after_a_restart() {
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
     let chunks = Arc::new(Faulty::new(MemoryChunks::default(), faults.clone()));
     let open = |clock: &Clock| {
-        let deps =
-            DriveDeps { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
+        let deps = DriveDeps {
+            chunks: chunks.clone(),
+            catalog: catalog.clone(),
+            clock: clock.clone(),
+            random,
+        };
         Drive::open(deps, DriveSettings::default()).expect("drive opens")
     };
-    let is_free = |drive: &Drive| drive.locks().check(&actor("vi"), NodeId::ROOT, true).is_ok();
+    let is_free = |drive: &Drive| {
+        drive
+            .locks()
+            .check(&actor("vi"), NodeId::ROOT, true)
+            .is_ok()
+    };
     let drive = open(&clock);
     // After a failed sync, a store accepts no writes.
     faults.fail(StoreCall::Sync, 0, 1, ErrorKind::Unavailable);
@@ -145,14 +219,22 @@ fn lock_rejected_by_a_failing_disk_stays_gone_after_a_restart() {
         owner_xml: String::new(),
         timeout_s: 60,
     };
-    drive.locks().acquire(&actor("ed"), request).expect_err("the disk fails");
+    drive
+        .locks()
+        .acquire(&actor("ed"), request)
+        .expect_err("the disk fails");
     assert!(is_free(&drive));
     // Simulate a reboot. After a power failure, the record could belong to a lock that was granted, so it is
     // honored.
     assert!(!is_free(&open(&Clock::manual(start))));
     faults.clear();
     assert!(is_free(&open(&clock)));
-    assert!(catalog.records_page(RawTable::Locks, None, 1).expect("the records are readable").is_empty());
+    assert!(
+        catalog
+            .records_page(RawTable::Locks, None, 1)
+            .expect("the records are readable")
+            .is_empty()
+    );
 }
 
 #[test]
@@ -161,19 +243,30 @@ fn lock_blocks_commits_on_another_server() {
     let folder = f.folder(NodeId::ROOT, "a");
     // The other server shares only the storage and the clock, not the in-memory state.
     let other = Fixture::open(f.chunks.clone(), f.catalog.clone(), f.clock.clone());
-    let lock = f.lock("ed", folder, true, false).expect("lock was acquired");
+    let lock = f
+        .lock("ed", folder, true, false)
+        .expect("lock was acquired");
     let make = |caller: &Actor| {
         let result = other.drive.make_folder(caller, folder, name("b"), 0o755);
         result.map(drop).map_err(|error| error.kind())
     };
     assert_eq!(make(&actor("vi")), Err(ErrorKind::Locked));
     assert_eq!(
-        other.lock("vi", folder, true, false).expect_err("the folder is locked").kind(),
+        other
+            .lock("vi", folder, true, false)
+            .expect_err("the folder is locked")
+            .kind(),
         ErrorKind::Locked
     );
-    let holder = Actor { lock_tokens: vec![lock.token], ..actor("ed") };
+    let holder = Actor {
+        lock_tokens: vec![lock.token],
+        ..actor("ed")
+    };
     assert_eq!(make(&holder), Ok(()));
-    other.drive.remove(&holder, NodeId::ROOT, &name("a"), Unlink::Tree).expect("the holder may remove it");
+    other
+        .drive
+        .remove(&holder, NodeId::ROOT, &name("a"), Unlink::Tree)
+        .expect("the holder may remove it");
     assert!(f.is_free(folder) && f.records() == 0);
 }
 
@@ -185,7 +278,8 @@ fn breaking_locks_on_a_folder_frees_its_whole_tree() {
     let other = f.folder(NodeId::ROOT, "other");
     let c = f.folder(b, "c");
     f.lock("ed", a, true, true).expect("lock was acquired");
-    f.lock("vi", c, false, true).expect("shared lock was acquired");
+    f.lock("vi", c, false, true)
+        .expect("shared lock was acquired");
     f.lock("ed", other, true, false).expect("lock was acquired");
     let broken = f.drive.locks().break_locks(b).expect("locks were broken");
     let mut roots: Vec<NodeId> = broken.iter().map(|lock| lock.root).collect();
@@ -202,7 +296,13 @@ fn the_locks_of_a_removed_user_are_released() {
     let b = f.folder(NodeId::ROOT, "b");
     f.lock("ed", a, true, false).expect("lock was acquired");
     f.lock("vi", b, true, false).expect("lock was acquired");
-    assert_eq!(f.drive.locks().release_all_for_user("ed").expect("locks were released"), 1);
+    assert_eq!(
+        f.drive
+            .locks()
+            .release_all_for_user("ed")
+            .expect("locks were released"),
+        1
+    );
     assert!(f.is_free(a) && !f.is_free(b));
 }
 
@@ -211,14 +311,31 @@ fn reports_the_root_of_the_blocking_lock() {
     let f = Fixture::new();
     let parent = f.folder(NodeId::ROOT, "a");
     let locked = f.folder(parent, "b");
-    let lock = f.lock("ed", locked, false, false).expect("lock was acquired");
+    let lock = f
+        .lock("ed", locked, false, false)
+        .expect("lock was acquired");
     let blocking_root = |caller: &Actor, deep| {
-        f.drive.locks().blocking_root(caller, parent, deep).expect("the locks are readable")
+        f.drive
+            .locks()
+            .blocking_root(caller, parent, deep)
+            .expect("the locks are readable")
     };
-    assert_eq!((blocking_root(&actor("ed"), true), blocking_root(&actor("ed"), false)), (Some(locked), None));
-    let with_token = |user| Actor { lock_tokens: vec![lock.token.clone()], ..actor(user) };
     assert_eq!(
-        (blocking_root(&with_token("ed"), true), blocking_root(&with_token("vi"), true)),
+        (
+            blocking_root(&actor("ed"), true),
+            blocking_root(&actor("ed"), false)
+        ),
+        (Some(locked), None)
+    );
+    let with_token = |user| Actor {
+        lock_tokens: vec![lock.token.clone()],
+        ..actor(user)
+    };
+    assert_eq!(
+        (
+            blocking_root(&with_token("ed"), true),
+            blocking_root(&with_token("vi"), true)
+        ),
         (None, Some(locked))
     );
 }
@@ -228,10 +345,15 @@ fn error_names_the_file_that_a_mount_is_using() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "plans");
     let _writing = f.drive.files_in_use().mark_writing(folder);
-    let removed = f.drive.remove(&actor("ed"), NodeId::ROOT, &name("plans"), Unlink::Tree);
+    let removed = f
+        .drive
+        .remove(&actor("ed"), NodeId::ROOT, &name("plans"), Unlink::Tree);
     for rejected in [removed, f.lock("ed", folder, false, false).map(drop)] {
         let error = rejected.expect_err("a mount uses the folder");
-        assert_eq!((error.kind(), error.message()), (ErrorKind::Locked, "plans is in use in a mount"));
+        assert_eq!(
+            (error.kind(), error.message()),
+            (ErrorKind::Locked, "plans is in use in a mount")
+        );
     }
 }
 
@@ -239,25 +361,52 @@ fn error_names_the_file_that_a_mount_is_using() {
 fn user_lock_blocks_only_other_users() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "a");
-    let target =
-        WriteTarget { parent: folder, name: name("b"), expect: Vec::new(), mtime: None, mode: 0o644 };
-    let file = f.drive.upload().finish(&actor("ed"), target).expect("the file is stored").id;
+    let target = WriteTarget {
+        parent: folder,
+        name: name("b"),
+        expect: Vec::new(),
+        mtime: None,
+        mode: 0o644,
+    };
+    let file = f
+        .drive
+        .upload()
+        .finish(&actor("ed"), target)
+        .expect("the file is stored")
+        .id;
     let lock = f.drive.locks().acquire_for_user(&actor("ed"), file, 60);
     let lock = lock.expect("lock was acquired");
     let check = |f: &Fixture| {
         for (node, deep) in [(file, false), (folder, true)] {
             let is_allowed = |user| f.drive.locks().check(&actor(user), node, deep).is_ok();
-            assert_eq!((is_allowed("ed"), is_allowed("vi")), (true, false), "{node}");
+            assert_eq!(
+                (is_allowed("ed"), is_allowed("vi")),
+                (true, false),
+                "{node}"
+            );
         }
-        let blocking_root =
-            |user| f.drive.locks().blocking_root(&actor(user), folder, true).expect("the locks are readable");
-        assert_eq!((blocking_root("ed"), blocking_root("vi")), (None, Some(file)));
+        let blocking_root = |user| {
+            f.drive
+                .locks()
+                .blocking_root(&actor(user), folder, true)
+                .expect("the locks are readable")
+        };
+        assert_eq!(
+            (blocking_root("ed"), blocking_root("vi")),
+            (None, Some(file))
+        );
     };
     check(&f);
     let f = f.restarted();
     check(&f);
-    assert_eq!(f.drive.locks().on_node(file, "ed", 1), std::slice::from_ref(&lock));
-    f.drive.locks().release(&actor("ed"), &lock.token).expect("the user holds it");
+    assert_eq!(
+        f.drive.locks().on_node(file, "ed", 1),
+        std::slice::from_ref(&lock)
+    );
+    f.drive
+        .locks()
+        .release(&actor("ed"), &lock.token)
+        .expect("the user holds it");
     assert!(f.is_free(folder));
 }
 
@@ -265,19 +414,33 @@ fn user_lock_blocks_only_other_users() {
 fn one_user_cannot_use_up_all_locks() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "a");
-    let taken = (0..).take_while(|_| f.lock("ed", folder, false, true).is_ok()).count();
+    let taken = (0..)
+        .take_while(|_| f.lock("ed", folder, false, true).is_ok())
+        .count();
     assert_eq!(taken, 1000);
-    assert_eq!(f.lock("ed", folder, false, true).expect_err("too many locks").kind(), ErrorKind::NoSpace);
-    f.lock("vi", folder, false, true).expect("other users can still lock");
+    assert_eq!(
+        f.lock("ed", folder, false, true)
+            .expect_err("too many locks")
+            .kind(),
+        ErrorKind::NoSpace
+    );
+    f.lock("vi", folder, false, true)
+        .expect("other users can still lock");
 }
 
 #[test]
 fn clock_jump_neither_expires_nor_extends_a_lock() {
     for jump in [400 * DAY, -400 * DAY] {
         let f = Fixture::new();
-        let lock = f.lock("ed", NodeId::ROOT, true, false).expect("lock was acquired");
+        let lock = f
+            .lock("ed", NodeId::ROOT, true, false)
+            .expect("lock was acquired");
         f.clock.jump(jump);
-        let shown = f.drive.locks().covering(NodeId::ROOT).expect("the locks are readable");
+        let shown = f
+            .drive
+            .locks()
+            .covering(NodeId::ROOT)
+            .expect("the locks are readable");
         assert_eq!(shown[0].expires.0 - f.clock.now().0, 60 * SECOND, "{jump}");
         f.clock.advance(59 * SECOND);
         assert!(!f.is_free(NodeId::ROOT), "{jump}");
@@ -290,7 +453,8 @@ fn clock_jump_neither_expires_nor_extends_a_lock() {
 #[test]
 fn a_restart_with_a_clock_set_back_does_not_extend_locks() {
     let f = Fixture::new();
-    f.lock("ed", NodeId::ROOT, true, false).expect("lock was acquired");
+    f.lock("ed", NodeId::ROOT, true, false)
+        .expect("lock was acquired");
     f.clock.jump(-400 * DAY);
     let f = f.restarted();
     assert!(!f.is_free(NodeId::ROOT));
@@ -302,7 +466,8 @@ fn a_restart_with_a_clock_set_back_does_not_extend_locks() {
 fn restart_with_a_clock_set_ahead_does_not_expire_locks() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "a");
-    f.lock("ed", folder, true, false).expect("lock was acquired");
+    f.lock("ed", folder, true, false)
+        .expect("lock was acquired");
     f.clock.jump(400 * DAY);
     let f = f.restarted();
     assert!(!f.is_free(folder));

@@ -1,6 +1,8 @@
 //! Tests that a search finds the same names as a tree walk, and measures how long it takes.
 
-use larder_core::{DrivePath, ErrorKind, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Timestamp};
+use larder_core::{
+    DrivePath, ErrorKind, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Timestamp,
+};
 use larder_device_proto::RulesRecord;
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Placements};
 use larder_store::catalog::{NewNode, Replace, Unlink};
@@ -50,7 +52,8 @@ fn name(text: &str) -> Name {
 impl Fixture {
     fn new() -> Self {
         let clock = Clock::manual(Timestamp(1));
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let faults = Faults::default();
         let deps = DriveDeps {
             chunks: Arc::new(MemoryChunks::default()),
@@ -59,12 +62,19 @@ impl Fixture {
             random: |bytes| bytes.fill(7),
         };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-        Self { drive, faults, clock, actor: Actor::new(Frontend::Dav, 0, 0, "ann") }
+        Self {
+            drive,
+            faults,
+            clock,
+            actor: Actor::new(Frontend::Dav, 0, 0, "ann"),
+        }
     }
 
     /// Commits `op` and returns true if it succeeded.
     fn run(&self, op: Op) -> bool {
-        self.drive.commit(&self.actor, Vec::new(), vec![op], Durability::Process).is_ok()
+        self.drive
+            .commit(&self.actor, Vec::new(), vec![op], Durability::Process)
+            .is_ok()
     }
 
     /// Attempts a random change to random names and nodes, including deleted ones. Many of these changes
@@ -76,7 +86,11 @@ impl Fixture {
                 return ROOT;
             }
             let from = NodeId(ROOT.0 + random.below(new_id.0));
-            self.drive.catalog().first_node_from(from).expect("the nodes are readable").unwrap_or(ROOT)
+            self.drive
+                .catalog()
+                .first_node_from(from)
+                .expect("the nodes are readable")
+                .unwrap_or(ROOT)
         };
         let location = |random: &mut Random| {
             let (text, _) = NAMES[random.below(NAMES.len() as u64) as usize];
@@ -86,20 +100,54 @@ impl Fixture {
         self.run(match random.below(9) {
             0 | 1 => create(new_id, parent, name, NodeKind::Folder),
             2 | 3 => create(new_id, parent, name, NodeKind::File),
-            4 => Op::Link { node: node(random), parent, name },
-            5 => Op::Unlink { parent, name, mode: Unlink::Tree },
-            6 => Op::Rename { from: location(random), to: (parent, name), replace: Replace::Tree },
-            7 => Op::Exchange { a: location(random), b: (parent, name) },
-            _ => Op::Undelete { node: node(random), to: (parent, name) },
+            4 => Op::Link {
+                node: node(random),
+                parent,
+                name,
+            },
+            5 => Op::Unlink {
+                parent,
+                name,
+                mode: Unlink::Tree,
+            },
+            6 => Op::Rename {
+                from: location(random),
+                to: (parent, name),
+                replace: Replace::Tree,
+            },
+            7 => Op::Exchange {
+                a: location(random),
+                b: (parent, name),
+            },
+            _ => Op::Undelete {
+                node: node(random),
+                to: (parent, name),
+            },
         })
     }
 }
 
 fn create(id: NodeId, parent: NodeId, name: Name, kind: NodeKind) -> Op {
-    let content =
-        if kind == NodeKind::File { NodeContent::File(ManifestRoot::default()) } else { NodeContent::None };
-    let node = NewNode { id, kind, mode: 0o755, uid: 0, gid: 0, content, mtime: None, draft: false };
-    Op::Create { parent, name, node: Box::new(node) }
+    let content = if kind == NodeKind::File {
+        NodeContent::File(ManifestRoot::default())
+    } else {
+        NodeContent::None
+    };
+    let node = NewNode {
+        id,
+        kind,
+        mode: 0o755,
+        uid: 0,
+        gid: 0,
+        content,
+        mtime: None,
+        draft: false,
+    };
+    Op::Create {
+        parent,
+        name,
+        node: Box::new(node),
+    }
 }
 
 /// Returns the sorted paths of all names whose folded form contains every word of `text`.
@@ -107,8 +155,14 @@ fn walk(drive: &Drive, text: &str) -> Vec<String> {
     let mut paths = Vec::new();
     let mut folders = vec![(ROOT, DrivePath::default())];
     while let Some((folder, path)) = folders.pop() {
-        for entry in drive.tree().list(folder, None, usize::MAX).expect("the folder is listed") {
-            let name_pair = NAMES.iter().find(|(name, _)| name.as_bytes() == entry.name.as_bytes());
+        for entry in drive
+            .tree()
+            .list(folder, None, usize::MAX)
+            .expect("the folder is listed")
+        {
+            let name_pair = NAMES
+                .iter()
+                .find(|(name, _)| name.as_bytes() == entry.name.as_bytes());
             let (_, folded) = name_pair.expect("one of the names");
             let child_path = path.join(entry.name);
             if text.split(' ').all(|word| folded.contains(word)) {
@@ -128,7 +182,10 @@ fn search(drive: &Drive, text: &str, limit: usize) -> Vec<String> {
     let mut paths = Vec::new();
     let mut next = None;
     loop {
-        let page = drive.search().by_name(text, next.as_ref(), limit).expect("the names are readable");
+        let page = drive
+            .search()
+            .by_name(text, next.as_ref(), limit)
+            .expect("the names are readable");
         assert!(page.entries.len() <= limit);
         paths.extend(page.entries.iter().map(|entry| entry.path.to_string()));
         next = page.next;
@@ -144,14 +201,21 @@ fn search_matches_a_tree_walk_after_random_changes() {
     let mut random = Random::seeded();
     let f = Fixture::new();
     let text = "exclude A\nexclude /a/*b\n".to_owned();
-    let rules = RulesRecord { version: 1, text, ..RulesRecord::default() };
+    let rules = RulesRecord {
+        version: 1,
+        text,
+        ..RulesRecord::default()
+    };
     let device = f.drive.filtered_by(Arc::new(Placements::fixed(rules)));
     let mut changes = 0;
     let mut hits = 0;
     for step in 0..STEPS {
         if random.one_in(100) {
             f.clock.advance(1);
-            f.drive.retention().purge_history_older_than(0).expect("the history is purged");
+            f.drive
+                .retention()
+                .purge_history_older_than(0)
+                .expect("the history is purged");
         } else {
             changes += u64::from(f.change(&mut random));
         }
@@ -165,7 +229,10 @@ fn search_matches_a_tree_walk_after_random_changes() {
             }
         }
     }
-    assert!(changes > STEPS / 50 && hits > 100, "{changes} changes, {hits} names found");
+    assert!(
+        changes > STEPS / 50 && hits > 100,
+        "{changes} changes, {hits} names found"
+    );
 }
 
 #[test]
@@ -176,12 +243,17 @@ fn search_sees_every_earlier_commit() {
         for writer in 0..4 {
             scope.spawn(move || {
                 for number in 0..100 {
-                    let [old, new] = ["old", "new"].map(|text| format!("{text}-{writer}-{number}."));
+                    let [old, new] =
+                        ["old", "new"].map(|text| format!("{text}-{writer}-{number}."));
                     let id = f.drive.catalog().new_id().expect("an id is reserved");
                     assert!(f.run(create(id, ROOT, name(&old), NodeKind::File)));
                     assert_eq!(search(&f.drive, &old, 10), [format!("/{old}")]);
                     let from = (ROOT, name(&old));
-                    assert!(f.run(Op::Rename { from, to: (ROOT, name(&new)), replace: Replace::Nothing }));
+                    assert!(f.run(Op::Rename {
+                        from,
+                        to: (ROOT, name(&new)),
+                        replace: Replace::Nothing
+                    }));
                     assert_eq!(search(&f.drive, &old, 10), [""; 0]);
                     assert_eq!(search(&f.drive, &new, 10), [format!("/{new}")]);
                 }
@@ -206,7 +278,11 @@ fn search_recovers_from_lost_events_and_errors() {
     assert_eq!(search(&f.drive, "a", 10), ["/a1", "/a2"]);
     make("a3");
     f.faults.fail(StoreCall::Read, 0, 1, ErrorKind::Unavailable);
-    let failed = f.drive.search().by_name("a", None, 10).expect_err("the catalog fails");
+    let failed = f
+        .drive
+        .search()
+        .by_name("a", None, 10)
+        .expect_err("the catalog fails");
     assert_eq!(failed.kind(), ErrorKind::Unavailable);
     assert_eq!(search(&f.drive, "a", 10), ["/a1", "/a2", "/a3"]);
 }
@@ -217,19 +293,40 @@ fn measures_searches_over_many_names() {
     let count = scaled(10_000).min(1_000_000);
     for start in (0..count).step_by(100) {
         let folder = f.drive.catalog().new_id().expect("an id is reserved");
-        let mut ops = vec![create(folder, ROOT, name(&format!("{start}")), NodeKind::Folder)];
+        let mut ops = vec![create(
+            folder,
+            ROOT,
+            name(&format!("{start}")),
+            NodeKind::Folder,
+        )];
         for number in start..start + 100 {
             let id = f.drive.catalog().new_id().expect("an id is reserved");
-            ops.push(create(id, folder, name(&format!("IMG_{number:07}.JPG")), NodeKind::File));
+            ops.push(create(
+                id,
+                folder,
+                name(&format!("IMG_{number:07}.JPG")),
+                NodeKind::File,
+            ));
         }
-        let committed = f.drive.commit(&f.actor, Vec::new(), ops, Durability::Process);
+        let committed = f
+            .drive
+            .commit(&f.actor, Vec::new(), ops, Durability::Process);
         committed.expect("the files are made");
     }
-    for (text, expected) in
-        [("first", 0), ("missing", 0), ("img_0004711", 1), ("7.jpg", 100), ("i", 100), ("missing", 0)]
-    {
+    for (text, expected) in [
+        ("first", 0),
+        ("missing", 0),
+        ("img_0004711", 1),
+        ("7.jpg", 100),
+        ("i", 100),
+        ("missing", 0),
+    ] {
         let started = Instant::now();
-        let page = f.drive.search().by_name(text, None, 100).expect("the names are readable");
+        let page = f
+            .drive
+            .search()
+            .by_name(text, None, 100)
+            .expect("the names are readable");
         println!("{count} names, {text:?}: {:?}", started.elapsed());
         assert_eq!(page.entries.len(), expected, "{text}");
     }

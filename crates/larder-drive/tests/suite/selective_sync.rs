@@ -3,8 +3,8 @@
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Timestamp};
 use larder_device_proto::RulesRecord;
 use larder_drive::{
-    Actor, Clock, CopyDepth, Destination, Drive, DriveDeps, DriveSettings, Frontend, MakeKind, Placements,
-    RenameFlags, WriteTarget,
+    Actor, Clock, CopyDepth, Destination, Drive, DriveDeps, DriveSettings, Frontend, MakeKind,
+    Placements, RenameFlags, WriteTarget,
 };
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -36,15 +36,33 @@ pub(crate) fn fixture(rules: &str, tree: &[&str]) -> Fixture {
     let chunks = Arc::new(MemoryChunks::default());
     let faults = Faults::default();
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
-    let deps = DriveDeps { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
+    let deps = DriveDeps {
+        chunks,
+        catalog,
+        clock,
+        random: |bytes| bytes.fill(7),
+    };
     let unfiltered = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-    let record = RulesRecord { version: 1, text: rules.to_owned(), ..RulesRecord::default() };
+    let record = RulesRecord {
+        version: 1,
+        text: rules.to_owned(),
+        ..RulesRecord::default()
+    };
     let filtered = unfiltered.filtered_by(Arc::new(Placements::fixed(record)));
-    let fixture = Fixture { unfiltered, filtered, actor: Actor::new(Frontend::Dav, 0, 0, "ann"), faults };
+    let fixture = Fixture {
+        unfiltered,
+        filtered,
+        actor: Actor::new(Frontend::Dav, 0, 0, "ann"),
+        faults,
+    };
     for tree_entry in tree {
         let path = DrivePath::parse(tree_entry).expect("the path is valid");
         let (parent, last) = path.split().expect("the path is not the root");
-        let parent = fixture.unfiltered.resolve(&parent).expect("parent exists").id;
+        let parent = fixture
+            .unfiltered
+            .resolve(&parent)
+            .expect("parent exists")
+            .id;
         if tree_entry.ends_with('/') {
             drop(
                 fixture
@@ -54,7 +72,12 @@ pub(crate) fn fixture(rules: &str, tree: &[&str]) -> Fixture {
             )
         } else {
             fixture
-                .put(&fixture.unfiltered, parent, last.clone(), tree_entry.as_bytes())
+                .put(
+                    &fixture.unfiltered,
+                    parent,
+                    last.clone(),
+                    tree_entry.as_bytes(),
+                )
                 .expect("the content is stored")
         }
     }
@@ -62,15 +85,30 @@ pub(crate) fn fixture(rules: &str, tree: &[&str]) -> Fixture {
 }
 
 impl Fixture {
-    pub(crate) fn put(&self, drive: &Arc<Drive>, parent: NodeId, name: Name, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn put(
+        &self,
+        drive: &Arc<Drive>,
+        parent: NodeId,
+        name: Name,
+        bytes: &[u8],
+    ) -> Result<()> {
         let mut upload = drive.upload();
         upload.write(bytes)?;
-        let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: 0o644 };
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime: None,
+            mode: 0o644,
+        };
         upload.finish(&self.actor, target).map(drop)
     }
 
     pub(crate) fn id(&self, path: &str) -> NodeId {
-        self.unfiltered.resolve(&DrivePath::parse(path).expect("the path is valid")).expect(path).id
+        self.unfiltered
+            .resolve(&DrivePath::parse(path).expect("the path is valid"))
+            .expect(path)
+            .id
     }
 
     /// Returns all paths that `drive` shows.
@@ -80,11 +118,19 @@ impl Fixture {
         while let Some(folder) = folders.pop() {
             let mut after = None;
             loop {
-                let page = drive.tree().list(folder, after.as_ref(), 2).expect("the folder is listed");
+                let page = drive
+                    .tree()
+                    .list(folder, after.as_ref(), 2)
+                    .expect("the folder is listed");
                 let Some(last) = page.last() else { break };
                 after = Some(last.name.clone());
                 for entry in page {
-                    paths.push(drive.path_of(entry.node.id).expect("node has a path").to_string());
+                    paths.push(
+                        drive
+                            .path_of(entry.node.id)
+                            .expect("node has a path")
+                            .to_string(),
+                    );
                     folders.extend(entry.node.is_folder().then_some(entry.node.id));
                 }
             }
@@ -99,7 +145,16 @@ pub(crate) fn assert_rejected<T>(kind: ErrorKind, outcome: Result<T>) {
     assert_eq!(outcome.err().expect("the call is rejected").kind(), kind);
 }
 
-const TREE: [&str; 8] = ["a/", "a/keep/", "a/keep/x", "a/b.iso", "a/c", "films/", "films/one", "note"];
+const TREE: [&str; 8] = [
+    "a/",
+    "a/keep/",
+    "a/keep/x",
+    "a/b.iso",
+    "a/c",
+    "films/",
+    "films/one",
+    "note",
+];
 
 #[test]
 fn excluded_nodes_are_neither_listed_nor_found() {
@@ -109,19 +164,39 @@ fn excluded_nodes_are_neither_listed_nor_found() {
         ["/a", "/a/keep", "/a/keep/x", "/note"],
         "folder a leads to a pinned node"
     );
-    assert_eq!(f.paths(&f.unfiltered).len(), TREE.len(), "the whole drive shows every node");
+    assert_eq!(
+        f.paths(&f.unfiltered).len(),
+        TREE.len(),
+        "the whole drive shows every node"
+    );
     for path in ["films", "films/one", "a/c", "a/b.iso"] {
         assert_rejected(
             ErrorKind::NotFound,
-            f.filtered.resolve(&DrivePath::parse(path).expect("the path is valid")),
+            f.filtered
+                .resolve(&DrivePath::parse(path).expect("the path is valid")),
         );
     }
     let mount = f.filtered.mount();
-    assert_rejected(ErrorKind::NotFound, mount.lookup(NodeId::ROOT, &name("films")));
+    assert_rejected(
+        ErrorKind::NotFound,
+        mount.lookup(NodeId::ROOT, &name("films")),
+    );
     assert_eq!(mount.lookup_local(NodeId::ROOT, &name("films")), None);
-    assert_eq!(mount.list(f.id("a"), None, 10).expect("the folder is listed").len(), 1);
+    assert_eq!(
+        mount
+            .list(f.id("a"), None, 10)
+            .expect("the folder is listed")
+            .len(),
+        1
+    );
     // A short page would end a listing, so hidden names must not shorten it.
-    assert_eq!(mount.list(NodeId::ROOT, None, 2).expect("the folder is listed").len(), 2);
+    assert_eq!(
+        mount
+            .list(NodeId::ROOT, None, 2)
+            .expect("the folder is listed")
+            .len(),
+        2
+    );
 }
 
 #[test]
@@ -139,24 +214,60 @@ fn no_change_creates_or_replaces_a_hidden_node() {
     let to = |text: &str| (NodeId::ROOT, name(text));
     let mount = f.filtered.mount();
     for text in ["films", "new.iso"] {
-        assert_rejected(ErrorKind::Denied, f.filtered.make_folder(actor, root, name(text), 0o755));
-        assert_rejected(ErrorKind::Denied, f.put(&f.filtered, root, name(text), b"mine"));
-        assert_rejected(ErrorKind::Denied, mount.make(actor, (root, name(text)), MakeKind::Fifo, 0o644));
-        assert_rejected(ErrorKind::Denied, mount.link(actor, f.id("note"), root, name(text)));
+        assert_rejected(
+            ErrorKind::Denied,
+            f.filtered.make_folder(actor, root, name(text), 0o755),
+        );
+        assert_rejected(
+            ErrorKind::Denied,
+            f.put(&f.filtered, root, name(text), b"mine"),
+        );
+        assert_rejected(
+            ErrorKind::Denied,
+            mount.make(actor, (root, name(text)), MakeKind::Fifo, 0o644),
+        );
+        assert_rejected(
+            ErrorKind::Denied,
+            mount.link(actor, f.id("note"), root, name(text)),
+        );
         for replace in [Replace::Nothing, Replace::Posix, Replace::Tree] {
-            let hidden = || Destination { replace, ..to(text).into() };
-            assert_rejected(ErrorKind::Denied, f.filtered.rename(actor, to("a"), hidden()));
+            let hidden = || Destination {
+                replace,
+                ..to(text).into()
+            };
+            assert_rejected(
+                ErrorKind::Denied,
+                f.filtered.rename(actor, to("a"), hidden()),
+            );
             let source = f.id("note");
-            let copy = f.filtered.copy(actor, source, CopyDepth::Infinity, hidden());
+            let copy = f
+                .filtered
+                .copy(actor, source, CopyDepth::Infinity, hidden());
             assert_rejected(ErrorKind::Denied, copy);
         }
         for flags in [RenameFlags::Replace, RenameFlags::NoReplace] {
-            assert_rejected(ErrorKind::Denied, mount.rename(actor, to("note"), to(text), flags));
+            assert_rejected(
+                ErrorKind::Denied,
+                mount.rename(actor, to("note"), to(text), flags),
+            );
         }
-        let swap = vec![Op::Exchange { a: to("note"), b: to(text) }];
-        assert_rejected(ErrorKind::Denied, f.filtered.commit(actor, Vec::new(), swap, Durability::Process));
-        let removal = vec![Op::Unlink { parent: root, name: name(text), mode: Unlink::Tree }];
-        let removal = f.filtered.commit(actor, Vec::new(), removal, Durability::Process);
+        let swap = vec![Op::Exchange {
+            a: to("note"),
+            b: to(text),
+        }];
+        assert_rejected(
+            ErrorKind::Denied,
+            f.filtered
+                .commit(actor, Vec::new(), swap, Durability::Process),
+        );
+        let removal = vec![Op::Unlink {
+            parent: root,
+            name: name(text),
+            mode: Unlink::Tree,
+        }];
+        let removal = f
+            .filtered
+            .commit(actor, Vec::new(), removal, Durability::Process);
         assert!(removal.is_err(), "{text}");
     }
     assert_eq!(f.paths(&f.unfiltered), before);
@@ -168,19 +279,38 @@ fn a_folder_with_hidden_entries_is_not_removed() {
     let root = NodeId::ROOT;
     let actor = &f.actor;
     let before = f.paths(&f.unfiltered);
-    assert_rejected(ErrorKind::NotEmpty, f.filtered.remove(actor, root, &name("a"), Unlink::Tree));
+    assert_rejected(
+        ErrorKind::NotEmpty,
+        f.filtered.remove(actor, root, &name("a"), Unlink::Tree),
+    );
     let from = (root, name("films"));
-    let to = Destination { replace: Replace::Tree, ..(root, name("a")).into() };
+    let to = Destination {
+        replace: Replace::Tree,
+        ..(root, name("a")).into()
+    };
     assert_rejected(ErrorKind::NotEmpty, f.filtered.rename(actor, from, to));
     for (folder, entry) in [("a/keep", "x"), ("a", "c"), ("a", "keep")] {
-        let mode = if entry == "keep" { Unlink::EmptyFolder } else { Unlink::File };
-        f.filtered.remove(actor, f.id(folder), &name(entry), mode).expect("visible entry was removed");
+        let mode = if entry == "keep" {
+            Unlink::EmptyFolder
+        } else {
+            Unlink::File
+        };
+        f.filtered
+            .remove(actor, f.id(folder), &name(entry), mode)
+            .expect("visible entry was removed");
     }
-    assert_rejected(ErrorKind::NotEmpty, f.filtered.mount().rmdir(actor, root, &name("a")));
+    assert_rejected(
+        ErrorKind::NotEmpty,
+        f.filtered.mount().rmdir(actor, root, &name("a")),
+    );
     assert_eq!(f.paths(&f.unfiltered).len(), before.len() - 3);
-    f.filtered.remove(actor, root, &name("films"), Unlink::Tree).expect("nothing in it is hidden");
+    f.filtered
+        .remove(actor, root, &name("films"), Unlink::Tree)
+        .expect("nothing in it is hidden");
     // Visible files can still be moved into a folder that has hidden entries.
-    f.filtered.rename(actor, (root, name("note")), (f.id("a"), name("d"))).expect("the file is moved");
+    f.filtered
+        .rename(actor, (root, name("note")), (f.id("a"), name("d")))
+        .expect("the file is moved");
 }
 
 #[test]
@@ -188,11 +318,17 @@ fn rules_apply_to_a_copied_tree_at_its_new_path() {
     let f = fixture("exclude /x\nexclude /films/keep", &TREE);
     let root = NodeId::ROOT;
     let actor = &f.actor;
-    let copy = |to: (NodeId, Name)| f.filtered.copy(actor, f.id("a"), CopyDepth::Infinity, to).map(drop);
+    let copy = |to: (NodeId, Name)| {
+        f.filtered
+            .copy(actor, f.id("a"), CopyDepth::Infinity, to)
+            .map(drop)
+    };
     // The copy of `x` becomes `b/keep/x`, which the first rule does not match.
     copy((root, name("b"))).expect("no rule hides the copy");
     assert!(f.paths(&f.filtered).contains(&"/b/keep/x".to_owned()));
-    f.unfiltered.remove(actor, root, &name("films"), Unlink::Tree).expect("the name is removed");
+    f.unfiltered
+        .remove(actor, root, &name("films"), Unlink::Tree)
+        .expect("the name is removed");
     assert_rejected(ErrorKind::Denied, copy((root, name("films"))));
 }
 
@@ -203,17 +339,29 @@ fn per_request_view_matches_the_regular_view_at_any_depth() {
     let mut folder = NodeId::ROOT;
     let mut folders = vec![NodeId::ROOT];
     for _ in 0..DEPTH {
-        folder = f.unfiltered.make_folder(&f.actor, folder, name("d"), 0o755).expect("folder was created").id;
+        folder = f
+            .unfiltered
+            .make_folder(&f.actor, folder, name("d"), 0o755)
+            .expect("folder was created")
+            .id;
         folders.push(folder);
         for entry in ["hidden", "shown", "b.iso"] {
-            f.put(&f.unfiltered, folder, name(entry), b"x").expect("the content is stored");
+            f.put(&f.unfiltered, folder, name(entry), b"x")
+                .expect("the content is stored");
         }
     }
-    let per_request =
-        f.unfiltered.filtered_for_request(f.filtered.placements().expect("drive has rules").clone());
+    let per_request = f
+        .unfiltered
+        .filtered_for_request(f.filtered.placements().expect("drive has rules").clone());
     let names = |drive: &Drive, folder| {
-        let listed = drive.tree().list(folder, None, 10).expect("the folder is listed");
-        listed.into_iter().map(|entry| entry.name.to_string()).collect::<Vec<_>>()
+        let listed = drive
+            .tree()
+            .list(folder, None, 10)
+            .expect("the folder is listed");
+        listed
+            .into_iter()
+            .map(|entry| entry.name.to_string())
+            .collect::<Vec<_>>()
     };
     // Visit the folders from the top down, then from the bottom up, and then alternating between both ends.
     let alternating = (0..=DEPTH).map(|depth| if depth % 2 == 0 { depth } else { DEPTH - depth });
@@ -225,7 +373,10 @@ fn per_request_view_matches_the_regular_view_at_any_depth() {
         );
         let is_shown = per_request.lookup(folders[depth], &name("shown")).is_ok();
         assert_eq!(
-            (is_shown, per_request.lookup(folders[depth], &name("hidden")).is_ok()),
+            (
+                is_shown,
+                per_request.lookup(folders[depth], &name("hidden")).is_ok()
+            ),
             (depth > 0, false)
         );
     }
@@ -238,18 +389,25 @@ fn reported(f: &Fixture, rules: &str, version: u64) -> Vec<String> {
     let sink = changed.clone();
     let _subscription = f.filtered.subscribers().subscribe(
         Box::new(move |event| {
-            sink.lock().expect("the lock is not poisoned").extend(event.changes.iter().map(|change| {
-                match change {
+            sink.lock()
+                .expect("the lock is not poisoned")
+                .extend(event.changes.iter().map(|change| match change {
                     CatalogChange::Linked { name, .. } => format!("+{name}"),
                     CatalogChange::Unlinked { name, .. } => format!("-{name}"),
                     other => panic!("{other:?}"),
-                }
-            }));
+                }));
         }),
         None,
     );
-    let record = RulesRecord { version, text: rules.to_owned(), ..RulesRecord::default() };
-    f.filtered.begin_rules_update().apply(&record, f.unfiltered.catalog()).expect("the rules are adopted");
+    let record = RulesRecord {
+        version,
+        text: rules.to_owned(),
+        ..RulesRecord::default()
+    };
+    f.filtered
+        .begin_rules_update()
+        .apply(&record, f.unfiltered.catalog())
+        .expect("the rules are adopted");
     let mut changed = changed.lock().expect("the lock is not poisoned").clone();
     changed.sort_unstable();
     changed
@@ -258,7 +416,11 @@ fn reported(f: &Fixture, rules: &str, version: u64) -> Vec<String> {
 #[test]
 fn a_rule_change_reports_exactly_the_affected_names() {
     let f = fixture("", &TREE);
-    assert_eq!(reported(&f, "exclude films", 2), ["-films"], "the content of a folder is not reported");
+    assert_eq!(
+        reported(&f, "exclude films", 2),
+        ["-films"],
+        "the content of a folder is not reported"
+    );
     assert_eq!(reported(&f, "exclude films\nexclude *.iso", 3), ["-b.iso"]);
     assert_eq!(reported(&f, "exclude *.iso\nexclude films", 4), [""; 0]);
     assert_eq!(
@@ -282,8 +444,15 @@ fn names_that_could_not_be_read_are_reported_later() {
     let broken = KvCatalog::open(MemoryKv::default(), at, (0, 0)).expect("catalog opens");
     let broken = Faulty::new(broken, faults.clone());
     faults.fail(StoreCall::Read, 0, 1, ErrorKind::Corrupt);
-    let record = RulesRecord { version: 2, text: "exclude films".to_owned(), ..RulesRecord::default() };
-    assert_rejected(ErrorKind::Corrupt, f.filtered.begin_rules_update().apply(&record, &broken));
+    let record = RulesRecord {
+        version: 2,
+        text: "exclude films".to_owned(),
+        ..RulesRecord::default()
+    };
+    assert_rejected(
+        ErrorKind::Corrupt,
+        f.filtered.begin_rules_update().apply(&record, &broken),
+    );
     assert_eq!(reported(&f, "exclude films", 2), ["-films"]);
     assert_eq!(reported(&f, "exclude films", 2), [""; 0]);
 }
@@ -291,8 +460,11 @@ fn names_that_could_not_be_read_are_reported_later() {
 #[test]
 fn a_delayed_reply_does_not_replace_newer_rules() {
     let f = fixture("", &TREE);
-    let rules_record =
-        |version, text: &str| RulesRecord { version, text: text.to_owned(), ..RulesRecord::default() };
+    let rules_record = |version, text: &str| RulesRecord {
+        version,
+        text: text.to_owned(),
+        ..RulesRecord::default()
+    };
     let server = Mutex::new(rules_record(2, "exclude films"));
     let read = || server.lock().expect("the lock is not poisoned").clone();
     let requested = mpsc::channel();
@@ -301,22 +473,38 @@ fn a_delayed_reply_does_not_replace_newer_rules() {
         let f = &f;
         let server = &server;
         scope.spawn(move || {
-            requested.1.recv().expect("the other thread sent its request");
+            requested
+                .1
+                .recv()
+                .expect("the other thread sent its request");
             let update = f.filtered.begin_rules_update();
             let new = rules_record(3, "exclude *.iso");
             *server.lock().expect("the lock is not poisoned") = new.clone();
-            update.apply(&new, f.unfiltered.catalog()).expect("the rules are adopted");
+            update
+                .apply(&new, f.unfiltered.catalog())
+                .expect("the rules are adopted");
             // The other thread may have stopped waiting.
             let _ = changed.0.send(());
         });
         let update = f.filtered.begin_rules_update();
         let old = read();
-        requested.0.send(()).expect("the other thread changes the rules");
+        requested
+            .0
+            .send(())
+            .expect("the other thread changes the rules");
         // Delay the response, so that the change overtakes it if it can.
         let _ = changed.1.recv_timeout(RESPONSE_DELAY);
-        update.apply(&old, f.unfiltered.catalog()).expect("the rules are adopted");
+        update
+            .apply(&old, f.unfiltered.catalog())
+            .expect("the rules are adopted");
     });
-    let current = f.filtered.placements().expect("drive has rules").current().record.clone();
+    let current = f
+        .filtered
+        .placements()
+        .expect("drive has rules")
+        .current()
+        .record
+        .clone();
     assert_eq!(current, read());
 }
 
@@ -336,16 +524,31 @@ fn a_rule_change_reads_only_folders_that_it_can_affect() {
             mtime: None,
             draft: false,
         };
-        Op::Create { parent: big, name: name(&format!("file-{number}")), node: Box::new(new) }
+        Op::Create {
+            parent: big,
+            name: name(&format!("file-{number}")),
+            node: Box::new(new),
+        }
     };
     let ops = (0..FILES).map(node).collect();
-    f.unfiltered.commit(&f.actor, Vec::new(), ops, Durability::Process).expect("node was created");
+    f.unfiltered
+        .commit(&f.actor, Vec::new(), ops, Durability::Process)
+        .expect("node was created");
     let read_for = |rules: &str, version| {
         let before = f.faults.items_read();
-        (reported(&f, rules, version).len(), f.faults.items_read() - before)
+        (
+            reported(&f, rules, version).len(),
+            f.faults.items_read() - before,
+        )
     };
     let (names, items) = read_for("exclude small", 2);
-    assert!(names == 1 && items < 100, "{names} names reported, {items} items read for one path");
+    assert!(
+        names == 1 && items < 100,
+        "{names} names reported, {items} items read for one path"
+    );
     let (names, items) = read_for("exclude small\nexclude *.iso", 3);
-    assert!(names == 0 && items >= FILES as u64, "{names} names reported, {items} items read for a pattern");
+    assert!(
+        names == 0 && items >= FILES as u64,
+        "{names} names reported, {items} items read for a pattern"
+    );
 }

@@ -80,15 +80,18 @@ pub(crate) struct DriveAccess<'a> {
 impl Invalidator {
     /// Creates the queue of a mount.
     pub(crate) fn new(mount: u64) -> Self {
-        Self { mount, ..Self::default() }
+        Self {
+            mount,
+            ..Self::default()
+        }
     }
 
     /// Records a commit. Called on the committing thread.
     pub(crate) fn record_commit(&self, event: &CommitEvent<'_>) {
         let mut state = self.state.lock();
         for change in event.changes {
-            if let CatalogChange::Linked { parent, node, .. } | CatalogChange::Unlinked { parent, node, .. } =
-                change
+            if let CatalogChange::Linked { parent, node, .. }
+            | CatalogChange::Unlinked { parent, node, .. } = change
             {
                 state.listed_folders.remove(parent);
                 // If the node is a folder that was moved, its `..` entry has changed.
@@ -96,7 +99,12 @@ impl Invalidator {
             }
         }
         let is_own = event.frontend == Frontend::Mount && [0, self.mount].contains(&event.mount);
-        if !is_own && event.changes.iter().any(|change| is_moved(change, event.changes)) {
+        if !is_own
+            && event
+                .changes
+                .iter()
+                .any(|change| is_moved(change, event.changes))
+        {
             state.listed_folders.clear();
         }
         if is_own || event.changes.is_empty() {
@@ -116,11 +124,13 @@ impl Invalidator {
     /// Makes the kernel discard pending replies about the nodes and folders whose names this mount has just
     /// changed. Drops no pages, so it never blocks.
     fn record_own_commit(&self, changes: &[CatalogChange]) {
-        let Some(notifier) = self.notifier.get() else { return };
+        let Some(notifier) = self.notifier.get() else {
+            return;
+        };
         let mut invalidated = HashSet::new();
         for change in changes {
-            if let CatalogChange::Linked { parent, node, .. } | CatalogChange::Unlinked { parent, node, .. } =
-                change
+            if let CatalogChange::Linked { parent, node, .. }
+            | CatalogChange::Unlinked { parent, node, .. } = change
             {
                 for id in [parent, node] {
                     if invalidated.insert(*id) {
@@ -204,7 +214,10 @@ impl Invalidator {
         let commits_seen = state.commits_seen;
         let is_behind =
             |state: &mut InvalidatorState| state.commits_sent < commits_seen && !state.is_shut_down;
-        let timed_out = self.changed.wait_while_for(&mut state, is_behind, timeout).timed_out();
+        let timed_out = self
+            .changed
+            .wait_while_for(&mut state, is_behind, timeout)
+            .timed_out();
         drop(state);
         !timed_out && self.pages.flush(timeout)
     }
@@ -218,17 +231,23 @@ impl Invalidator {
 
     /// Notifies the kernel until [`Invalidator::shut_down`].
     pub(crate) fn run(&self, drive: &DriveAccess<'_>) {
-        let Some(notifier) = self.notifier.get() else { return };
+        let Some(notifier) = self.notifier.get() else {
+            return;
+        };
         let mut state = self.state.lock();
         loop {
-            self.changed.wait_while(&mut state, |s| s.changes.is_empty() && !s.is_shut_down);
+            self.changed
+                .wait_while(&mut state, |s| s.changes.is_empty() && !s.is_shut_down);
             if state.is_shut_down {
                 return;
             }
             let commits_seen = state.commits_seen;
             let (batch, invalidate_all) = state.changes.take();
-            let open: Vec<Inode> =
-                if invalidate_all { state.open.keys().copied().collect() } else { Vec::new() };
+            let open: Vec<Inode> = if invalidate_all {
+                state.open.keys().copied().collect()
+            } else {
+                Vec::new()
+            };
             drop(state);
             let mut is_full = false;
             if invalidate_all {
@@ -261,12 +280,18 @@ impl Invalidator {
         match stale {
             // Send the delete notification, which inotify watchers see, only for files. A folder may be
             // restored, and the kernel never revives a folder that was reported as deleted.
-            Stale::Entry { parent, name, removed: Some(removed) }
-                if (drive.find)(*removed).is_some_and(|node| node.nlink == 0 && !node.is_folder()) =>
+            Stale::Entry {
+                parent,
+                name,
+                removed: Some(removed),
+            } if (drive.find)(*removed)
+                .is_some_and(|node| node.nlink == 0 && !node.is_folder()) =>
             {
                 notifier.notify_deleted(*parent, name, *removed);
             }
-            Stale::Entry { parent, name, .. } => notifier.invalidate_entry(*parent, name.as_bytes()),
+            Stale::Entry { parent, name, .. } => {
+                notifier.invalidate_entry(*parent, name.as_bytes())
+            }
             Stale::Node { id, content } if invalidated.insert((*id, *content)) => {
                 return self.notify_node(*id, *content, notifier, drive);
             }
@@ -308,7 +333,12 @@ impl Invalidator {
     }
 
     /// Invalidates the content of the inodes in `open`. Returns false if the page drop queue stays full.
-    fn invalidate_open(&self, open: &[Inode], notifier: &KernelNotifier, drive: &DriveAccess<'_>) -> bool {
+    fn invalidate_open(
+        &self,
+        open: &[Inode],
+        notifier: &KernelNotifier,
+        drive: &DriveAccess<'_>,
+    ) -> bool {
         for inode in open {
             if let InodeTarget::Current(id) = notifier.inodes().find(*inode) {
                 (drive.refresh)(id);
@@ -346,7 +376,11 @@ mod tests {
             invalidator.shut_down();
             Vec::new()
         };
-        invalidator.run(&DriveAccess { find: &|_| None, entries: &entries, refresh: &|_| () });
+        invalidator.run(&DriveAccess {
+            find: &|_| None,
+            entries: &entries,
+            refresh: &|_| (),
+        });
     }
 
     fn named(i: u64) -> CatalogChange {
@@ -360,11 +394,23 @@ mod tests {
     #[test]
     fn own_changes_are_not_invalidated() {
         let invalidator = Invalidator::default();
-        invalidator.record_commit(&CommitEvent { frontend: Frontend::Mount, mount: 0, changes: &[named(2)] });
+        invalidator.record_commit(&CommitEvent {
+            frontend: Frontend::Mount,
+            mount: 0,
+            changes: &[named(2)],
+        });
         assert!(!invalidator.is_stale(NodeId(2)));
-        invalidator.record_commit(&CommitEvent { frontend: Frontend::Mount, mount: 7, changes: &[named(3)] });
+        invalidator.record_commit(&CommitEvent {
+            frontend: Frontend::Mount,
+            mount: 7,
+            changes: &[named(3)],
+        });
         assert!(invalidator.is_stale(NodeId(3)), "another mount changed it");
-        invalidator.record_commit(&CommitEvent { frontend: Frontend::Dav, mount: 0, changes: &[named(2)] });
+        invalidator.record_commit(&CommitEvent {
+            frontend: Frontend::Dav,
+            mount: 0,
+            changes: &[named(2)],
+        });
         assert!(invalidator.is_stale(NodeId(2)));
     }
 
@@ -377,7 +423,10 @@ mod tests {
             invalidator.on_open(Inode(id.0));
             assert!(invalidator.is_stale(id));
         });
-        assert!(invalidator.is_stale(id), "its pages are still to be dropped");
+        assert!(
+            invalidator.is_stale(id),
+            "its pages are still to be dropped"
+        );
         assert!(!invalidator.is_stale(NodeId(8)));
     }
 
@@ -387,7 +436,10 @@ mod tests {
         let id = NodeId(7);
         invalidator.on_open(Inode(id.0));
         invalidator.state.lock().changes.mark_all_stale();
-        assert!((8..).any(|other| !invalidator.pages.push(NodeId(other))), "the queue is bounded");
+        assert!(
+            (8..).any(|other| !invalidator.pages.push(NodeId(other))),
+            "the queue is bounded"
+        );
         send_once(&invalidator, || {});
         assert!(invalidator.is_stale(id));
     }
@@ -405,11 +457,19 @@ mod tests {
                 changes: &[CatalogChange::Content(folder), CatalogChange::Attrs(folder)],
             });
             assert!(invalidator.mark_listed(folder));
-            invalidator.record_commit(&CommitEvent { frontend, mount: 0, changes: &[named(2)] });
+            invalidator.record_commit(&CommitEvent {
+                frontend,
+                mount: 0,
+                changes: &[named(2)],
+            });
             assert!(!invalidator.mark_listed(folder) && invalidator.mark_listed(folder));
         }
         assert!(!invalidator.mark_listed(NodeId(2)) && invalidator.mark_listed(NodeId(2)));
-        invalidator.record_commit(&CommitEvent { frontend: Frontend::Mount, mount: 0, changes: &[named(2)] });
+        invalidator.record_commit(&CommitEvent {
+            frontend: Frontend::Mount,
+            mount: 0,
+            changes: &[named(2)],
+        });
         assert!(!invalidator.mark_listed(NodeId(2)), "the folder was moved");
     }
 }

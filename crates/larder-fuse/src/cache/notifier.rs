@@ -30,15 +30,25 @@ impl KernelNotifier {
         use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
         struct EmptyFs;
         impl fuser::Filesystem for EmptyFs {}
-        let pair = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::empty(), None);
+        let pair = socketpair(
+            AddressFamily::UNIX,
+            SocketType::SEQPACKET,
+            SocketFlags::empty(),
+            None,
+        );
         let (kernel, our_socket) = pair.expect("the sockets are created");
         // Length, operation (FUSE_INIT) and protocol version. Source: struct fuse_in_header and struct
         // fuse_init_in in include/uapi/linux/fuse.h.
         let mut init = [0_u32; 26];
         (init[0], init[1], init[10], init[11]) = (104, 26, 7, 31);
-        rustix::io::write(&kernel, &init.map(u32::to_ne_bytes).concat()).expect("the request is sent");
-        let session =
-            fuser::Session::from_fd(EmptyFs, our_socket, fuser::SessionACL::All, fuser::Config::default());
+        rustix::io::write(&kernel, &init.map(u32::to_ne_bytes).concat())
+            .expect("the request is sent");
+        let session = fuser::Session::from_fd(
+            EmptyFs,
+            our_socket,
+            fuser::SessionACL::All,
+            fuser::Config::default(),
+        );
         let notifier = session.expect("the session starts").notifier();
         Self::new(notifier, Arc::default(), DeviceNumber::default())
     }
@@ -46,7 +56,11 @@ impl KernelNotifier {
 
 impl KernelNotifier {
     pub(crate) fn new(notifier: Notifier, inodes: Arc<Inodes>, device: DeviceNumber) -> Self {
-        Self { notifier, inodes, device }
+        Self {
+            notifier,
+            inodes,
+            device,
+        }
     }
 
     /// Returns the inode numbers of this mount.
@@ -110,6 +124,7 @@ impl KernelNotifier {
     /// Makes the kernel look up every name again. Returns false before Linux 6.16.
     fn next_epoch(&self) -> bool {
         let sent = self.notifier.inc_epoch();
-        sent.inspect_err(|error| tracing::debug!(%error, "kernel does not support epochs")).is_ok()
+        sent.inspect_err(|error| tracing::debug!(%error, "kernel does not support epochs"))
+            .is_ok()
     }
 }

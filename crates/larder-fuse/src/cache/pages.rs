@@ -44,7 +44,12 @@ pub(crate) struct PageDropQueue {
 impl Default for PageDropQueue {
     fn default() -> Self {
         let reads = std::array::from_fn(|_| AtomicU32::new(0));
-        Self { state: Mutex::default(), changed: Condvar::new(), reads, deferred_count: AtomicUsize::new(0) }
+        Self {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            reads,
+            deferred_count: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -56,7 +61,10 @@ pub(crate) struct PendingRead {
 
 impl Drop for PendingRead {
     fn drop(&mut self) {
-        let reads_before = self.pages.counter(self.inode).fetch_sub(1, Ordering::SeqCst);
+        let reads_before = self
+            .pages
+            .counter(self.inode)
+            .fetch_sub(1, Ordering::SeqCst);
         if reads_before == 1 && self.pages.deferred_count.load(Ordering::SeqCst) > 0 {
             // Taking the lock ensures that a thread which saw the old count is waiting by now and gets the
             // signal.
@@ -78,7 +86,10 @@ impl PageDropQueue {
     /// Records a pending read of `inode`. Send the reply before dropping the guard.
     pub(crate) fn begin_read(self: &Arc<Self>, inode: Inode) -> PendingRead {
         self.counter(inode).fetch_add(1, Ordering::SeqCst);
-        PendingRead { pages: self.clone(), inode }
+        PendingRead {
+            pages: self.clone(),
+            inode,
+        }
     }
 
     /// Queues a node whose pages have to be dropped. Returns false if the queue is full.
@@ -105,7 +116,10 @@ impl PageDropQueue {
         let mut state = self.state.lock();
         let pushed = state.pushed;
         let is_behind = |state: &mut PageQueue| state.processed < pushed && !state.is_shut_down;
-        !self.changed.wait_while_for(&mut state, is_behind, timeout).timed_out()
+        !self
+            .changed
+            .wait_while_for(&mut state, is_behind, timeout)
+            .timed_out()
     }
 
     /// Makes [`PageDropQueue::run`] return.
@@ -132,20 +146,30 @@ impl PageDropQueue {
 
     /// Takes a node that has no pending reads. The second value is true if the node came straight from the
     /// queue, and false if it had been deferred.
-    fn next(&self, state: &mut PageQueue, inode: &impl Fn(NodeId) -> Inode) -> Option<(NodeId, bool)> {
-        let found = state.deferred.iter().position(|id| !self.has_pending_reads(inode(*id)));
+    fn next(
+        &self,
+        state: &mut PageQueue,
+        inode: &impl Fn(NodeId) -> Inode,
+    ) -> Option<(NodeId, bool)> {
+        let found = state
+            .deferred
+            .iter()
+            .position(|id| !self.has_pending_reads(inode(*id)));
         if let Some(index) = found {
             let id = state.deferred.swap_remove(index);
-            self.deferred_count.store(state.deferred.len(), Ordering::SeqCst);
+            self.deferred_count
+                .store(state.deferred.len(), Ordering::SeqCst);
             return Some((id, false));
         }
         while let Some(id) = state.queue.pop_front() {
             state.deferred.push(id);
             // Publish before checking, so that a read that finishes after the check wakes this thread.
-            self.deferred_count.store(state.deferred.len(), Ordering::SeqCst);
+            self.deferred_count
+                .store(state.deferred.len(), Ordering::SeqCst);
             if !self.has_pending_reads(inode(id)) {
                 state.deferred.pop();
-                self.deferred_count.store(state.deferred.len(), Ordering::SeqCst);
+                self.deferred_count
+                    .store(state.deferred.len(), Ordering::SeqCst);
                 return Some((id, true));
             }
             state.processed += 1;
@@ -167,7 +191,9 @@ mod tests {
         let running = pages.clone();
         let to_inode = |id: NodeId| Inode(id.0);
         let thread = std::thread::spawn(move || {
-            running.run(to_inode, |inode| dropped.send(inode.0).expect("the receiver is alive"))
+            running.run(to_inode, |inode| {
+                dropped.send(inode.0).expect("the receiver is alive")
+            })
         });
         let first = pages.begin_read(Inode(7));
         let second = pages.begin_read(Inode(7));
@@ -178,7 +204,11 @@ mod tests {
         assert!(pages.is_pending(NodeId(7)));
         drop(first);
         assert!(pages.push(NodeId(9)));
-        assert_eq!(drops.recv_timeout(timeout), Ok(9), "inode 7 is still being read");
+        assert_eq!(
+            drops.recv_timeout(timeout),
+            Ok(9),
+            "inode 7 is still being read"
+        );
         drop(second);
         assert_eq!(drops.recv_timeout(timeout), Ok(7));
         pages.shut_down();

@@ -15,7 +15,11 @@ const MAX_QUEUED: usize = 65_536;
 pub(crate) enum Stale {
     /// `name` in `parent` now refers to another node or to nothing. If the name was removed, `removed` is its
     /// former node.
-    Entry { parent: NodeId, name: Name, removed: Option<NodeId> },
+    Entry {
+        parent: NodeId,
+        name: Name,
+        removed: Option<NodeId>,
+    },
     /// The attributes of a node have changed, and its content if `content` is true.
     Node { id: NodeId, content: bool },
 }
@@ -41,12 +45,20 @@ impl StaleQueue {
         }
         let (entry, nodes) = match change {
             CatalogChange::Linked { parent, name, node } => {
-                let entry = Stale::Entry { parent: *parent, name: name.clone(), removed: None };
+                let entry = Stale::Entry {
+                    parent: *parent,
+                    name: name.clone(),
+                    removed: None,
+                };
                 (Some(entry), vec![*parent, *node])
             }
             CatalogChange::Unlinked { parent, name, node } => {
                 let removed = (!is_moved(change, commit_changes)).then_some(*node);
-                let entry = Stale::Entry { parent: *parent, name: name.clone(), removed };
+                let entry = Stale::Entry {
+                    parent: *parent,
+                    name: name.clone(),
+                    removed,
+                };
                 (Some(entry), vec![*parent, *node])
             }
             CatalogChange::Content(node) | CatalogChange::Attrs(node) => (None, vec![*node]),
@@ -109,7 +121,9 @@ impl StaleQueue {
 
 /// Returns true if `change` removes a name from a node that gets a new name elsewhere in `commit_changes`.
 pub(crate) fn is_moved(change: &CatalogChange, commit_changes: &[CatalogChange]) -> bool {
-    let CatalogChange::Unlinked { node, .. } = change else { return false };
+    let CatalogChange::Unlinked { node, .. } = change else {
+        return false;
+    };
     commit_changes
         .iter()
         .any(|change| matches!(change, CatalogChange::Linked { node: named, .. } if named == node))
@@ -118,7 +132,13 @@ pub(crate) fn is_moved(change: &CatalogChange, commit_changes: &[CatalogChange])
 impl Stale {
     /// Returns true for a name in the root.
     fn is_in_root(&self) -> bool {
-        matches!(self, Stale::Entry { parent: NodeId::ROOT, .. })
+        matches!(
+            self,
+            Stale::Entry {
+                parent: NodeId::ROOT,
+                ..
+            }
+        )
     }
 }
 
@@ -132,12 +152,20 @@ mod tests {
 
     fn named(i: u64) -> CatalogChange {
         let name = Name::new(i.to_string()).expect("the name is valid");
-        CatalogChange::Linked { parent: NodeId::ROOT, name, node: NodeId(i) }
+        CatalogChange::Linked {
+            parent: NodeId::ROOT,
+            name,
+            node: NodeId(i),
+        }
     }
 
     fn unnamed(text: &str) -> CatalogChange {
         let name = Name::new(text).expect("the name is valid");
-        CatalogChange::Unlinked { parent: NodeId::ROOT, name, node: NodeId(7) }
+        CatalogChange::Unlinked {
+            parent: NodeId::ROOT,
+            name,
+            node: NodeId(7),
+        }
     }
 
     #[test]
@@ -191,8 +219,15 @@ mod tests {
     #[test]
     fn flush_does_not_wait_for_record_changes() {
         let invalidator = Invalidator::default();
-        let changes = [CatalogChange::Record { table: RecordTable::Members, key: Vec::new() }];
-        invalidator.record_commit(&CommitEvent { frontend: Frontend::Api, mount: 0, changes: &changes });
+        let changes = [CatalogChange::Record {
+            table: RecordTable::Members,
+            key: Vec::new(),
+        }];
+        invalidator.record_commit(&CommitEvent {
+            frontend: Frontend::Api,
+            mount: 0,
+            changes: &changes,
+        });
         assert!(invalidator.flush(Duration::ZERO));
     }
 }

@@ -10,7 +10,9 @@ use crate::mount::mountinfo::DeviceNumber;
 use larder_core::{Error, ErrorKind, Result};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::{FsMountFlags, FsOpenFlags, FsPickFlags, MountAttrFlags, MountFlags, UnmountFlags};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, FsPickFlags, MountAttrFlags, MountFlags, UnmountFlags,
+};
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketFlags, SocketType,
 };
@@ -35,7 +37,9 @@ pub fn is_available() -> Result<()> {
     match rustix::fs::open("/dev/fuse", OFlags::RDWR, Mode::empty()) {
         Ok(_) => {}
         Err(Errno::ACCESS | Errno::PERM) => {
-            return Err(Error::unsupported("no access to /dev/fuse: run `chmod 666 /dev/fuse` as root"));
+            return Err(Error::unsupported(
+                "no access to /dev/fuse: run `chmod 666 /dev/fuse` as root",
+            ));
         }
         Err(_) => {
             return Err(Error::unsupported(
@@ -52,16 +56,26 @@ pub fn is_available() -> Result<()> {
              /dev/fuse`";
         return Err(Error::unsupported(message));
     }
-    match Command::new(FUSERMOUNT).arg("-V").stdout(Stdio::null()).stderr(Stdio::null()).status() {
+    match Command::new(FUSERMOUNT)
+        .arg("-V")
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status()
+    {
         Ok(status) if status.success() => Ok(()),
-        _ => Err(Error::unsupported("fusermount3 is missing: run `apt-get install fuse3` as root")),
+        _ => Err(Error::unsupported(
+            "fusermount3 is missing: run `apt-get install fuse3` as root",
+        )),
     }
 }
 
 /// Returns true if this process may call mount(2).
 pub fn may_mount() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:")).map(str::trim);
+    let mask = status
+        .lines()
+        .find_map(|line| line.strip_prefix("CapEff:"))
+        .map(str::trim);
     mask.and_then(|mask| u64::from_str_radix(mask, 16).ok())
         .is_some_and(|mask| mask >> SYS_ADMIN_BIT & 1 == 1)
 }
@@ -69,7 +83,8 @@ pub fn may_mount() -> bool {
 /// Returns true if each thread can have its own descriptor for `connection`. This is not possible under
 /// qemu-user, or if root has passed the connection to a user who may not open `/dev/fuse`.
 pub(crate) fn can_clone(connection: &OwnedFd) -> bool {
-    let Ok(clone) = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else {
+    let Ok(clone) = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
+    else {
         return false;
     };
     let original = connection.as_raw_fd();
@@ -95,8 +110,14 @@ pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Resul
     }
     let data = CString::new(data).expect("mount options have no NUL");
     let source = options.source.as_str();
-    rustix::mount::mount(source, point.fd_path(), "fuse.larder", mount_flags(options), data.as_c_str())
-        .map_err(|e| Error::io(context(), e.into()))?;
+    rustix::mount::mount(
+        source,
+        point.fd_path(),
+        "fuse.larder",
+        mount_flags(options),
+        data.as_c_str(),
+    )
+    .map_err(|e| Error::io(context(), e.into()))?;
     if options.read_only
         && let Err(error) = allow_writes_elsewhere(point.path())
     {
@@ -120,16 +141,27 @@ pub(crate) fn remount(mountpoint: &Path, options: &FuseOptions) -> Result<()> {
     let to_error = |e| Error::io(format!("remount {}", mountpoint.display()), e);
     let point = MountPoint::open(mountpoint).map_err(to_error)?;
     if !point.is_own_mount(&options.source).map_err(to_error)? {
-        let message = format!("{} is not a mount of {} by this user", mountpoint.display(), options.source);
+        let message = format!(
+            "{} is not a mount of {} by this user",
+            mountpoint.display(),
+            options.source
+        );
         return Err(Error::denied(message));
     }
-    match rustix::mount::mount_remount(point.fd_path(), mount_flags(options) | MountFlags::BIND, c"") {
+    match rustix::mount::mount_remount(
+        point.fd_path(),
+        mount_flags(options) | MountFlags::BIND,
+        c"",
+    ) {
         Ok(()) => Ok(()),
-        Err(Errno::PERM) => {
-            Err(Error::denied("only root can change the options of a mount: unmount it first"))
-        }
+        Err(Errno::PERM) => Err(Error::denied(
+            "only root can change the options of a mount: unmount it first",
+        )),
         Err(Errno::BUSY) => {
-            let message = format!("{} has files that are open for writing", mountpoint.display());
+            let message = format!(
+                "{} has files that are open for writing",
+                mountpoint.display()
+            );
             Err(Error::new(ErrorKind::Locked, message))
         }
         Err(errno) => Err(to_error(errno.into())),
@@ -152,10 +184,17 @@ fn mount_flags(options: &FuseOptions) -> MountFlags {
 pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) -> Result<OwnedFd> {
     let to_error = |e: Errno| Error::io("socket for fusermount3", e.into());
     // The sockets are not close-on-exec, because `fusermount3` inherits its end by descriptor number.
-    let (ours, theirs) =
-        rustix::net::socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::empty(), None)
-            .map_err(to_error)?;
-    let mut option_list = format!("fsname={},subtype=larder,noatime", escape_source(&options.source));
+    let (ours, theirs) = rustix::net::socketpair(
+        AddressFamily::UNIX,
+        SocketType::STREAM,
+        SocketFlags::empty(),
+        None,
+    )
+    .map_err(to_error)?;
+    let mut option_list = format!(
+        "fsname={},subtype=larder,noatime",
+        escape_source(&options.source)
+    );
     // `suid` and `dev` are omitted, because `fusermount3` never allows them for unprivileged users.
     let toggles = [
         ("allow_other", options.allow_other),
@@ -181,10 +220,16 @@ pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) ->
         .map_err(|e| Error::io("run fusermount3", e))?;
     drop(theirs);
     let received = receive_fd(&ours);
-    let output = child.wait_with_output().map_err(|e| Error::io("run fusermount3", e))?;
+    let output = child
+        .wait_with_output()
+        .map_err(|e| Error::io("run fusermount3", e))?;
     match received.map_err(to_error)? {
         Some(device) => Ok(device),
-        None => Err(Error::denied(format!("mount at {}: {}", mountpoint.display(), stderr_message(&output)))),
+        None => Err(Error::denied(format!(
+            "mount at {}: {}",
+            mountpoint.display(),
+            stderr_message(&output)
+        ))),
     }
 }
 
@@ -237,12 +282,22 @@ pub(crate) fn unmount_at(mountpoint: &Path, flags: UnmountFlags) -> rustix::io::
 /// # Errors
 /// `Conflict` if the mount is busy.
 pub(crate) fn unmount(mountpoint: &Path, lazily: bool) -> Result<()> {
-    let flags = if lazily { UnmountFlags::DETACH } else { UnmountFlags::empty() };
+    let flags = if lazily {
+        UnmountFlags::DETACH
+    } else {
+        UnmountFlags::empty()
+    };
     match unmount_at(mountpoint, flags) {
         Ok(()) => Ok(()),
         Err(Errno::PERM) => unmount_with_fusermount(mountpoint, lazily),
-        Err(Errno::BUSY) => Err(Error::conflict(format!("{} is in use", mountpoint.display()))),
-        Err(errno) => Err(Error::io(format!("unmount {}", mountpoint.display()), errno.into())),
+        Err(Errno::BUSY) => Err(Error::conflict(format!(
+            "{} is in use",
+            mountpoint.display()
+        ))),
+        Err(errno) => Err(Error::io(
+            format!("unmount {}", mountpoint.display()),
+            errno.into(),
+        )),
     }
 }
 
@@ -252,12 +307,24 @@ fn unmount_with_fusermount(mountpoint: &Path, lazily: bool) -> Result<()> {
     if lazily {
         command.arg("-z");
     }
-    let output = command.arg("--").arg(mountpoint).output().map_err(|e| Error::io("run fusermount3", e))?;
+    let output = command
+        .arg("--")
+        .arg(mountpoint)
+        .output()
+        .map_err(|e| Error::io("run fusermount3", e))?;
     if output.status.success() {
         return Ok(());
     }
-    let message = format!("unmount {}: {}", mountpoint.display(), stderr_message(&output));
-    Err(if message.contains("busy") { Error::conflict(message) } else { Error::denied(message) })
+    let message = format!(
+        "unmount {}: {}",
+        mountpoint.display(),
+        stderr_message(&output)
+    );
+    Err(if message.contains("busy") {
+        Error::conflict(message)
+    } else {
+        Error::denied(message)
+    })
 }
 
 /// The `abort` control file of a FUSE connection. Aborting fails all pending requests, and later accesses get
@@ -272,7 +339,10 @@ impl AbortFile {
         let path = format!("{minor}/abort");
         let mounted = Path::new("/sys/fs/fuse/connections").join(&path);
         let opened = rustix::fs::open(mounted, flags, Mode::empty());
-        opened.or_else(|_| rustix::fs::openat(mount_fusectl()?, path, flags, Mode::empty())).ok().map(Self)
+        opened
+            .or_else(|_| rustix::fs::openat(mount_fusectl()?, path, flags, Mode::empty()))
+            .ok()
+            .map(Self)
     }
 
     pub(crate) fn abort(&self) {
@@ -286,7 +356,11 @@ impl AbortFile {
 fn mount_fusectl() -> rustix::io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_create(&context)?;
-    rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
+    rustix::mount::fsmount(
+        &context,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::empty(),
+    )
 }
 
 /// Raises the kernel's readahead to the size of one reply. Requires root.
@@ -309,14 +383,31 @@ mod tests {
         let link = folder.path().join("link");
         std::fs::create_dir_all(real.join("point")).expect("folder created");
         std::os::unix::fs::symlink(&real, &link).expect("the link is created");
-        let mount = || rustix::mount::mount("none", real.join("point"), "tmpfs", MountFlags::empty(), None);
+        let mount = || {
+            rustix::mount::mount(
+                "none",
+                real.join("point"),
+                "tmpfs",
+                MountFlags::empty(),
+                None,
+            )
+        };
         if mount() == Err(Errno::PERM) {
             return;
         }
-        assert_eq!(unmount_at(&link.join("point"), UnmountFlags::empty()), Err(Errno::INVAL));
+        assert_eq!(
+            unmount_at(&link.join("point"), UnmountFlags::empty()),
+            Err(Errno::INVAL)
+        );
         let real = real.canonicalize().expect("the path exists");
-        assert_eq!(unmount_at(&real.join("point"), UnmountFlags::empty()), Ok(()));
-        assert_eq!(unmount_at(&real.join("point"), UnmountFlags::empty()), Err(Errno::INVAL));
+        assert_eq!(
+            unmount_at(&real.join("point"), UnmountFlags::empty()),
+            Ok(())
+        );
+        assert_eq!(
+            unmount_at(&real.join("point"), UnmountFlags::empty()),
+            Err(Errno::INVAL)
+        );
     }
 
     #[test]

@@ -23,16 +23,26 @@ pub fn bind_mount(first: &Path, dir: &Path, options: &FuseOptions) -> Result<()>
     let to_error = |e| Error::io(format!("mount at {}", dir.display()), e);
     let point = MountPoint::for_mount(dir)?;
     let original = MountPoint::open(first).map_err(to_error)?;
-    let mount = original.mount().map_err(to_error)?.filter(|mount| mount.fs_type == FS_TYPE);
-    let mount = mount.ok_or_else(|| Error::conflict(format!("{} was unmounted", first.display())))?;
+    let mount = original
+        .mount()
+        .map_err(to_error)?
+        .filter(|mount| mount.fs_type == FS_TYPE);
+    let mount =
+        mount.ok_or_else(|| Error::conflict(format!("{} was unmounted", first.display())))?;
     let existing = point.mount().map_err(to_error)?;
-    if existing.is_some_and(|existing| existing.device == mount.device && has_flags(&existing, options)) {
+    if existing
+        .is_some_and(|existing| existing.device == mount.device && has_flags(&existing, options))
+    {
         return Ok(());
     }
     check_compatible(&mount, point.path(), options)?;
     mount_stack::prepare(&point, options)?;
-    rustix::mount::mount_bind(original.fd_path(), point.fd_path()).map_err(|errno| to_error(errno.into()))?;
-    let options = FuseOptions { source: mount.source.display().to_string(), ..options.clone() };
+    rustix::mount::mount_bind(original.fd_path(), point.fd_path())
+        .map_err(|errno| to_error(errno.into()))?;
+    let options = FuseOptions {
+        source: mount.source.display().to_string(),
+        ..options.clone()
+    };
     let remount_result = attach::remount(point.path(), &options);
     if remount_result.is_err() {
         let _ = attach::unmount(point.path(), true);
@@ -47,7 +57,9 @@ fn has_flags(mount: &MountEntry, options: &FuseOptions) -> bool {
         ("nosuid", !options.suid),
         ("nodev", !options.dev),
     ];
-    wanted.iter().all(|(name, wanted)| mount.flags.iter().any(|flag| flag == name) == *wanted)
+    wanted
+        .iter()
+        .all(|(name, wanted)| mount.flags.iter().any(|flag| flag == name) == *wanted)
 }
 
 /// Checks that this user can create a bind mount of `first` at `dir`, and that the options shared by all
@@ -55,9 +67,13 @@ fn has_flags(mount: &MountEntry, options: &FuseOptions) -> bool {
 fn check_compatible(first: &MountEntry, dir: &Path, options: &FuseOptions) -> Result<()> {
     let mountpoint = first.mountpoint.display();
     let dir = dir.display();
-    let message = format!("{} is already mounted at {mountpoint}", first.source.display());
+    let message = format!(
+        "{} is already mounted at {mountpoint}",
+        first.source.display()
+    );
     if !attach::may_mount() {
-        let hint = format!("use it there, or create a symlink: `rmdir {dir} && ln -s {mountpoint} {dir}`");
+        let hint =
+            format!("use it there, or create a symlink: `rmdir {dir} && ln -s {mountpoint} {dir}`");
         return Err(Error::exists(message).with_hint(hint));
     }
     let has_option = |name: &str| first.options.iter().any(|option| option == name);

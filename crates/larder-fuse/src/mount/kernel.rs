@@ -13,7 +13,11 @@ pub(crate) const READ_AHEAD_KB: u32 = 1024;
 /// Returns the flags for opening a folder. The kernel caches the listing, and keeps its existing copy if
 /// `is_current` is true. Opening a folder always needs a request, because the handle identifies the cursor.
 pub(crate) fn folder_flags(is_current: bool) -> FopenFlags {
-    let keep_cache = if is_current { FopenFlags::FOPEN_KEEP_CACHE } else { FopenFlags::empty() };
+    let keep_cache = if is_current {
+        FopenFlags::FOPEN_KEEP_CACHE
+    } else {
+        FopenFlags::empty()
+    };
     FopenFlags::FOPEN_CACHE_DIR | keep_cache
 }
 
@@ -48,9 +52,13 @@ pub(crate) fn configure(config: &mut KernelConfig, checks_permissions: bool, all
     let mut wanted = WANTED_FEATURES;
     // With this feature, the kernel enforces both ACLs and modes.
     wanted.set(InitFlags::FUSE_POSIX_ACL, checks_permissions);
-    wanted.set(InitFlags::FUSE_ALLOW_IDMAP, checks_permissions && allows_idmap);
+    wanted.set(
+        InitFlags::FUSE_ALLOW_IDMAP,
+        checks_permissions && allows_idmap,
+    );
     let supported = wanted & config.capabilities();
-    if config.add_capabilities(supported).is_err() || config.set_max_write(MAX_WRITE_BYTES).is_err() {
+    if config.add_capabilities(supported).is_err() || config.set_max_write(MAX_WRITE_BYTES).is_err()
+    {
         tracing::warn!("kernel rejected features that it offered");
     }
     if let Err(largest) = config.set_max_readahead(READ_AHEAD_KB * 1024) {
@@ -58,6 +66,9 @@ pub(crate) fn configure(config: &mut KernelConfig, checks_permissions: bool, all
         let _ = config.set_max_readahead(largest);
     }
     if config.set_max_background(MAX_BACKGROUND).is_err() {
-        tracing::warn!(limit = MAX_BACKGROUND, "kernel rejected the background request limit");
+        tracing::warn!(
+            limit = MAX_BACKGROUND,
+            "kernel rejected the background request limit"
+        );
     }
 }

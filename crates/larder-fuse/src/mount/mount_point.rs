@@ -50,8 +50,11 @@ impl MountPoint {
     /// Returns the mount whose root is this folder, or `None` if the folder is not a mount root. See
     /// proc_pid_fdinfo(5).
     pub(crate) fn mount(&self) -> std::io::Result<Option<MountEntry>> {
-        let fdinfo = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", self.folder.as_raw_fd()))?;
-        let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+        let fdinfo =
+            std::fs::read_to_string(format!("/proc/self/fdinfo/{}", self.folder.as_raw_fd()))?;
+        let id = fdinfo
+            .lines()
+            .find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
         let mount = id.map(mountinfo::find_by_id).transpose()?.flatten();
         Ok(mount.filter(|mount| mount.mountpoint == self.path))
     }
@@ -85,6 +88,11 @@ mod tests {
         std::fs::create_dir(&inner).expect("folder created");
         std::fs::write(moved.join("here"), "").expect("the file is written");
         assert!(point.fd_path().join("here").exists());
-        assert!(!point.is_own_mount("/data").expect("the mount table is read"), "nothing is mounted");
+        assert!(
+            !point
+                .is_own_mount("/data")
+                .expect("the mount table is read"),
+            "nothing is mounted"
+        );
     }
 }

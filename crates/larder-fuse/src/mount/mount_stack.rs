@@ -66,8 +66,14 @@ pub(crate) fn prepare(
     let state = probe(mountpoint)?;
     if options.replace_dead {
         let is_own = point.is_own_mount(&options.source);
-        if state != MountpointState::Dead || !is_own.map_err(|e| Error::io("read /proc/self/mountinfo", e))? {
-            let message = format!("{} has no dead mount of {}", mountpoint.display(), options.source);
+        if state != MountpointState::Dead
+            || !is_own.map_err(|e| Error::io("read /proc/self/mountinfo", e))?
+        {
+            let message = format!(
+                "{} has no dead mount of {}",
+                mountpoint.display(),
+                options.source
+            );
             return Err(Error::denied(message));
         }
     }
@@ -88,10 +94,16 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
         // Do not keep the folder open inside a tmpfs from `mount_cover`, because the descriptor would keep
         // that tmpfs busy.
         let underlying = underlying.filter(|_| !mountpoint.parent().is_some_and(is_cover));
-        return Ok(Attached { connection: attach::mount_directly(point, options)?, underlying });
+        return Ok(Attached {
+            connection: attach::mount_directly(point, options)?,
+            underlying,
+        });
     }
     if state != MountpointState::Dead {
-        return Ok(Attached { connection: attach::mount_with_fusermount(mountpoint, options)?, underlying });
+        return Ok(Attached {
+            connection: attach::mount_with_fusermount(mountpoint, options)?,
+            underlying,
+        });
     }
     // fusermount3 accesses its mount point, so it cannot cover a dead mount. Until the new mount is in place,
     // applications may write to the underlying folder.
@@ -99,13 +111,19 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let underlying = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();
     let connection = attach::mount_with_fusermount(mountpoint, options)?;
-    let hidden = underlying.as_ref().and_then(|underlying| entries(underlying).ok()).unwrap_or_default();
+    let hidden = underlying
+        .as_ref()
+        .and_then(|underlying| entries(underlying).ok())
+        .unwrap_or_default();
     if !hidden.is_empty() {
         let mountpoint = mountpoint.display();
         let hidden = describe_entries(&hidden, MAX_NAMED_STRAY_ENTRIES);
         tracing::warn!(%mountpoint, %hidden, "mount hides new files: unmount it and move them elsewhere");
     }
-    Ok(Attached { connection, underlying })
+    Ok(Attached {
+        connection,
+        underlying,
+    })
 }
 
 /// Resolves the symlinks in the path of a future mount point.
@@ -133,21 +151,32 @@ pub fn mount_cover(mountpoint: &Path, url: &str, may_hide: bool) -> Result<()> {
         MountpointState::Dead => {}
         // Mounting a drive inside the folder would block on the trigger until this mount is complete.
         MountpointState::Trigger => {
-            let message = format!("{} cannot show several projects on demand", mountpoint.display());
-            return Err(Error::unsupported(message).with_hint("remove x-systemd.automount from its options"));
+            let message = format!(
+                "{} cannot show several projects on demand",
+                mountpoint.display()
+            );
+            return Err(Error::unsupported(message)
+                .with_hint("remove x-systemd.automount from its options"));
         }
     }
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    rustix::mount::mount(url, point.fd_path(), COVER_FS_TYPE, flags, c"mode=755,size=4k")
-        .map_err(|errno| to_error(errno.into()))
+    rustix::mount::mount(
+        url,
+        point.fd_path(),
+        COVER_FS_TYPE,
+        flags,
+        c"mode=755,size=4k",
+    )
+    .map_err(|errno| to_error(errno.into()))
 }
 
 /// Returns true if a tmpfs created by [`mount_cover`] is mounted at `mountpoint`, which must not contain
 /// symlinks.
 pub fn is_cover(mountpoint: &Path) -> bool {
     let entry = mountinfo::mounted_at(mountpoint).ok().flatten();
-    entry
-        .is_some_and(|entry| entry.fs_type == COVER_FS_TYPE && entry.source.to_string_lossy().contains("://"))
+    entry.is_some_and(|entry| {
+        entry.fs_type == COVER_FS_TYPE && entry.source.to_string_lossy().contains("://")
+    })
 }
 
 /// Determines the state of `mountpoint`, which must not contain symlinks.
@@ -165,26 +194,40 @@ fn probe(mountpoint: &Path) -> Result<MountpointState> {
     let (sender, response) = std::sync::mpsc::channel();
     let path = mountpoint.to_owned();
     // A mount whose server is stopped never responds, so probe on a separate thread that is allowed to hang.
-    let started = std::thread::Builder::new().name("larder-stale".into()).spawn(move || {
-        let _ = sender.send(is_dead(&path));
-    });
+    let started = std::thread::Builder::new()
+        .name("larder-stale".into())
+        .spawn(move || {
+            let _ = sender.send(is_dead(&path));
+        });
     started.map_err(|e| Error::io(context(), e))?;
     match response.recv_timeout(PROBE_TIMEOUT) {
         Ok(true) => Ok(MountpointState::Dead),
         Ok(false) => {
             let hint = "unmount it, or choose another folder";
-            Err(Error::exists(format!("{} is already a mount point: {hint}", mountpoint.display())))
+            Err(Error::exists(format!(
+                "{} is already a mount point: {hint}",
+                mountpoint.display()
+            )))
         }
         Err(_) => {
-            let hint = format!("stop its server, or run `umount -l {}`", mountpoint.display());
-            Err(Error::exists(format!("the mount at {} is not responding: {hint}", mountpoint.display())))
+            let hint = format!(
+                "stop its server, or run `umount -l {}`",
+                mountpoint.display()
+            );
+            Err(Error::exists(format!(
+                "the mount at {} is not responding: {hint}",
+                mountpoint.display()
+            )))
         }
     }
 }
 
 /// Returns true if the mount's server is gone. Avoids stat(2), which the kernel may serve from its cache.
 fn is_dead(path: &Path) -> bool {
-    matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED))
+    matches!(
+        rustix::fs::statfs(path),
+        Err(Errno::NOTCONN | Errno::CONNABORTED)
+    )
 }
 
 /// Returns true if `mountpoint` has a FUSE mount whose server is gone.
@@ -218,12 +261,14 @@ pub(crate) fn remove_dead_mounts(mountpoint: &Path) {
 pub(crate) fn open_underlying(mountpoint: &Path, may_hide: bool) -> Result<OwnedFd> {
     let what = || format!("mount point {}", mountpoint.display());
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let folder = rustix::fs::open(mountpoint, flags, Mode::empty()).map_err(|errno| match errno {
-        Errno::NOTDIR => {
-            Error::new(ErrorKind::NotADirectory, format!("{} is not a folder", mountpoint.display()))
-        }
-        errno => Error::io(what(), errno.into()),
-    })?;
+    let folder =
+        rustix::fs::open(mountpoint, flags, Mode::empty()).map_err(|errno| match errno {
+            Errno::NOTDIR => Error::new(
+                ErrorKind::NotADirectory,
+                format!("{} is not a folder", mountpoint.display()),
+            ),
+            errno => Error::io(what(), errno.into()),
+        })?;
     let names = match entries(&folder) {
         Ok(names) => names,
         // A folder that can be entered but not read can still be mounted on.
@@ -246,9 +291,17 @@ pub(crate) fn open_underlying(mountpoint: &Path, may_hide: bool) -> Result<Owned
 
 /// Returns the number of entries, and the names of the first `max_named`, for a message.
 fn describe_entries(names: &[OsString], max_named: usize) -> String {
-    let more = if names.len() == MAX_HIDDEN_ENTRIES { " or more" } else { "" };
+    let more = if names.len() == MAX_HIDDEN_ENTRIES {
+        " or more"
+    } else {
+        ""
+    };
     let noun = if names.len() == 1 { "entry" } else { "entries" };
-    let first: Vec<String> = names.iter().take(max_named).map(|name| format!("{name:?}")).collect();
+    let first: Vec<String> = names
+        .iter()
+        .take(max_named)
+        .map(|name| format!("{name:?}"))
+        .collect();
     let rest = if names.len() > max_named { ", …" } else { "" };
     format!("{}{more} {noun} ({}{rest})", names.len(), first.join(", "))
 }
@@ -293,7 +346,10 @@ mod tests {
     fn a_plain_folder_is_not_mounted() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let real = folder.path().canonicalize().expect("the path exists");
-        assert_eq!(probe(&real).expect("nothing is mounted"), MountpointState::Free);
+        assert_eq!(
+            probe(&real).expect("nothing is mounted"),
+            MountpointState::Free
+        );
         assert!(!is_abandoned(&real).expect("nothing is mounted"));
     }
 
@@ -306,14 +362,18 @@ mod tests {
         }
         let error = open_underlying(folder.path(), false).expect_err("the folder is not empty");
         assert_eq!(error.kind(), ErrorKind::NotEmpty);
-        assert!(error.message().contains("4 entries (\"") && error.message().contains(", …)"), "{error}");
+        assert!(
+            error.message().contains("4 entries (\"") && error.message().contains(", …)"),
+            "{error}"
+        );
         assert_eq!(
             entries(&open_underlying(folder.path(), true).expect("may hide"))
                 .expect("the folder is listed")
                 .len(),
             4
         );
-        let file = open_underlying(&folder.path().join("a"), false).expect_err("a file is not a folder");
+        let file =
+            open_underlying(&folder.path().join("a"), false).expect_err("a file is not a folder");
         assert_eq!(file.kind(), ErrorKind::NotADirectory);
     }
 }

@@ -44,7 +44,9 @@ pub(crate) struct MountEntry {
 impl MountEntry {
     /// Returns the uid of the user who made the mount. Only FUSE mounts record it.
     pub(crate) fn user(&self) -> Option<u32> {
-        self.options.iter().find_map(|option| option.strip_prefix("user_id=")?.parse().ok())
+        self.options
+            .iter()
+            .find_map(|option| option.strip_prefix("user_id=")?.parse().ok())
     }
 }
 
@@ -60,30 +62,43 @@ pub(crate) fn find_by_id(id: u64) -> std::io::Result<Option<MountEntry>> {
 
 /// Returns the topmost mount at `path`, if `path` is a mount point.
 pub(crate) fn mounted_at(path: &Path) -> std::io::Result<Option<MountEntry>> {
-    Ok(entries()?.into_iter().rfind(|entry| entry.mountpoint == path))
+    Ok(entries()?
+        .into_iter()
+        .rfind(|entry| entry.mountpoint == path))
 }
 
 /// Returns the paths where the drive `source` is mounted as `device`. Skips paths covered by another mount,
 /// because unmounting them would remove that other mount. The device number alone is not enough, since any
 /// file system can reuse it after an unmount.
 pub(crate) fn mount_points(device: DeviceNumber, source: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let is_own =
-        |entry: &MountEntry| entry.device == device && entry.fs_type == FS_TYPE && entry.source == source;
+    let is_own = |entry: &MountEntry| {
+        entry.device == device && entry.fs_type == FS_TYPE && entry.source == source
+    };
     let mut seen = HashSet::new();
     let mut on_top: Vec<MountEntry> = entries()?;
     on_top.reverse();
-    on_top.retain(|entry| seen.insert(entry.mountpoint.clone()) && is_own(entry) && entry.is_fs_root);
-    Ok(on_top.into_iter().rev().map(|entry| entry.mountpoint).collect())
+    on_top
+        .retain(|entry| seen.insert(entry.mountpoint.clone()) && is_own(entry) && entry.is_fs_root);
+    Ok(on_top
+        .into_iter()
+        .rev()
+        .map(|entry| entry.mountpoint)
+        .collect())
 }
 
 /// Returns true if something is mounted inside the file system of `device`, or if the mount table cannot be
 /// read.
 pub(crate) fn has_submounts(device: DeviceNumber) -> bool {
     let Ok(entries) = entries() else { return true };
-    let mount_points: Vec<&Path> =
-        entries.iter().filter(|entry| entry.device == device).map(|entry| &*entry.mountpoint).collect();
+    let mount_points: Vec<&Path> = entries
+        .iter()
+        .filter(|entry| entry.device == device)
+        .map(|entry| &*entry.mountpoint)
+        .collect();
     let is_inside = |path: &Path| {
-        mount_points.iter().any(|mountpoint| path != *mountpoint && path.starts_with(mountpoint))
+        mount_points
+            .iter()
+            .any(|mountpoint| path != *mountpoint && path.starts_with(mountpoint))
     };
     entries.iter().any(|entry| is_inside(&entry.mountpoint))
 }
@@ -93,8 +108,16 @@ fn parse(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|b| *b == b' ');
     let id = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
     let (major, minor) = std::str::from_utf8(fields.nth(1)?).ok()?.split_once(':')?;
-    let device = DeviceNumber { major: major.parse().ok()?, minor: minor.parse().ok()? };
-    let split_options = |field| String::from_utf8_lossy(field).split(',').map(str::to_owned).collect();
+    let device = DeviceNumber {
+        major: major.parse().ok()?,
+        minor: minor.parse().ok()?,
+    };
+    let split_options = |field| {
+        String::from_utf8_lossy(field)
+            .split(',')
+            .map(str::to_owned)
+            .collect()
+    };
     let is_fs_root = fields.next()? == b"/";
     let mountpoint = unescape_path(fields.next()?);
     let flags = split_options(fields.next()?);
@@ -102,7 +125,16 @@ fn parse(line: &[u8]) -> Option<MountEntry> {
     let fs_type = String::from_utf8_lossy(fields.next()?).into_owned();
     let source = unescape_path(fields.next()?);
     let options = split_options(fields.next()?);
-    Some(MountEntry { id, device, is_fs_root, mountpoint, flags, fs_type, source, options })
+    Some(MountEntry {
+        id,
+        device,
+        is_fs_root,
+        mountpoint,
+        flags,
+        fs_type,
+        source,
+        options,
+    })
 }
 
 /// Decodes a path from a mount table, which uses octal escapes such as `\040` for a space.
@@ -110,11 +142,16 @@ pub fn unescape_path(field: &[u8]) -> PathBuf {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((byte, after)) = rest.split_first() {
-        let octal = after.get(..3).filter(|_| *byte == b'\\').and_then(|digits| {
-            digits
-                .iter()
-                .try_fold(0u32, |n, d| (b'0'..=b'7').contains(d).then(|| n * 8 + u32::from(d - b'0')))
-        });
+        let octal = after
+            .get(..3)
+            .filter(|_| *byte == b'\\')
+            .and_then(|digits| {
+                digits.iter().try_fold(0u32, |n, d| {
+                    (b'0'..=b'7')
+                        .contains(d)
+                        .then(|| n * 8 + u32::from(d - b'0'))
+                })
+            });
         match octal.and_then(|n| u8::try_from(n).ok()) {
             Some(byte) => {
                 out.push(byte);
@@ -140,8 +177,13 @@ fn has_lock(table: &str, device: DeviceNumber, inode: u64) -> bool {
     let DeviceNumber { major, minor } = device;
     let file_id = format!("{major:02x}:{minor:02x}:{inode}");
     table.lines().any(|line| {
-        let mut fields = line.split_ascii_whitespace().skip(1).skip_while(|field| *field == "->");
-        fields.next().is_some_and(|kind| matches!(kind, "FLOCK" | "POSIX" | "OFDLCK"))
+        let mut fields = line
+            .split_ascii_whitespace()
+            .skip(1)
+            .skip_while(|field| *field == "->");
+        fields
+            .next()
+            .is_some_and(|kind| matches!(kind, "FLOCK" | "POSIX" | "OFDLCK"))
             && fields.any(|field| field == file_id)
     })
 }
@@ -152,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_line_of_mountinfo_is_parsed() {
-        let line = b"36 35 0:47 / /mnt/my\\040drive rw,nosuid shared:1 - fuse.larder /data rw,user_id=0";
+        let line =
+            b"36 35 0:47 / /mnt/my\\040drive rw,nosuid shared:1 - fuse.larder /data rw,user_id=0";
         let expected = MountEntry {
             id: 36,
             device: DeviceNumber::fuse(47),
@@ -176,7 +219,8 @@ mod tests {
         };
         assert!(has_submounts(device("/")), "/proc is mounted there");
         assert!(!has_submounts(DeviceNumber::fuse(u32::MAX)));
-        let found = mount_points(device("/proc"), Path::new("proc")).expect("the mount table is read");
+        let found =
+            mount_points(device("/proc"), Path::new("proc")).expect("the mount table is read");
         assert!(found.is_empty(), "only Larder mounts are returned");
     }
 

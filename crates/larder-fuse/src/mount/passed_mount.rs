@@ -14,8 +14,8 @@ use crate::mount::{attach, mountinfo};
 use larder_core::{Error, Result};
 use rustix::io::Errno;
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags,
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags,
 };
 use std::ffi::OsString;
 use std::io::{IoSlice, IoSliceMut};
@@ -55,23 +55,41 @@ impl PassedMount {
     pub fn mount(request: MountRequest<'_>) -> Result<(Self, PathBuf)> {
         let to_error = |e| Error::io(format!("mount point {}", request.dir.display()), e);
         let point = MountPoint::open(request.dir).map_err(to_error)?;
-        let Attached { connection, underlying } = mount_stack::mount(&point, request.options)?;
+        let Attached {
+            connection,
+            underlying,
+        } = mount_stack::mount(&point, request.options)?;
         let mountpoint = point.path().to_path_buf();
-        let started = mountinfo::mounted_at(&mountpoint).map_err(to_error).and_then(|entry| {
-            let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();
-            attach::raise_read_ahead(device);
-            let MountRequest { server_pid: server, remount_args, .. } = request;
-            let mountpoint = mountpoint.clone();
-            Supervisor::start(&SupervisedMount {
-                server_pid: server,
-                minor: device.minor,
-                source,
-                mountpoint,
-                remount_args,
-            })
-        });
+        let started = mountinfo::mounted_at(&mountpoint)
+            .map_err(to_error)
+            .and_then(|entry| {
+                let (device, source) = entry
+                    .map(|entry| (entry.device, entry.source))
+                    .unwrap_or_default();
+                attach::raise_read_ahead(device);
+                let MountRequest {
+                    server_pid: server,
+                    remount_args,
+                    ..
+                } = request;
+                let mountpoint = mountpoint.clone();
+                Supervisor::start(&SupervisedMount {
+                    server_pid: server,
+                    minor: device.minor,
+                    source,
+                    mountpoint,
+                    remount_args,
+                })
+            });
         let supervisor = started.inspect_err(|_| drop(attach::unmount(&mountpoint, true)))?;
-        Ok((Self { connection, supervisor: supervisor.socket, underlying }, mountpoint))
+        Ok((
+            Self {
+                connection,
+                supervisor: supervisor.socket,
+                underlying,
+            },
+            mountpoint,
+        ))
     }
 
     /// Unmounts a mount that no server took over.
@@ -84,13 +102,22 @@ impl PassedMount {
 
     /// Sends a request `line` over the socket, with the mount's file descriptors attached.
     pub fn send(&self, socket: BorrowedFd<'_>, line: &[u8]) -> std::io::Result<()> {
-        let all = [Some(&self.connection), Some(&self.supervisor), self.underlying.as_ref()];
+        let all = [
+            Some(&self.connection),
+            Some(&self.supervisor),
+            self.underlying.as_ref(),
+        ];
         let descriptors: Vec<BorrowedFd<'_>> = all.into_iter().flatten().map(AsFd::as_fd).collect();
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
         let sent = rustix::io::retry_on_intr(|| {
-            rustix::net::sendmsg(socket, &[IoSlice::new(line)], &mut control, SendFlags::NOSIGNAL)
+            rustix::net::sendmsg(
+                socket,
+                &[IoSlice::new(line)],
+                &mut control,
+                SendFlags::NOSIGNAL,
+            )
         })?;
         // If the socket is full, the rest of the line follows without the descriptors.
         let mut rest = &line[sent..];
@@ -114,16 +141,24 @@ impl PassedMount {
         let read = rustix::net::recvmsg(socket, &mut bytes, &mut control, flags)?.bytes;
         for message in control.drain() {
             if let RecvAncillaryMessage::ScmRights(mut descriptors) = message
-                && let (Some(connection), Some(supervisor)) = (descriptors.next(), descriptors.next())
+                && let (Some(connection), Some(supervisor)) =
+                    (descriptors.next(), descriptors.next())
             {
-                *passed = Some(PassedMount { connection, supervisor, underlying: descriptors.next() });
+                *passed = Some(PassedMount {
+                    connection,
+                    supervisor,
+                    underlying: descriptors.next(),
+                });
             }
         }
         Ok(read)
     }
 
     pub(crate) fn into_parts(self) -> (Attached, Supervisor) {
-        let attached = Attached { connection: self.connection, underlying: self.underlying };
+        let attached = Attached {
+            connection: self.connection,
+            underlying: self.underlying,
+        };
         (attached, Supervisor::from_root(self.supervisor))
     }
 }
@@ -145,15 +180,29 @@ mod tests {
     fn a_line_arrives_with_its_descriptors() {
         let (client, server) = UnixStream::pair().expect("the sockets are created");
         let null = || OwnedFd::from(std::fs::File::open("/dev/null").expect("/dev/null opens"));
-        let passed = PassedMount { connection: null(), supervisor: null(), underlying: None };
-        passed.send(client.as_fd(), b"mount\n").expect("the message is sent");
+        let passed = PassedMount {
+            connection: null(),
+            supervisor: null(),
+            underlying: None,
+        };
+        passed
+            .send(client.as_fd(), b"mount\n")
+            .expect("the message is sent");
         let mut bytes = [0; 64];
         let mut received = None;
-        let read =
-            PassedMount::receive(server.as_fd(), &mut bytes, &mut received).expect("the mount is received");
+        let read = PassedMount::receive(server.as_fd(), &mut bytes, &mut received)
+            .expect("the mount is received");
         assert_eq!(&bytes[..read], b"mount\n");
-        assert!(received.expect("the mount is received").underlying.is_none());
+        assert!(
+            received
+                .expect("the mount is received")
+                .underlying
+                .is_none()
+        );
         let (process, user) = credentials(client.as_fd()).expect("the peer has credentials");
-        assert_eq!((process, user), (std::process::id(), rustix::process::getuid().as_raw()));
+        assert_eq!(
+            (process, user),
+            (std::process::id(), rustix::process::getuid().as_raw())
+        );
     }
 }

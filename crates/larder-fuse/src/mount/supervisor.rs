@@ -30,9 +30,15 @@ use std::time::Duration;
 /// The first argument of the process (`argv[0]`), which marks it as a supervisor.
 const NAME: &str = "larder-mount-supervisor";
 /// How often the supervisor checks whether the server is stuck exiting.
-const CHECK_INTERVAL: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+const CHECK_INTERVAL: Timespec = Timespec {
+    tv_sec: 1,
+    tv_nsec: 0,
+};
 /// How long to wait for root's supervisor to exit.
-const EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
+const EXIT_TIMEOUT: Timespec = Timespec {
+    tv_sec: 5,
+    tv_nsec: 0,
+};
 /// Maximum delay between remount attempts.
 const MAX_REMOUNT_DELAY: Duration = Duration::from_secs(10);
 
@@ -67,11 +73,16 @@ impl Supervisor {
     /// Re-executes this binary as the supervisor of `mount`.
     pub(crate) fn start(mount: &SupervisedMount) -> Result<Self> {
         let to_error = |e: std::io::Error| Error::io("start the mount supervisor", e);
-        let (socket, theirs) =
-            rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
-                .map_err(|e| to_error(e.into()))?;
+        let (socket, theirs) = rustix::net::socketpair(
+            AddressFamily::UNIX,
+            SocketType::SEQPACKET,
+            SocketFlags::CLOEXEC,
+            None,
+        )
+        .map_err(|e| to_error(e.into()))?;
         // Open the abort file now, because another mount may reuse the device number later.
-        let abort_file = AbortFile::open(mount.minor).map_or(Stdio::null(), |abort_file| abort_file.0.into());
+        let abort_file =
+            AbortFile::open(mount.minor).map_or(Stdio::null(), |abort_file| abort_file.0.into());
         let child = Command::new("/proc/self/exe")
             .arg0(NAME)
             .args([mount.server_pid.to_string(), mount.minor.to_string()])
@@ -83,12 +94,18 @@ impl Supervisor {
             .stderr(Stdio::null())
             .process_group(0)
             .spawn();
-        Ok(Self { socket, child: Some(Mutex::new(child.map_err(to_error)?)) })
+        Ok(Self {
+            socket,
+            child: Some(Mutex::new(child.map_err(to_error)?)),
+        })
     }
 
     /// Returns the supervisor that root started, from its `socket`.
     pub(crate) fn from_root(socket: OwnedFd) -> Self {
-        Self { socket, child: None }
+        Self {
+            socket,
+            child: None,
+        }
     }
 
     /// Returns true if root started the process, which then mounts and unmounts for this server.
@@ -126,7 +143,13 @@ pub fn supervise(jitter: fn() -> u32) -> Option<ExitCode> {
     let minor = arguments.next()?.to_str()?.parse().ok()?;
     let source = arguments.next()?.into();
     let mountpoint = arguments.next()?.into();
-    let mount = SupervisedMount { server_pid, minor, source, mountpoint, remount_args: arguments.collect() };
+    let mount = SupervisedMount {
+        server_pid,
+        minor,
+        source,
+        mountpoint,
+        remount_args: arguments.collect(),
+    };
     // Use a different name from the server, so that killing the server by name does not hit both.
     let _ = rustix::thread::set_name(c"mount-superv");
     let has_died = mount.watch(rustix::stdio::stdin(), rustix::stdio::stdout());
@@ -194,8 +217,14 @@ impl SupervisedMount {
         loop {
             for mountpoint in self.mount_points() {
                 let mut command = Command::new("/proc/self/exe");
-                command.args(&self.remount_args).arg(mountpoint).env_remove("NOTIFY_SOCKET");
-                command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+                command
+                    .args(&self.remount_args)
+                    .arg(mountpoint)
+                    .env_remove("NOTIFY_SOCKET");
+                command
+                    .stdin(Stdio::null())
+                    .stdout(Stdio::null())
+                    .stderr(Stdio::null());
                 let _ = command.status();
             }
             if self.mount_points().is_empty() {
@@ -223,11 +252,20 @@ mod tests {
         }
         let (mut aborts, abort_file) = std::io::pipe().expect("the pipe is created");
         let (source, mountpoint) = Default::default();
-        let mount =
-            SupervisedMount { server_pid, minor: u32::MAX, source, mountpoint, remount_args: Vec::new() };
+        let mount = SupervisedMount {
+            server_pid,
+            minor: u32::MAX,
+            source,
+            mountpoint,
+            remount_args: Vec::new(),
+        };
         let has_died = mount.watch(theirs.as_fd(), abort_file.as_fd());
         drop(abort_file);
-        assert_eq!(aborts.read(&mut [0; 2]).expect("the pipe is read"), 1, "the connection is aborted");
+        assert_eq!(
+            aborts.read(&mut [0; 2]).expect("the pipe is read"),
+            1,
+            "the connection is aborted"
+        );
         has_died
     }
 

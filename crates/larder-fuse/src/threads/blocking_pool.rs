@@ -40,7 +40,10 @@ pub(crate) struct BlockingPool {
 impl BlockingPool {
     /// Creates a pool that starts up to `max_threads` threads.
     pub(crate) fn new(max_threads: usize) -> Arc<Self> {
-        Arc::new(Self { max_threads, state: Mutex::default() })
+        Arc::new(Self {
+            max_threads,
+            state: Mutex::default(),
+        })
     }
 
     /// Queues `work` for the next free thread. Runs it on the calling thread if the pool cannot start any
@@ -126,7 +129,9 @@ mod tests {
         }));
         for _ in 0..100 {
             let done = done.clone();
-            pool.run(Box::new(move || done.send("at once").expect("the test listens")));
+            pool.run(Box::new(move || {
+                done.send("at once").expect("the test listens")
+            }));
             assert_eq!(results.recv_timeout(TIMEOUT), Ok("at once"));
         }
         drop(unblock);
@@ -134,6 +139,8 @@ mod tests {
         pool.shut_down();
         let threads = pool.take_threads();
         assert_eq!(threads.len(), 2, "the pool starts no more than its maximum");
-        threads.into_iter().for_each(|thread| thread.join().expect("no panic"));
+        threads
+            .into_iter()
+            .for_each(|thread| thread.join().expect("no panic"));
     }
 }

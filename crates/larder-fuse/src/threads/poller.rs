@@ -53,11 +53,14 @@ impl Poller {
 
     /// Returns when a request is ready, or when the thread should wait in read(2) instead.
     pub(crate) fn poll(&self) {
-        let Some(mut state) = self.state.try_lock() else { return };
+        let Some(mut state) = self.state.try_lock() else {
+            return;
+        };
         state.poll(&self.clock, || {
             let mut connection = [PollFd::new(&self.connection, PollFlags::IN)];
             // Errors are left for read(2) to report.
-            let is_ready = rustix::event::poll(&mut connection, Some(&Timespec::default())) != Ok(0);
+            let is_ready =
+                rustix::event::poll(&mut connection, Some(&Timespec::default())) != Ok(0);
             if !is_ready {
                 // The application may be waiting for this very core.
                 std::thread::yield_now();
@@ -109,7 +112,10 @@ mod tests {
 
     #[test]
     fn polling_stops_at_a_request_or_after_the_window() {
-        assert_eq!(checks([(0, 10, None), (20, 10, Some(3)), (20, 10, None)]), [0, 3, 10]);
+        assert_eq!(
+            checks([(0, 10, None), (20, 10, Some(3)), (20, 10, None)]),
+            [0, 3, 10]
+        );
     }
 
     #[test]
@@ -121,7 +127,13 @@ mod tests {
     fn polling_pauses_after_losing_the_core() {
         for (lost_us, pause_us) in [(3000, 150_000), (3_600_000_000, 1_000_000)] {
             let after = |gap_us| (gap_us, 10, None);
-            let replies = [after(0), (20, lost_us, None), after(pause_us - 2), after(1), after(1)];
+            let replies = [
+                after(0),
+                (20, lost_us, None),
+                after(pause_us - 2),
+                after(1),
+                after(1),
+            ];
             assert_eq!(checks(replies), [0, 1, 0, 0, 10]);
         }
     }

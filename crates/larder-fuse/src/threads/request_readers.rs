@@ -37,8 +37,15 @@ struct ReaderThreads {
 impl RequestReaders {
     /// Creates the coordinator for `threads` threads, all of which start out waiting for requests.
     pub(crate) fn new(threads: usize) -> Self {
-        let state = ReaderThreads { waiting: threads, parked: Vec::new(), is_shutting_down: false };
-        Self { state: Mutex::new(state), park_timeout: PARK_TIMEOUT }
+        let state = ReaderThreads {
+            waiting: threads,
+            parked: Vec::new(),
+            is_shutting_down: false,
+        };
+        Self {
+            state: Mutex::new(state),
+            park_timeout: PARK_TIMEOUT,
+        }
     }
 
     /// Records that this thread has read a request. Wakes a parked thread if no other thread is waiting for
@@ -68,7 +75,11 @@ impl RequestReaders {
         state.parked.push(signal.clone());
         signal.wait_for(&mut state, self.park_timeout);
         // If another thread woke this thread, it has already removed the signal and updated the count.
-        if let Some(at) = state.parked.iter().position(|parked| Arc::ptr_eq(parked, &signal)) {
+        if let Some(at) = state
+            .parked
+            .iter()
+            .position(|parked| Arc::ptr_eq(parked, &signal))
+        {
             state.parked.remove(at);
             state.waiting += 1;
         }
@@ -99,7 +110,10 @@ mod tests {
     /// Simulates three threads. Two wait for requests, and the third is parked after handling a request. The
     /// receiver gets a message when the parked thread is woken.
     fn with_one_parked() -> (Arc<RequestReaders>, Receiver<()>) {
-        let readers = Arc::new(RequestReaders { park_timeout: 10 * TIMEOUT, ..RequestReaders::new(3) });
+        let readers = Arc::new(RequestReaders {
+            park_timeout: 10 * TIMEOUT,
+            ..RequestReaders::new(3)
+        });
         let (woken_sender, woken) = mpsc::channel();
         let parked = readers.clone();
         std::thread::spawn(move || {
@@ -125,13 +139,18 @@ mod tests {
         let (readers, woken) = with_one_parked();
         readers.begin();
         readers.begin();
-        woken.recv_timeout(TIMEOUT).expect("the parked thread returns");
+        woken
+            .recv_timeout(TIMEOUT)
+            .expect("the parked thread returns");
         assert_eq!(counts(&readers), (1, 0));
     }
 
     #[test]
     fn parked_thread_resumes_after_the_timeout() {
-        let readers = RequestReaders { park_timeout: Duration::from_millis(1), ..RequestReaders::new(3) };
+        let readers = RequestReaders {
+            park_timeout: Duration::from_millis(1),
+            ..RequestReaders::new(3)
+        };
         readers.begin();
         readers.finish();
         assert_eq!(counts(&readers), (3, 0));
@@ -141,7 +160,9 @@ mod tests {
     fn no_thread_is_parked_during_an_unmount() {
         let (readers, woken) = with_one_parked();
         readers.shut_down();
-        woken.recv_timeout(TIMEOUT).expect("the parked thread returns");
+        woken
+            .recv_timeout(TIMEOUT)
+            .expect("the parked thread returns");
         assert_eq!(counts(&readers), (3, 0));
         readers.begin();
         readers.finish();

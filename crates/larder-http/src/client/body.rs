@@ -28,7 +28,10 @@ pub enum BodyError {
 
 impl ResponseBody {
     pub(super) fn new(incoming: Incoming) -> Self {
-        Self { incoming, remaining_limit_bytes: u64::MAX }
+        Self {
+            incoming,
+            remaining_limit_bytes: u64::MAX,
+        }
     }
 
     /// Limits the rest of the body. Callers that collect the body in memory must set a limit.

@@ -31,7 +31,10 @@ impl Confinement {
     pub(super) fn new(url: &str) -> Result<Self> {
         let uri: Uri = url.parse().map_err(|_| no_host_error(url))?;
         let service = uri.authority().ok_or_else(|| no_host_error(url))?.clone();
-        Ok(Self { service, allows_plain_http: uri.scheme_str() == Some("http") })
+        Ok(Self {
+            service,
+            allows_plain_http: uri.scheme_str() == Some("http"),
+        })
     }
 
     /// Resolves the host of `url` and returns the addresses that the client may connect to.
@@ -39,17 +42,24 @@ impl Confinement {
     /// # Errors
     /// `Denied` if no address is allowed; `Unavailable` if a host name cannot be resolved.
     pub(super) async fn allowed_addresses(&self, url: &Uri) -> Result<Vec<SocketAddr>> {
-        let authority = url.authority().ok_or_else(|| no_host_error(&url.to_string()))?;
+        let authority = url
+            .authority()
+            .ok_or_else(|| no_host_error(&url.to_string()))?;
         let is_plain = url.scheme_str() != Some("https");
         if is_plain && !self.allows_plain_http {
-            return Err(Error::denied(format!("{} refers to a URL without TLS: {url}", self.service)));
+            return Err(Error::denied(format!(
+                "{} refers to a URL without TLS: {url}",
+                self.service
+            )));
         }
         let default_port = if is_plain { 80 } else { 443 };
         let mut resolved = resolve(authority, default_port).await?;
         if !bare_host(authority).eq_ignore_ascii_case(bare_host(&self.service)) {
             let service_addresses = resolve(&self.service, default_port).await?;
-            let service_scopes: Vec<AddressScope> =
-                service_addresses.iter().map(|address| scope(address.ip())).collect();
+            let service_scopes: Vec<AddressScope> = service_addresses
+                .iter()
+                .map(|address| scope(address.ip()))
+                .collect();
             resolved.retain(|address| {
                 let scope = scope(address.ip());
                 scope == AddressScope::Public || service_scopes.contains(&scope)
@@ -77,8 +87,9 @@ pub(super) fn bare_host(authority: &Authority) -> &str {
 async fn resolve(authority: &Authority, default_port: u16) -> Result<Vec<SocketAddr>> {
     let port = authority.port_u16().unwrap_or(default_port);
     let resolved = tokio::net::lookup_host((bare_host(authority), port)).await;
-    let resolve_error =
-        |error: std::io::Error| Error::unavailable(format!("cannot resolve {authority}")).with_source(error);
+    let resolve_error = |error: std::io::Error| {
+        Error::unavailable(format!("cannot resolve {authority}")).with_source(error)
+    };
     Ok(resolved.map_err(resolve_error)?.collect())
 }
 
@@ -129,13 +140,19 @@ mod tests {
             ("198.51.100.7", AddressScope::Public),
             ("2001:db8::1", AddressScope::Public),
         ] {
-            assert_eq!(scope(address.parse().expect(address)), expected, "{address}");
+            assert_eq!(
+                scope(address.parse().expect(address)),
+                expected,
+                "{address}"
+            );
         }
     }
 
     #[test]
     fn allows_only_public_hosts_and_the_service_network() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
         let runtime = runtime.expect("the runtime starts");
         for (server, host, is_allowed) in [
             ("https://127.0.0.1", "127.0.0.2", true),
@@ -150,7 +167,11 @@ mod tests {
             let url: Uri = format!("https://{host}").parse().expect(host);
             let resolved = runtime.block_on(confinement.allowed_addresses(&url));
             let rejection = resolved.err().map(|error| error.kind());
-            assert_eq!(rejection, (!is_allowed).then_some(ErrorKind::Denied), "{server} {host}");
+            assert_eq!(
+                rejection,
+                (!is_allowed).then_some(ErrorKind::Denied),
+                "{server} {host}"
+            );
         }
     }
 }

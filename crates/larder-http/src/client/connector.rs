@@ -69,7 +69,14 @@ impl Connector {
         tcp.set_tcp_user_timeout(Some(WRITE_TIMEOUT));
         tcp.enforce_http(false);
         let tls = TlsConnector::from(Arc::new(tls::config_with(verifier)?));
-        Ok(Self { tcp, tls, server_name: None, handshake_timeout: HANDSHAKE_TIMEOUT, quick_ack, confinement })
+        Ok(Self {
+            tcp,
+            tls,
+            server_name: None,
+            handshake_timeout: HANDSHAKE_TIMEOUT,
+            quick_ack,
+            confinement,
+        })
     }
 
     pub(super) async fn connect(mut self, server: Uri) -> Result<Box<dyn Stream>, TransportError> {
@@ -82,10 +89,14 @@ impl Connector {
             _ => return Err("the URL does not start with http:// or https://".into()),
         };
         let socket = QuickAck::new(self.connect_tcp(server).await?, self.quick_ack);
-        let Some(name) = tls_name else { return Ok(Box::new(socket)) };
+        let Some(name) = tls_name else {
+            return Ok(Box::new(socket));
+        };
         match tokio::time::timeout(self.handshake_timeout, self.tls.connect(name, socket)).await {
             Ok(stream) => Ok(Box::new(stream?)),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out").into()),
+            Err(_) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out").into())
+            }
         }
     }
 
@@ -108,7 +119,12 @@ impl Connector {
 async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
     let mut last_error = io::ErrorKind::AddrNotAvailable.into();
     for address in addresses {
-        match tokio::time::timeout(timeout / addresses.len() as u32, TcpStream::connect(address)).await {
+        match tokio::time::timeout(
+            timeout / addresses.len() as u32,
+            TcpStream::connect(address),
+        )
+        .await
+        {
             Ok(Ok(socket)) => return Ok(socket),
             Ok(Err(error)) => last_error = error,
             Err(elapsed) => last_error = elapsed.into(),
@@ -141,32 +157,57 @@ mod tests {
     #[tokio::test]
     async fn sets_the_tcp_user_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-        let mut connector = Connector::new(Verifier::trusting_nothing(), false, None).expect("TLS is set up");
-        let socket = connector.connect_tcp(server.parse().expect("the URL is valid")).await;
-        let timeout_ms = tcp_user_timeout(socket.expect("the client connects")).expect("the socket is open");
+        let server = format!(
+            "http://{}",
+            listener.local_addr().expect("the address is bound")
+        );
+        let mut connector =
+            Connector::new(Verifier::trusting_nothing(), false, None).expect("TLS is set up");
+        let socket = connector
+            .connect_tcp(server.parse().expect("the URL is valid"))
+            .await;
+        let timeout_ms =
+            tcp_user_timeout(socket.expect("the client connects")).expect("the socket is open");
         assert_eq!(Duration::from_millis(timeout_ms.into()), WRITE_TIMEOUT);
     }
 
     #[tokio::test]
     async fn a_handshake_with_a_silent_server_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let server = format!("https://{}", listener.local_addr().expect("the address is bound"));
-        let mut connector = Connector::new(Verifier::trusting_nothing(), false, None).expect("TLS is set up");
+        let server = format!(
+            "https://{}",
+            listener.local_addr().expect("the address is bound")
+        );
+        let mut connector =
+            Connector::new(Verifier::trusting_nothing(), false, None).expect("TLS is set up");
         connector.handshake_timeout = Duration::from_millis(10);
-        let error = connector.connect(server.parse().expect("the URL is valid")).await.err();
-        assert_eq!(error.expect("the handshake fails").to_string(), "the TLS handshake timed out");
+        let error = connector
+            .connect(server.parse().expect("the URL is valid"))
+            .await
+            .err();
+        assert_eq!(
+            error.expect("the handshake fails").to_string(),
+            "the TLS handshake timed out"
+        );
     }
 
     #[tokio::test]
     async fn an_address_that_drops_packets_leaves_time_for_the_next() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port is free"));
-        let addresses =
-            listeners.each_ref().map(|listener| listener.local_addr().expect("the address is bound"));
+        let addresses = listeners
+            .each_ref()
+            .map(|listener| listener.local_addr().expect("the address is bound"));
         // Linux drops connection requests while the backlog is full.
         rustix::net::listen(&listeners[0], 0).expect("the backlog shrinks");
-        let _queued = TcpStream::connect(addresses[0]).await.expect("one connection fits");
-        let socket = connect_to_any(&addresses, Duration::from_secs(2)).await.expect("the client connects");
-        assert_eq!(socket.peer_addr().expect("the socket is open"), addresses[1]);
+        let _queued = TcpStream::connect(addresses[0])
+            .await
+            .expect("one connection fits");
+        let socket = connect_to_any(&addresses, Duration::from_secs(2))
+            .await
+            .expect("the client connects");
+        assert_eq!(
+            socket.peer_addr().expect("the socket is open"),
+            addresses[1]
+        );
     }
 }

@@ -16,8 +16,8 @@ mod tls;
 pub use body::{BodyError, RequestBody, ResponseBody};
 pub use connector::{CONNECT_TIMEOUT, Pending, Stream, TransportError};
 pub use tls::{
-    TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls, system_certificates,
-    tls_builder, tls_config,
+    TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls,
+    system_certificates, tls_builder, tls_config,
 };
 
 use bytes::Bytes;
@@ -67,7 +67,10 @@ impl HttpClient {
     /// # Errors
     /// `Internal` if TLS cannot be set up.
     pub fn new(verifier: Arc<Verifier>, options: ClientOptions) -> Result<Self> {
-        Ok(Self::with_connector(Connector::new(verifier, options.quick_ack, None)?, options))
+        Ok(Self::with_connector(
+            Connector::new(verifier, options.quick_ack, None)?,
+            options,
+        ))
     }
 
     /// Creates a client for a third-party service at `url` that supplies further URLs to request. Those URLs
@@ -80,7 +83,8 @@ impl HttpClient {
     /// # Errors
     /// `Invalid` if the URL has no host or a certificate is invalid.
     pub fn confined(url: &str, trusted: Vec<TrustAnchor>) -> Result<Self> {
-        let connector = Connector::new(Verifier::new(trusted)?, false, Some(Confinement::new(url)?))?;
+        let connector =
+            Connector::new(Verifier::new(trusted)?, false, Some(Confinement::new(url)?))?;
         let options = ClientOptions {
             // Some servers close idle connections after 5 s, and a POST that races with that is lost.
             idle_timeout: Duration::from_secs(4),
@@ -98,7 +102,11 @@ impl HttpClient {
     }
 
     fn with_connector(connector: Connector, options: ClientOptions) -> Self {
-        Self { pool: Arc::new(RwLock::new(new_pool(&connector, options))), connector, options }
+        Self {
+            pool: Arc::new(RwLock::new(new_pool(&connector, options))),
+            connector,
+            options,
+        }
     }
 
     /// Sends a request and returns the response as soon as its headers have arrived, regardless of the status
@@ -113,13 +121,23 @@ impl HttpClient {
     /// # Errors
     /// `Unavailable` if the request fails, the body exceeds 256 KiB, or the response is not complete within
     /// `timeout`.
-    pub fn fetch(&self, mut request: Request<Bytes>, timeout: Duration) -> Pending<Response<Bytes>, Error> {
-        request.headers_mut().entry(header::USER_AGENT).or_insert(USER_AGENT);
+    pub fn fetch(
+        &self,
+        mut request: Request<Bytes>,
+        timeout: Duration,
+    ) -> Pending<Response<Bytes>, Error> {
+        request
+            .headers_mut()
+            .entry(header::USER_AGENT)
+            .or_insert(USER_AGENT);
         let host = request.uri().host().unwrap_or("the server").to_owned();
         let response = self.send(request.map(|body| RequestBody::new(Full::new(body))));
         let exchange = async move {
             let (head, body) = response.await?.into_parts();
-            Ok::<_, TransportError>(Response::from_parts(head, body.read_to_end(MAX_FETCH_BYTES).await?))
+            Ok::<_, TransportError>(Response::from_parts(
+                head,
+                body.read_to_end(MAX_FETCH_BYTES).await?,
+            ))
         };
         Box::pin(async move {
             match tokio::time::timeout(timeout, exchange).await {
@@ -168,7 +186,11 @@ struct RequestError(hyper_util::client::legacy::Error);
 
 impl std::fmt::Display for RequestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_connect() { "cannot connect" } else { "no response" })
+        f.write_str(if self.0.is_connect() {
+            "cannot connect"
+        } else {
+            "no response"
+        })
     }
 }
 

@@ -7,8 +7,8 @@ use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, InvalidMessage, OtherError,
-    RootCertStore, SignatureScheme, WantsVerifier,
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, InvalidMessage,
+    OtherError, RootCertStore, SignatureScheme, WantsVerifier,
 };
 use sha2::{Digest, Sha256};
 use std::fmt;
@@ -43,7 +43,10 @@ pub fn tls_config(pinned: Vec<TrustAnchor>) -> Result<ClientConfig> {
 
 /// Builds a TLS client configuration that verifies certificates with `verifier`.
 pub(super) fn config_with(verifier: Arc<Verifier>) -> Result<ClientConfig> {
-    Ok(tls_builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+    Ok(tls_builder()?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth())
 }
 
 /// Returns a configuration builder with the TLS versions and algorithms used for all outbound connections.
@@ -52,7 +55,8 @@ pub(super) fn config_with(verifier: Arc<Verifier>) -> Result<ClientConfig> {
 /// # Errors
 /// `Internal` if the crypto provider does not support these versions.
 pub fn tls_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     builder.map_err(|error| Error::internal("failed to set up TLS").with_source(error))
 }
 
@@ -62,7 +66,10 @@ pub fn system_certificates() -> Vec<CertificateDer<'static>> {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    #[expect(deprecated, reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes")]
+    #[expect(
+        deprecated,
+        reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes"
+    )]
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
@@ -86,7 +93,9 @@ impl UntrustedCertificate {
 
     /// Returns the untrusted certificate that caused a connection error, if the error's source chain contains
     /// a rustls verification failure.
-    pub fn from_transport_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+    pub fn from_transport_error<'a>(
+        error: &'a (dyn std::error::Error + 'static),
+    ) -> Option<&'a Self> {
         causes(error).find_map(|cause| match cause.downcast_ref::<rustls::Error>()? {
             rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(reason))) => {
                 reason.downcast_ref()
@@ -112,7 +121,9 @@ pub fn is_not_tls(error: &(dyn std::error::Error + 'static)) -> bool {
 
 /// Returns true if the cause of `error` is a response that is not HTTP, such as a TLS alert.
 pub fn is_not_http(error: &(dyn std::error::Error + 'static)) -> bool {
-    causes(error).filter_map(|cause| cause.downcast_ref::<hyper::Error>()).any(hyper::Error::is_parse)
+    causes(error)
+        .filter_map(|cause| cause.downcast_ref::<hyper::Error>())
+        .any(hyper::Error::is_parse)
 }
 
 /// Iterates over an error and its chain of causes.
@@ -121,7 +132,9 @@ fn causes<'a>(
 ) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
     std::iter::successors(Some(error), |error| {
         // An I/O error's `source` method skips the error that it wraps, so check for a wrapped error first.
-        let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        let inner = error
+            .downcast_ref::<std::io::Error>()
+            .and_then(std::io::Error::get_ref);
         inner.map_or_else(|| error.source(), |inner| Some(inner))
     })
 }
@@ -154,7 +167,11 @@ struct Trusted {
 
 impl Trusted {
     fn new(pinned: Vec<TrustAnchor>) -> Result<Self> {
-        let system = if pinned.is_empty() { system_certificates() } else { Vec::new() };
+        let system = if pinned.is_empty() {
+            system_certificates()
+        } else {
+            Vec::new()
+        };
         Self::with_system(pinned, system)
     }
 
@@ -162,15 +179,25 @@ impl Trusted {
         let mut roots = RootCertStore::empty();
         for certificate in &pinned {
             if let TrustAnchor::Certificate(der) = certificate {
-                roots.add(CertificateDer::from(der.clone())).map_err(|e| invalid_certificate(&e))?;
+                roots
+                    .add(CertificateDer::from(der.clone()))
+                    .map_err(|e| invalid_certificate(&e))?;
             }
         }
         roots.add_parsable_certificates(system.iter().cloned());
         if roots.is_empty() {
-            return Ok(Self { pinned, system, webpki: None });
+            return Ok(Self {
+                pinned,
+                system,
+                webpki: None,
+            });
         }
         let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
-        Ok(Self { pinned, system, webpki: Some(webpki.build().map_err(|e| invalid_certificate(&e))?) })
+        Ok(Self {
+            pinned,
+            system,
+            webpki: Some(webpki.build().map_err(|e| invalid_certificate(&e))?),
+        })
     }
 
     /// Returns the reason why the certificate `presented` is not trusted, or `None` if it is trusted.
@@ -182,18 +209,39 @@ impl Trusted {
         if self.pinned.iter().any(|pinned| pinned.matches(presented)) {
             return None;
         }
-        let reason_without_webpki =
-            if self.pinned.is_empty() { UNKNOWN_ISSUER } else { "its fingerprint does not match" };
-        let Some(webpki) = &self.webpki else { return Some(reason_without_webpki) };
+        let reason_without_webpki = if self.pinned.is_empty() {
+            UNKNOWN_ISSUER
+        } else {
+            "its fingerprint does not match"
+        };
+        let Some(webpki) = &self.webpki else {
+            return Some(reason_without_webpki);
+        };
         let rejected = webpki
-            .verify_server_cert(presented, context.chain, context.name, context.ocsp, context.now)
+            .verify_server_cert(
+                presented,
+                context.chain,
+                context.name,
+                context.ocsp,
+                context.now,
+            )
             .err()?;
         // WebPKI rejects a server that presents a CA certificate, even one that the system trusts. It does so
         // after checking the validity period, but before checking the name.
-        let is_ca = matches!(rejected, rustls::Error::InvalidCertificate(CertificateError::Other(_)));
-        if is_ca && self.system.iter().any(|trusted| trusted[..] == presented[..]) {
+        let is_ca = matches!(
+            rejected,
+            rustls::Error::InvalidCertificate(CertificateError::Other(_))
+        );
+        if is_ca
+            && self
+                .system
+                .iter()
+                .any(|trusted| trusted[..] == presented[..])
+        {
             let parsed = rustls::server::ParsedCertificate::try_from(presented);
-            let has_name = parsed.and_then(|parsed| verify_server_name(&parsed, context.name)).is_ok();
+            let has_name = parsed
+                .and_then(|parsed| verify_server_name(&parsed, context.name))
+                .is_ok();
             return (!has_name).then_some(WRONG_NAME);
         }
         Some(match rejected {
@@ -231,7 +279,11 @@ impl Verifier {
     /// Creates a verifier that rejects every certificate. This avoids loading the system's certificates for a
     /// client that only uses plain HTTP.
     pub fn trusting_nothing() -> Arc<Self> {
-        Self::trusting(Trusted { pinned: Vec::new(), system: Vec::new(), webpki: None })
+        Self::trusting(Trusted {
+            pinned: Vec::new(),
+            system: Vec::new(),
+            webpki: None,
+        })
     }
 
     fn trusting(trusted: Trusted) -> Arc<Self> {
@@ -257,7 +309,11 @@ impl Verifier {
     /// Reloads the trust anchors and returns them if they differ from `before`.
     fn reload(&self, before: &Trusted) -> Option<Trusted> {
         let pinned = self.trust_source.get()?()?;
-        if pinned == before.pinned { None } else { Trusted::new(pinned).ok() }
+        if pinned == before.pinned {
+            None
+        } else {
+            Trusted::new(pinned).ok()
+        }
     }
 }
 
@@ -276,7 +332,12 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let context = VerifyContext { chain, name, ocsp, now };
+        let context = VerifyContext {
+            chain,
+            name,
+            ocsp,
+            now,
+        };
         let trusted = self.trusted.read().clone();
         let Some(reason) = trusted.rejection_reason(presented, &context) else {
             return Ok(ServerCertVerified::assertion());
@@ -287,8 +348,13 @@ impl ServerCertVerifier for Verifier {
             *self.trusted.write() = Arc::new(reloaded);
             return Ok(ServerCertVerified::assertion());
         }
-        let untrusted = UntrustedCertificate { fingerprint: Sha256::digest(presented).into(), reason };
-        Err(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(untrusted)))))
+        let untrusted = UntrustedCertificate {
+            fingerprint: Sha256::digest(presented).into(),
+            reason,
+        };
+        Err(rustls::Error::InvalidCertificate(CertificateError::Other(
+            OtherError(Arc::new(untrusted)),
+        )))
     }
 
     fn verify_tls12_signature(
@@ -312,7 +378,9 @@ impl ServerCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -324,11 +392,16 @@ mod tests {
 
     /// Returns a certificate for `box.example` that is marked as a CA, like one from `openssl req -x509`.
     fn self_signed_ca(expiry_year: i32) -> CertificateDer<'static> {
-        let mut params = CertificateParams::new(["box.example".to_owned()]).expect("the name is valid");
+        let mut params =
+            CertificateParams::new(["box.example".to_owned()]).expect("the name is valid");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = date_time_ymd(expiry_year, 1, 1);
         let key = KeyPair::generate().expect("a key is generated");
-        params.self_signed(&key).expect("the certificate is signed").der().clone()
+        params
+            .self_signed(&key)
+            .expect("the certificate is signed")
+            .der()
+            .clone()
     }
 
     #[test]
@@ -339,8 +412,14 @@ mod tests {
         let in_2027 = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
         let rejection = |presented, host| {
             let name = ServerName::try_from(host).expect("the name is valid");
-            let error = verifier.verify_server_cert(presented, &[], &name, &[], in_2027).err()?;
-            Some(UntrustedCertificate::from_transport_error(&error).expect("there is a reason").reason)
+            let error = verifier
+                .verify_server_cert(presented, &[], &name, &[], in_2027)
+                .err()?;
+            Some(
+                UntrustedCertificate::from_transport_error(&error)
+                    .expect("there is a reason")
+                    .reason,
+            )
         };
         assert_eq!(rejection(&own, "box.example"), None);
         assert_eq!(rejection(&own, "other.example"), Some(WRONG_NAME));

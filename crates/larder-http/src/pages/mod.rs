@@ -84,16 +84,30 @@ impl PageKind {
     /// Returns the response headers for this kind of page.
     pub fn headers(self) -> [(HeaderName, HeaderValue); 4] {
         let (policy, referrer, cache) = match self {
-            Self::Folder => (styled!("form-action 'none'; sandbox allow-downloads"), NO_REFERRER, NO_CACHE),
-            Self::SharedFolder => (styled!("form-action 'self'; img-src 'self'"), SAME_ORIGIN, NO_CACHE),
+            Self::Folder => (
+                styled!("form-action 'none'; sandbox allow-downloads"),
+                NO_REFERRER,
+                NO_CACHE,
+            ),
+            Self::SharedFolder => (
+                styled!("form-action 'self'; img-src 'self'"),
+                SAME_ORIGIN,
+                NO_CACHE,
+            ),
             Self::SharedFile => (styled!("form-action 'self'"), SAME_ORIGIN, NO_CACHE),
             Self::Form => (styled!("form-action 'self'"), SAME_ORIGIN, NO_STORE),
             Self::Reference => (REFERENCE_POLICY, NO_REFERRER, NO_STORE),
             Self::App => (APP_POLICY, SAME_ORIGIN, NO_CACHE),
         };
         [
-            (header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8")),
-            (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy)),
+            (
+                header::CONTENT_TYPE,
+                HeaderValue::from_static("text/html; charset=utf-8"),
+            ),
+            (
+                header::CONTENT_SECURITY_POLICY,
+                HeaderValue::from_static(policy),
+            ),
             (header::REFERRER_POLICY, HeaderValue::from_static(referrer)),
             (header::CACHE_CONTROL, HeaderValue::from_static(cache)),
         ]
@@ -105,7 +119,9 @@ impl PageKind {
 pub fn worker_headers(path: &str) -> Option<[(HeaderName, &'static str); 1]> {
     let policy = match path {
         "service-worker.js" => SERVICE_WORKER_POLICY,
-        _ => path.starts_with("assets/pdf.worker").then_some(PDF_WORKER_POLICY)?,
+        _ => path
+            .starts_with("assets/pdf.worker")
+            .then_some(PDF_WORKER_POLICY)?,
     };
     Some([(header::CONTENT_SECURITY_POLICY, policy)])
 }
@@ -118,24 +134,40 @@ pub fn harden(headers: &mut HeaderMap) {
 /// Adds security headers to a response that may be a user's file. Existing headers are left unchanged.
 pub fn harden_file(headers: &mut HeaderMap) {
     add_missing(headers, const { HeaderValue::from_static(FILE_POLICY) });
-    headers.entry(header::CACHE_CONTROL).or_insert(const { HeaderValue::from_static(NO_CACHE) });
+    headers
+        .entry(header::CACHE_CONTROL)
+        .or_insert(const { HeaderValue::from_static(NO_CACHE) });
 }
 
 /// Adds security headers to a response for a share link visitor. Unlike [`harden_file`], it sets the referrer
 /// policy to `same-origin`.
 pub fn harden_shared_file(headers: &mut HeaderMap) {
-    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static(SAME_ORIGIN));
+    headers.insert(
+        header::REFERRER_POLICY,
+        HeaderValue::from_static(SAME_ORIGIN),
+    );
     harden_file(headers);
 }
 
 fn add_missing(headers: &mut HeaderMap, policy: HeaderValue) {
     // These are constants so that their characters are not validated again for every response.
     const ALWAYS: [(HeaderName, HeaderValue); 3] = [
-        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-        (header::REFERRER_POLICY, HeaderValue::from_static(NO_REFERRER)),
-        (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
+        (
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        ),
+        (
+            header::REFERRER_POLICY,
+            HeaderValue::from_static(NO_REFERRER),
+        ),
+        (
+            HeaderName::from_static("cross-origin-resource-policy"),
+            HeaderValue::from_static("same-origin"),
+        ),
     ];
-    headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(policy);
+    headers
+        .entry(header::CONTENT_SECURITY_POLICY)
+        .or_insert(policy);
     for (name, value) in ALWAYS {
         headers.entry(name).or_insert(value);
     }
@@ -144,16 +176,22 @@ fn add_missing(headers: &mut HeaderMap, policy: HeaderValue) {
 /// Makes the browser download a file instead of displaying it, unless the media type cannot contain scripts.
 pub fn force_download_if_active(headers: &mut HeaderMap, media_type: &str) {
     if !is_passive(media_type) {
-        headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+        headers.insert(
+            header::CONTENT_DISPOSITION,
+            HeaderValue::from_static("attachment"),
+        );
     }
 }
 
 /// Returns a Content-Disposition value for a download named `name`. Clients that do not support `filename*`
 /// fall back to the ASCII `filename`. See RFC 6266 § 4.3 and appendix D.
 pub fn attachment(name: &str) -> HeaderValue {
-    let is_plain = |character: &char| character.is_ascii_alphanumeric() || "-_. ".contains(*character);
-    let ascii_name: String =
-        name.chars().map(|character| if is_plain(&character) { character } else { '_' }).collect();
+    let is_plain =
+        |character: &char| character.is_ascii_alphanumeric() || "-_. ".contains(*character);
+    let ascii_name: String = name
+        .chars()
+        .map(|character| if is_plain(&character) { character } else { '_' })
+        .collect();
     let encoded_name = larder_core::percent::encoded(name);
     let text = format!("attachment; filename=\"{ascii_name}\"; filename*=UTF-8''{encoded_name}");
     HeaderValue::try_from(text).expect("both forms contain only ASCII characters")
@@ -162,10 +200,18 @@ pub fn attachment(name: &str) -> HeaderValue {
 /// Returns true if a browser shows this media type without running anything. SVG and all other XML
 /// types can contain scripts.
 fn is_passive(media_type: &str) -> bool {
-    let is_media = ["image/", "audio/", "video/"].iter().any(|prefix| media_type.starts_with(prefix));
+    let is_media = ["image/", "audio/", "video/"]
+        .iter()
+        .any(|prefix| media_type.starts_with(prefix));
     (is_media && !media_type.ends_with("+xml"))
-        || ["text/plain", "text/csv", "text/markdown", "application/pdf", "application/json"]
-            .contains(&media_type)
+        || [
+            "text/plain",
+            "text/csv",
+            "text/markdown",
+            "application/pdf",
+            "application/json",
+        ]
+        .contains(&media_type)
 }
 
 /// Returns the HTML that precedes a page's content. The caller must close the page with
@@ -181,7 +227,10 @@ pub fn page_start(title: &str, class: &str) -> String {
 
 /// Escapes text for use in HTML content or a double-quoted attribute.
 pub fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
 }
 
 #[cfg(test)]
@@ -194,15 +243,28 @@ mod tests {
     #[test]
     fn pages_may_use_their_own_style() {
         let hash = STANDARD.encode(Sha256::digest(STYLE));
-        for kind in [PageKind::Folder, PageKind::SharedFolder, PageKind::SharedFile, PageKind::Form] {
+        for kind in [
+            PageKind::Folder,
+            PageKind::SharedFolder,
+            PageKind::SharedFile,
+            PageKind::Form,
+        ] {
             let headers = HeaderMap::from_iter(kind.headers());
-            let policy = headers[header::CONTENT_SECURITY_POLICY].to_str().expect("the header is text");
-            assert!(policy.contains(&format!("style-src 'sha256-{hash}';")), "{hash} is not in {policy}");
+            let policy = headers[header::CONTENT_SECURITY_POLICY]
+                .to_str()
+                .expect("the header is text");
+            assert!(
+                policy.contains(&format!("style-src 'sha256-{hash}';")),
+                "{hash} is not in {policy}"
+            );
         }
     }
 
     #[test]
     fn escapes_markup_and_quotes() {
-        assert_eq!(escape_html(r#"<b title="&lt;">"#), "&lt;b title=&quot;&amp;lt;&quot;&gt;");
+        assert_eq!(
+            escape_html(r#"<b title="&lt;">"#),
+            "&lt;b title=&quot;&amp;lt;&quot;&gt;"
+        );
     }
 }

@@ -40,7 +40,8 @@ impl LocalAliases {
     /// Returns true if the item at `path` cannot use the given on-disk name, because that name is the alias
     /// of a sibling.
     pub fn is_taken(&self, path: &[u8], disk_name: &[u8]) -> bool {
-        self.children(parent(path)).any(|(other, alias)| alias == disk_name && other != path)
+        self.children(parent(path))
+            .any(|(other, alias)| alias == disk_name && other != path)
     }
 
     /// Sets or clears the alias of the item at `path`.
@@ -59,7 +60,11 @@ impl LocalAliases {
         let target_alias = self.0.remove_entry(to);
         self.0.remove(from);
         let children = remove_subtree(&mut self.0, from);
-        self.0.extend(children.into_iter().map(|(path, alias)| (rebase(&path, from, to), alias)));
+        self.0.extend(
+            children
+                .into_iter()
+                .map(|(path, alias)| (rebase(&path, from, to), alias)),
+        );
         self.0.extend(target_alias);
     }
 
@@ -68,11 +73,17 @@ impl LocalAliases {
         if self.0.is_empty() {
             return Cow::Borrowed(path);
         }
-        let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);
-        let disk_path = slashes.chain([path.len()]).fold(TreePath::new(), |folder, end| {
-            let item = &path[..end];
-            join(&folder, self.0.get(item).map_or(name(item), Vec::as_slice))
-        });
+        let slashes = path
+            .iter()
+            .enumerate()
+            .filter(|(_, byte)| **byte == b'/')
+            .map(|(at, _)| at);
+        let disk_path = slashes
+            .chain([path.len()])
+            .fold(TreePath::new(), |folder, end| {
+                let item = &path[..end];
+                join(&folder, self.0.get(item).map_or(name(item), Vec::as_slice))
+            });
         Cow::Owned(disk_path)
     }
 
@@ -89,15 +100,28 @@ impl LocalAliases {
             names.contains(real_name) && aliased.iter().all(|(_, other)| *other != real_name)
         };
         // An item that regains its real name may in turn free the real name of another item.
-        while let Some(at) = aliased.iter().position(|(path, _)| has_real_name(path, &aliased)) {
+        while let Some(at) = aliased
+            .iter()
+            .position(|(path, _)| has_real_name(path, &aliased))
+        {
             freed.push(aliased.swap_remove(at).0.clone());
         }
-        let real_name = aliased.into_iter().map(|(path, aliased)| (aliased.clone(), name(path).to_vec()));
-        RealNames { by_alias: real_name.collect(), freed }
+        let real_name = aliased
+            .into_iter()
+            .map(|(path, aliased)| (aliased.clone(), name(path).to_vec()));
+        RealNames {
+            by_alias: real_name.collect(),
+            freed,
+        }
     }
 
-    fn children<'a>(&'a self, folder: &'a [u8]) -> impl Iterator<Item = (&'a TreePath, &'a Vec<u8>)> {
-        self.0.range(below(folder)).filter(move |(path, _)| parent(path) == folder)
+    fn children<'a>(
+        &'a self,
+        folder: &'a [u8],
+    ) -> impl Iterator<Item = (&'a TreePath, &'a Vec<u8>)> {
+        self.0
+            .range(below(folder))
+            .filter(move |(path, _)| parent(path) == folder)
     }
 }
 
@@ -107,9 +131,15 @@ pub fn alias_candidates(real_name: &[u8], disk_name: &[u8]) -> impl Iterator<Ite
     let changed = (disk_name != real_name).then(|| disk_name.to_vec());
     let disk_name = Name::new(disk_name);
     let labeled = move |number: u32| {
-        let label = if number == 1 { LABEL.to_owned() } else { format!("{LABEL} {number}") };
+        let label = if number == 1 {
+            LABEL.to_owned()
+        } else {
+            format!("{LABEL} {number}")
+        };
         let labeled = disk_name.as_ref().ok()?.with_label(&label).ok()?;
         Some(labeled.as_bytes().to_vec())
     };
-    changed.into_iter().chain((1..=MAX_CANDIDATES).map_while(labeled))
+    changed
+        .into_iter()
+        .chain((1..=MAX_CANDIDATES).map_while(labeled))
 }

@@ -18,7 +18,11 @@ fn merge_xattrs(current: Vec<Xattr>, before: Vec<Xattr>, other: Vec<Xattr>) -> V
     let [mut merged, before, other] =
         [current, before, other].map(|xattrs| xattrs.into_iter().collect::<BTreeMap<_, _>>());
     merged.retain(|name, _| other.contains_key(name) || !before.contains_key(name));
-    merged.extend(other.into_iter().filter(|(name, value)| before.get(name) != Some(value)));
+    merged.extend(
+        other
+            .into_iter()
+            .filter(|(name, value)| before.get(name) != Some(value)),
+    );
     merged.into_iter().collect()
 }
 
@@ -27,7 +31,11 @@ impl CommonState {
     fn attributes(&self, side: Side) -> Attributes {
         let remote = self.clone().into_remote().attributes;
         match side {
-            Side::Local => Attributes { mode: self.local.mode, mtime: self.local.mtime, ..remote },
+            Side::Local => Attributes {
+                mode: self.local.mode,
+                mtime: self.local.mtime,
+                ..remote
+            },
             Side::Remote => remote,
         }
     }
@@ -40,7 +48,11 @@ impl Row {
             (Side::Remote, _) => self.remote_item().map(|item| item.attributes.clone()),
             (Side::Local, SideState::Present(item)) => {
                 let ChangeToken { mode, mtime, .. } = self.change_token;
-                Some(Attributes { mode, mtime, xattrs: item.attributes.xattrs.clone() })
+                Some(Attributes {
+                    mode,
+                    mtime,
+                    xattrs: item.attributes.xattrs.clone(),
+                })
             }
             (Side::Local, SideState::Same) => Some(self.base.as_ref()?.attributes(side)),
             (Side::Local, SideState::Gone | SideState::Unknown) => None,
@@ -54,13 +66,26 @@ impl Row {
     /// other side. Without a common state, no extended attribute is removed.
     pub fn wanted_attributes(&self, target: Side) -> Attributes {
         let [current, other] = [target, target.other()].map(|side| self.attributes(side));
-        let Some(mut wanted) = other else { return current.unwrap_or_default() };
-        let Some(current) = current else { return wanted };
-        let before = self.base.as_ref().map(|base| base.attributes(target.other()));
-        if before.as_ref().is_some_and(|before| wanted.mode == before.mode) {
+        let Some(mut wanted) = other else {
+            return current.unwrap_or_default();
+        };
+        let Some(current) = current else {
+            return wanted;
+        };
+        let before = self
+            .base
+            .as_ref()
+            .map(|base| base.attributes(target.other()));
+        if before
+            .as_ref()
+            .is_some_and(|before| wanted.mode == before.mode)
+        {
             wanted.mode = current.mode;
         }
-        if before.as_ref().is_some_and(|before| wanted.mtime == before.mtime) {
+        if before
+            .as_ref()
+            .is_some_and(|before| wanted.mtime == before.mtime)
+        {
             wanted.mtime = current.mtime;
         }
         let before = before.unwrap_or_default();
@@ -72,7 +97,9 @@ impl Row {
     /// items. An attribute that changed only on the target side keeps its old value in the common state.
     pub fn synced_after_copy(&self, target: Side, local: ChangeToken, remote: Item) -> CommonState {
         let mut synced = CommonState { local, remote };
-        let [Some(current), Some(other)] = [target, target.other()].map(|side| self.attributes(side)) else {
+        let [Some(current), Some(other)] =
+            [target, target.other()].map(|side| self.attributes(side))
+        else {
             return synced;
         };
         if self.wanted_attributes(target).xattrs != other.xattrs {
@@ -80,7 +107,9 @@ impl Row {
             // Clearing the ctime forces the next scan to compare the item again.
             synced.local.ctime = Timestamp::default();
         }
-        let Some(base) = &self.base else { return synced };
+        let Some(base) = &self.base else {
+            return synced;
+        };
         let [before, other_before] = [target, target.other()].map(|side| base.attributes(side));
         let common = &mut synced.remote.attributes;
         let (mode, mtime) = match target {

@@ -21,7 +21,11 @@ pub struct FolderTimes {
 impl FolderTimes {
     /// Returns the times of a folder that has `time` on both sides.
     pub fn equal(time: Timestamp) -> Self {
-        Self { wanted: time, seen: [time; 2], needs_update: [false; 2] }
+        Self {
+            wanted: time,
+            seen: [time; 2],
+            needs_update: [false; 2],
+        }
     }
 
     /// Returns the time that both sides should have.
@@ -46,7 +50,9 @@ impl FolderTimes {
             // The previous change may not have reached the other side yet.
             new.or_else(|| self.needs_update(side.other()).then_some(self.wanted))
         };
-        let Some(newest) = time(Side::Local).max(time(Side::Remote)) else { return };
+        let Some(newest) = time(Side::Local).max(time(Side::Remote)) else {
+            return;
+        };
         self.wanted = newest;
         for (side, mtimes) in mtimes.into_iter().enumerate() {
             self.seen[side] = mtimes.unwrap_or(self.seen[side]);
@@ -69,7 +75,10 @@ mod tests {
     /// Records both sides' mtimes. Returns which sides need an update, and the wanted mtime.
     fn observe_times(times: &mut FolderTimes, now: [i64; 2]) -> ([bool; 2], i64) {
         times.observe(now.map(|time| Some(Timestamp(time))));
-        (Side::BOTH.map(|side| times.needs_update(side)), times.wanted().0)
+        (
+            Side::BOTH.map(|side| times.needs_update(side)),
+            times.wanted().0,
+        )
     }
 
     #[test]

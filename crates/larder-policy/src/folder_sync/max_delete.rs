@@ -51,15 +51,26 @@ impl MaxDelete {
                 let message = format!("all {changed} files were changed {}", describe_side(side));
                 return Err(Error::conflict(message).with_hint(CONFIRMATION_HINT));
             }
-            let deleted = plan.actions.iter().filter(|action| is_deletion(action, side, rows)).count() as u64;
+            let deleted = plan
+                .actions
+                .iter()
+                .filter(|action| is_deletion(action, side, rows))
+                .count() as u64;
             let is_always_allowed = self.percent.is_none() && deleted <= ALWAYS_ALLOWED_FILES;
             let is_deleted_here =
                 |action: &SyncAction| matches!(action, SyncAction::Delete(on, _) if *on == side);
-            if plan.actions.iter().any(is_deleted_here) && is_empty(rows, side.other(), base_counts) {
-                reasons.push(format!("the folder {} is empty now", describe_side(side.other())));
+            if plan.actions.iter().any(is_deleted_here) && is_empty(rows, side.other(), base_counts)
+            {
+                reasons.push(format!(
+                    "the folder {} is empty now",
+                    describe_side(side.other())
+                ));
             } else if !is_always_allowed && !self.allows(deleted, base_counts.files) {
                 let files = base_counts.files;
-                reasons.push(format!("{deleted} of {files} files would be deleted {}", describe_side(side)));
+                reasons.push(format!(
+                    "{deleted} of {files} files would be deleted {}",
+                    describe_side(side)
+                ));
             } else {
                 continue;
             }
@@ -71,7 +82,8 @@ impl MaxDelete {
     /// Returns true if a run may delete `deleted` files out of a total of `files`.
     pub fn allows(&self, deleted: u64, files: u64) -> bool {
         let exceeds_file_limit = self.percent.is_none() && deleted > DEFAULT_MAX_FILES;
-        !exceeds_file_limit && deleted * 100 <= files * self.percent.map_or(DEFAULT_MAX_PERCENT, u64::from)
+        !exceeds_file_limit
+            && deleted * 100 <= files * self.percent.map_or(DEFAULT_MAX_PERCENT, u64::from)
     }
 }
 
@@ -93,22 +105,29 @@ fn describe_side(side: Side) -> &'static str {
 
 /// Returns true if `side` has lost every item of the last common state and has no new items.
 fn is_empty(rows: &Rows, side: Side, base_counts: &ItemCounts) -> bool {
-    let has_item = |row: &Row| matches!(row.state(side), SideState::Present(_) | SideState::Unknown);
+    let has_item =
+        |row: &Row| matches!(row.state(side), SideState::Present(_) | SideState::Unknown);
     !rows.values().any(has_item)
-        && rows.values().filter(|row| row.base.is_some() && *row.state(side) == SideState::Gone).count()
-            as u64
+        && rows
+            .values()
+            .filter(|row| row.base.is_some() && *row.state(side) == SideState::Gone)
+            .count() as u64
             == base_counts.items
 }
 
 fn is_deletion(action: &SyncAction, side: Side, rows: &Rows) -> bool {
-    let SyncAction::Delete(on, path) = action else { return false };
+    let SyncAction::Delete(on, path) = action else {
+        return false;
+    };
     *on == side && !rows[path].content(side).is_some_and(ItemContent::is_folder)
 }
 
 /// Returns true if a file's content changed on `side`. A file that has not been hashed yet counts only if its
 /// mtime also changed.
 fn is_rewritten(row: &Row, side: Side) -> bool {
-    let (Some(base), SideState::Present(item)) = (&row.base, row.state(side)) else { return false };
+    let (Some(base), SideState::Present(item)) = (&row.base, row.state(side)) else {
+        return false;
+    };
     let may_be_same =
         matches!(item.content, ItemContent::Unread(_)) && item.attributes.mtime == base.local.mtime;
     row.change(side) == ItemChange::Content && !may_be_same

@@ -29,4 +29,6 @@ pub use max_delete::{CONFIRMATION_HINT, ItemCounts, MaxDelete};
 pub use path::TreePath;
 pub use plan::{Options, SyncAction, SyncPlan, plan};
 pub use renames::{detect_renames, files_to_read};
-pub use row::{Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, Row, Rows, SideState};
+pub use row::{
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, Row, Rows, SideState,
+};

@@ -15,12 +15,19 @@ pub fn parent(path: &[u8]) -> &[u8] {
 
 /// Returns the last component of `path`.
 pub fn name(path: &[u8]) -> &[u8] {
-    &path[path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)..]
+    &path[path
+        .iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or(0, |slash| slash + 1)..]
 }
 
 /// Returns the path of the entry `name` in `folder`.
 pub fn join(folder: &[u8], name: &[u8]) -> TreePath {
-    if folder.is_empty() { name.to_vec() } else { [folder, &b"/"[..], name].concat() }
+    if folder.is_empty() {
+        name.to_vec()
+    } else {
+        [folder, &b"/"[..], name].concat()
+    }
 }
 
 /// Returns the ancestors of `path`, nearest first, excluding the root.
@@ -34,7 +41,8 @@ pub fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Returns true if `path` is a descendant of `folder`.
 pub fn is_below(path: &[u8], folder: &[u8]) -> bool {
-    path.len() > folder.len() && (folder.is_empty() || path.starts_with(folder) && path[folder.len()] == b'/')
+    path.len() > folder.len()
+        && (folder.is_empty() || path.starts_with(folder) && path[folder.len()] == b'/')
 }
 
 /// Returns the range of everything below `folder` in an ordered map.
@@ -42,7 +50,10 @@ pub fn below(folder: &[u8]) -> (Bound<TreePath>, Bound<TreePath>) {
     if folder.is_empty() {
         return (Bound::Excluded(TreePath::new()), Bound::Unbounded);
     }
-    (Bound::Excluded([folder, &b"/"[..]].concat()), Bound::Excluded(subtree_end(folder)))
+    (
+        Bound::Excluded([folder, &b"/"[..]].concat()),
+        Bound::Excluded(subtree_end(folder)),
+    )
 }
 
 /// Returns the first path that sorts after all descendants of `folder`.
@@ -59,13 +70,24 @@ pub fn rebase(path: &[u8], from: &[u8], to: &[u8]) -> TreePath {
 /// Renames `from` to `to` in a map, with everything below it.
 pub fn rename<T>(map: &mut BTreeMap<TreePath, T>, from: &[u8], to: &[u8]) {
     let taken = remove_subtree(map, from);
-    map.extend(taken.into_iter().map(|(path, value)| (rebase(&path, from, to), value)));
+    map.extend(
+        taken
+            .into_iter()
+            .map(|(path, value)| (rebase(&path, from, to), value)),
+    );
 }
 
 /// Removes `path` and its descendants from a map, and returns them.
 pub fn remove_subtree<T>(map: &mut BTreeMap<TreePath, T>, path: &[u8]) -> Vec<(TreePath, T)> {
-    let descendants: Vec<TreePath> = map.range(below(path)).map(|(path, _)| path.clone()).collect();
-    descendants.into_iter().chain([path.to_vec()]).filter_map(|path| map.remove_entry(&path)).collect()
+    let descendants: Vec<TreePath> = map
+        .range(below(path))
+        .map(|(path, _)| path.clone())
+        .collect();
+    descendants
+        .into_iter()
+        .chain([path.to_vec()])
+        .filter_map(|path| map.remove_entry(&path))
+        .collect()
 }
 
 #[cfg(test)]
@@ -90,7 +112,9 @@ mod tests {
 
     #[test]
     fn below_covers_exactly_the_descendants() {
-        let all = ["a", "a!", "a.txt", "a/b", "a/b/c", "a/\u{ff}", "a0", "ab", "b"];
+        let all = [
+            "a", "a!", "a.txt", "a/b", "a/b/c", "a/\u{ff}", "a0", "ab", "b",
+        ];
         let all: BTreeSet<TreePath> = all.iter().map(|path| path.as_bytes().to_vec()).collect();
         let found: Vec<&TreePath> = all.range(below(b"a")).collect();
         assert_eq!(found, [&b"a/b"[..], b"a/b/c", "a/\u{ff}".as_bytes()]);

@@ -85,11 +85,19 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
     // Iterate in reverse, so that the contents of a folder are decided before the folder itself.
     for (path, row) in rows.iter().rev() {
         let is_needed = Side::BOTH.map(|side| needed.contains(&(side, &path[..])));
-        let differing = DifferingPath { path, row, options, gone_ids: &gone_ids, is_needed };
+        let differing = DifferingPath {
+            path,
+            row,
+            options,
+            gone_ids: &gone_ids,
+            is_needed,
+        };
         let action = differing.decide(&mut plan);
         for side in Side::BOTH {
             let stays = match &action {
-                Some(SyncAction::MakeFolder(on, _) | SyncAction::Copy(on, _)) if *on == side => true,
+                Some(SyncAction::MakeFolder(on, _) | SyncAction::Copy(on, _)) if *on == side => {
+                    true
+                }
                 Some(SyncAction::Delete(on, _)) if *on == side => false,
                 _ => row.exists_on(side),
             };
@@ -119,8 +127,9 @@ fn defer_around_conflict_copies(actions: &mut Vec<SyncAction>) {
         SyncAction::Delete(_, path) => Some(path.clone()),
         _ => None,
     });
-    let folders_with_deletions: HashSet<TreePath> =
-        deleted.flat_map(|path| ancestors(&path).map(<[u8]>::to_vec).collect::<Vec<_>>()).collect();
+    let folders_with_deletions: HashSet<TreePath> = deleted
+        .flat_map(|path| ancestors(&path).map(<[u8]>::to_vec).collect::<Vec<_>>())
+        .collect();
     actions.retain(|action| !matches!(action, SyncAction::SetAside { path, .. } if folders_with_deletions.contains(path)));
     let conflict_paths = actions.iter().filter_map(|action| match action {
         SyncAction::SetAside { path, to } => Some([path.clone(), to.clone()]),
@@ -133,7 +142,8 @@ fn defer_around_conflict_copies(actions: &mut Vec<SyncAction>) {
         | SyncAction::Delete(_, path)
         | SyncAction::Adopt(path)
         | SyncAction::Forget(path) => {
-            !conflict_paths.contains(path) && !ancestors(path).any(|folder| conflict_paths.contains(folder))
+            !conflict_paths.contains(path)
+                && !ancestors(path).any(|folder| conflict_paths.contains(folder))
         }
         SyncAction::SetAside { .. } | SyncAction::Rename { .. } => true,
     });
@@ -173,8 +183,12 @@ impl DifferingPath<'_> {
             (Gone, Gone) => Some(SyncAction::Forget(self.path.clone())),
             (Gone, Same | Attributes) => self.delete(Side::Remote, plan),
             (Same | Attributes, Gone) => self.delete(Side::Local, plan),
-            (Content, Gone | Same | Attributes) | (Attributes, Same) => self.copy(Side::Remote, plan),
-            (Gone | Same | Attributes, Content) | (Same, Attributes) => self.copy(Side::Local, plan),
+            (Content, Gone | Same | Attributes) | (Attributes, Same) => {
+                self.copy(Side::Remote, plan)
+            }
+            (Gone | Same | Attributes, Content) | (Same, Attributes) => {
+                self.copy(Side::Local, plan)
+            }
             (Content, Content) | (Attributes, Attributes) => self.merge(plan),
         }
     }
@@ -187,7 +201,11 @@ impl DifferingPath<'_> {
             }
             _ => false,
         };
-        if was_moved_here { ItemChange::Content } else { self.row.change(side) }
+        if was_moved_here {
+            ItemChange::Content
+        } else {
+            self.row.change(side)
+        }
     }
 
     /// Returns true if the item at this path on `side` is not the one recorded in the common state.
@@ -216,7 +234,11 @@ impl DifferingPath<'_> {
     /// Copies the other side's item to side `on`.
     fn copy(&self, on: Side, plan: &mut SyncPlan) -> Option<SyncAction> {
         let is_folder = self.row.content(on.other())?.is_folder();
-        let was_folder = self.row.base.as_ref().is_some_and(|base| base.remote.content.is_folder());
+        let was_folder = self
+            .row
+            .base
+            .as_ref()
+            .is_some_and(|base| base.remote.content.is_folder());
         if *self.row.state(on) == SideState::Gone
             && self.is_replaced(on.other())
             && !(is_folder && was_folder)
@@ -230,14 +252,17 @@ impl DifferingPath<'_> {
             // A file is replacing a folder whose contents are still needed.
             Some(true) if !is_folder && self.is_needed(on) => self.set_aside(plan),
             // The item type changed. Delete now, and create the new item once the path is free.
-            Some(was_folder) if was_folder != is_folder => Some(SyncAction::Delete(on, self.path.clone())),
+            Some(was_folder) if was_folder != is_folder => {
+                Some(SyncAction::Delete(on, self.path.clone()))
+            }
             _ => Some(SyncAction::Copy(on, self.path.clone())),
         }
     }
 
     /// Chooses the action for a path that changed on both sides.
     fn merge(&self, plan: &mut SyncPlan) -> Option<SyncAction> {
-        let (SideState::Present(local), SideState::Present(remote)) = (&self.row.local, &self.row.remote)
+        let (SideState::Present(local), SideState::Present(remote)) =
+            (&self.row.local, &self.row.remote)
         else {
             return None;
         };
@@ -245,10 +270,15 @@ impl DifferingPath<'_> {
             let path = self.path.clone();
             let is_new = self.row.base.is_none();
             let same_xattrs = local.attributes.xattrs == remote.attributes.xattrs;
-            if is_new && self.options.is_first_sync && same_xattrs || local.attributes == remote.attributes {
+            if is_new && self.options.is_first_sync && same_xattrs
+                || local.attributes == remote.attributes
+            {
                 return Some(SyncAction::Adopt(path));
             }
-            let winner = self.options.policy.choose(local.attributes.mtime, remote.attributes.mtime);
+            let winner = self
+                .options
+                .policy
+                .choose(local.attributes.mtime, remote.attributes.mtime);
             // If the policy picks no winner, the local attributes of a new item win: an interrupted run may
             // have copied the item, and a user of this device may have changed it since.
             let winner = winner.unwrap_or(if is_new { Side::Local } else { Side::Remote });
@@ -257,7 +287,11 @@ impl DifferingPath<'_> {
         if local.content.is_folder() || remote.content.is_folder() {
             return self.set_aside(plan);
         }
-        match self.options.policy.choose(local.attributes.mtime, remote.attributes.mtime) {
+        match self
+            .options
+            .policy
+            .choose(local.attributes.mtime, remote.attributes.mtime)
+        {
             None => self.set_aside(plan),
             Some(winner) => {
                 plan.conflicts.insert(self.path.clone());
@@ -267,9 +301,16 @@ impl DifferingPath<'_> {
     }
 
     fn set_aside(&self, plan: &mut SyncPlan) -> Option<SyncAction> {
-        let to = conflict_copy_path(self.path, self.row.content(Side::Local)?, &self.options.device)?;
+        let to = conflict_copy_path(
+            self.path,
+            self.row.content(Side::Local)?,
+            &self.options.device,
+        )?;
         plan.conflicts.insert(self.path.clone());
-        Some(SyncAction::SetAside { path: self.path.clone(), to })
+        Some(SyncAction::SetAside {
+            path: self.path.clone(),
+            to,
+        })
     }
 
     fn is_needed(&self, side: Side) -> bool {
@@ -283,9 +324,13 @@ fn conflict_copy_path(path: &[u8], content: &ItemContent, device: &str) -> Optio
     let hash = match content {
         ItemContent::Folder | ItemContent::Unread(_) => String::new(),
         ItemContent::File(root) => format!(", {}", &root.etag()[..8]),
-        ItemContent::Symlink(target) => format!(", {:08x}", ChunkId::from_body(target).prefix() >> 32),
+        ItemContent::Symlink(target) => {
+            format!(", {:08x}", ChunkId::from_body(target).prefix() >> 32)
+        }
     };
     let label = format!("conflict from {device}{hash}");
-    let name = Name::new(name(path)).and_then(|name| name.with_label(&label)).ok()?;
+    let name = Name::new(name(path))
+        .and_then(|name| name.with_label(&label))
+        .ok()?;
     Some(join(parent(path), name.as_bytes()))
 }

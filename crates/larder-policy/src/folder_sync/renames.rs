@@ -21,21 +21,34 @@ type Moves<'a> = BTreeMap<&'a [u8], &'a [u8]>;
 pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
     let mut ids: HashSet<ItemId> = HashSet::new();
     let mut sizes: HashSet<u64> = HashSet::new();
-    let gone = rows.values().filter(|row| row.local == SideState::Gone).filter_map(|row| row.base.as_ref());
+    let gone = rows
+        .values()
+        .filter(|row| row.local == SideState::Gone)
+        .filter_map(|row| row.base.as_ref());
     for base in gone.filter(|base| !base.is_gone_on(Side::Local)) {
         ids.insert(base.local.id);
         sizes.insert(base.local.size_bytes);
     }
     let needs_read = |row: &Row| match &row.local {
-        SideState::Present(Item { id, content: ItemContent::Unread(size_bytes), .. }) => {
+        SideState::Present(Item {
+            id,
+            content: ItemContent::Unread(size_bytes),
+            ..
+        }) => {
             let is_moved = id.number != 0 && ids.contains(id);
-            let was_folder = row.base.as_ref().is_some_and(|base| base.remote.content.is_folder());
+            let was_folder = row
+                .base
+                .as_ref()
+                .is_some_and(|base| base.remote.content.is_folder());
             let is_new = row.base.is_none() && !is_moved;
             row.remote != SideState::Same || was_folder || (is_new && sizes.contains(size_bytes))
         }
         _ => false,
     };
-    rows.iter().filter(|(_, row)| needs_read(row)).map(|(path, _)| path.clone()).collect()
+    rows.iter()
+        .filter(|(_, row)| needs_read(row))
+        .map(|(path, _)| path.clone())
+        .collect()
 }
 
 /// Returns the renames to replay on either side, along with any parent folders to create. If both sides moved
@@ -44,10 +57,17 @@ pub fn detect_renames(rows: &Rows) -> Vec<SyncAction> {
     let local = moves(rows, Side::Local);
     let remote = moves(rows, Side::Remote);
     let moved_paths: BTreeSet<&[u8]> = local.keys().chain(remote.keys()).copied().collect();
-    let mut planner =
-        RenamePlanner { rows, renamed: HashSet::new(), created: HashSet::new(), actions: Vec::new() };
+    let mut planner = RenamePlanner {
+        rows,
+        renamed: HashSet::new(),
+        created: HashSet::new(),
+        actions: Vec::new(),
+    };
     for base_path in moved_paths {
-        match (local.get(base_path).copied(), remote.get(base_path).copied()) {
+        match (
+            local.get(base_path).copied(),
+            remote.get(base_path).copied(),
+        ) {
             (Some(from), Some(to)) => planner.add(Side::Local, base_path, [from, to], &remote),
             (None, Some(to)) => planner.add(Side::Local, base_path, [base_path, to], &remote),
             (Some(to), None) => planner.add(Side::Remote, base_path, [base_path, to], &local),
@@ -61,8 +81,13 @@ pub fn detect_renames(rows: &Rows) -> Vec<SyncAction> {
 fn moves(rows: &Rows, side: Side) -> Moves<'_> {
     let mut by_id: HashMap<ItemId, (&TreePath, &ItemContent)> = HashMap::new();
     let mut by_content: HashMap<&ManifestRoot, &TreePath> = HashMap::new();
-    for (path, row) in rows.iter().filter(|(_, row)| *row.state(side) == SideState::Gone) {
-        let Some(base) = row.base.as_ref().filter(|base| !base.is_gone_on(side)) else { continue };
+    for (path, row) in rows
+        .iter()
+        .filter(|(_, row)| *row.state(side) == SideState::Gone)
+    {
+        let Some(base) = row.base.as_ref().filter(|base| !base.is_gone_on(side)) else {
+            continue;
+        };
         if base.id(side).number != 0 {
             by_id.insert(base.id(side), (path, &base.remote.content));
         }
@@ -74,8 +99,12 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
     }
     let mut moves = Moves::new();
     for (path, row) in rows.iter().filter(|(_, row)| row.base.is_none()) {
-        let SideState::Present(item) = row.state(side) else { continue };
-        let id_match = by_id.get(&item.id).filter(|(_, content)| is_same_kind(content, &item.content));
+        let SideState::Present(item) = row.state(side) else {
+            continue;
+        };
+        let id_match = by_id
+            .get(&item.id)
+            .filter(|(_, content)| is_same_kind(content, &item.content));
         let base_path = match (id_match, &item.content) {
             (Some((base_path, _)), _) => Some(*base_path),
             (None, ItemContent::File(root)) => by_content.get(root).copied(),
@@ -114,26 +143,47 @@ impl<'a> RenamePlanner<'a> {
         let row = &self.rows[base_path];
         let is_same = match row.state(on) {
             SideState::Same => true,
-            SideState::Present(item) => row.base.as_ref().is_some_and(|base| base.id(on) == item.id),
+            SideState::Present(item) => {
+                row.base.as_ref().is_some_and(|base| base.id(on) == item.id)
+            }
             SideState::Gone | SideState::Unknown => false,
         };
         if (from == base_path && !is_same) || (from != to && self.rows[to].exists_on(on)) {
             return;
         }
-        let Some(folders) = self.missing_folders(on, to, moves) else { return };
+        let Some(folders) = self.missing_folders(on, to, moves) else {
+            return;
+        };
         self.created.extend(folders.iter().copied().chain([to]));
         self.renamed.insert(base_path);
-        self.actions.extend(folders.into_iter().rev().map(|path| SyncAction::MakeFolder(on, path.to_vec())));
+        self.actions.extend(
+            folders
+                .into_iter()
+                .rev()
+                .map(|path| SyncAction::MakeFolder(on, path.to_vec())),
+        );
         let [base_path, from, to] = [base_path, from, to].map(<[u8]>::to_vec);
-        self.actions.push(SyncAction::Rename { on, base_path, from, to });
+        self.actions.push(SyncAction::Rename {
+            on,
+            base_path,
+            from,
+            to,
+        });
     }
 
     /// Returns the ancestors of `path` that are missing on side `on`, nearest first. Returns `None` if one of
     /// them has to be renamed first.
-    fn missing_folders(&self, on: Side, path: &'a [u8], moves: &Moves<'a>) -> Option<Vec<&'a [u8]>> {
+    fn missing_folders(
+        &self,
+        on: Side,
+        path: &'a [u8],
+        moves: &Moves<'a>,
+    ) -> Option<Vec<&'a [u8]>> {
         let mut missing = Vec::new();
         for folder in ancestors(path).filter(|folder| !self.created.contains(*folder)) {
-            let Some(row) = self.rows.get(folder).filter(|row| !row.exists_on(on)) else { continue };
+            let Some(row) = self.rows.get(folder).filter(|row| !row.exists_on(on)) else {
+                continue;
+            };
             let is_moved = moves.values().any(|to| *to == folder);
             if is_moved || !row.content(on.other()).is_some_and(ItemContent::is_folder) {
                 return None;

@@ -37,7 +37,9 @@ impl ItemContent {
 
 /// An item's identity, which is stable across renames: the node id on the server, or the inode number on a
 /// device. The birth time is included because inode numbers are reused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct ItemId {
     /// The node id or inode number. 0 if the item cannot be identified because the file system does not
     /// record birth times.
@@ -121,8 +123,11 @@ impl CommonState {
     pub fn mark_gone(mut self, side: Side) -> Self {
         match side {
             Side::Local => {
-                self.local =
-                    ChangeToken { size_bytes: GONE_SIZE_BYTES, ctime: Timestamp::default(), ..self.local };
+                self.local = ChangeToken {
+                    size_bytes: GONE_SIZE_BYTES,
+                    ctime: Timestamp::default(),
+                    ..self.local
+                };
             }
             Side::Remote => self.remote.attributes.mode |= GONE_MODE,
         }
@@ -246,7 +251,9 @@ impl Row {
             SideState::Unknown => return ItemChange::Unknown,
             SideState::Present(item) => item,
         };
-        let Some(base) = &self.base else { return ItemChange::Content };
+        let Some(base) = &self.base else {
+            return ItemChange::Content;
+        };
         let is_restored =
             base.is_gone_on(side) && !(side == Side::Local && self.is_unchanged_since(&base.local));
         if is_restored || item.content != base.remote.content {
@@ -255,12 +262,20 @@ impl Row {
         let before = &base.remote.attributes;
         let is_same = match side {
             Side::Local => {
-                let Attributes { mode, mtime, xattrs } = &item.attributes;
+                let Attributes {
+                    mode,
+                    mtime,
+                    xattrs,
+                } = &item.attributes;
                 (*mode, *mtime) == (base.local.mode, base.local.mtime) && *xattrs == before.xattrs
             }
             Side::Remote => item.attributes == *before,
         };
-        if is_same { ItemChange::Same } else { ItemChange::Attributes }
+        if is_same {
+            ItemChange::Same
+        } else {
+            ItemChange::Attributes
+        }
     }
 
     /// Returns true if the local item has not changed since a run recorded its ctime in the given change

@@ -34,12 +34,18 @@ impl BloomFilter {
 
     /// Returns the number of windows for this many chunks: a power of two, from 1 to 4,096.
     pub fn windows_for(chunks: usize) -> usize {
-        chunks.div_ceil(CHUNKS_PER_WINDOW).clamp(1, MAX_WINDOWS).next_power_of_two()
+        chunks
+            .div_ceil(CHUNKS_PER_WINDOW)
+            .clamp(1, MAX_WINDOWS)
+            .next_power_of_two()
     }
 
     /// Creates an empty filter sized for `chunks` chunks. `salt` must be random.
     pub fn new(chunks: usize, salt: [u8; SALT_BYTES]) -> Self {
-        Self { salt, filters: vec![[0; FILTER_BYTES]; Self::windows_for(chunks)] }
+        Self {
+            salt,
+            filters: vec![[0; FILTER_BYTES]; Self::windows_for(chunks)],
+        }
     }
 
     /// Creates a filter containing `ids`. `salt` must be random.
@@ -60,7 +66,9 @@ impl BloomFilter {
     /// Returns true if the chunk may be in the set. False positives are possible.
     pub fn may_contain(&self, id: &ChunkId) -> bool {
         let filter = &self.filters[self.window(id)];
-        self.bits(id).iter().all(|bit| filter[bit / 8] & (1 << (bit % 8)) != 0)
+        self.bits(id)
+            .iter()
+            .all(|bit| filter[bit / 8] & (1 << (bit % 8)) != 0)
     }
 
     /// Returns the salt, followed by the filters.
@@ -72,8 +80,12 @@ impl BloomFilter {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (salt, filters) = bytes.split_first_chunk()?;
         let (filters, rest) = filters.as_chunks();
-        let is_valid = rest.is_empty() && filters.len().is_power_of_two() && filters.len() <= MAX_WINDOWS;
-        is_valid.then(|| Self { salt: *salt, filters: filters.to_vec() })
+        let is_valid =
+            rest.is_empty() && filters.len().is_power_of_two() && filters.len() <= MAX_WINDOWS;
+        is_valid.then(|| Self {
+            salt: *salt,
+            filters: filters.to_vec(),
+        })
     }
 
     /// Returns the index of a chunk's window, which is given by the leading bits of its id.

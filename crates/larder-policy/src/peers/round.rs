@@ -25,12 +25,22 @@ impl FocusRound {
     pub const MAX_ROUNDS: usize = 8;
 
     /// Builds a filter of all the file's slices except the `missing` ones. `salt` must return random bytes.
-    pub fn new(all_slices: &[ChunkId], missing: &[ChunkId], salt: &mut dyn FnMut() -> [u8; 16]) -> Self {
+    pub fn new(
+        all_slices: &[ChunkId],
+        missing: &[ChunkId],
+        salt: &mut dyn FnMut() -> [u8; 16],
+    ) -> Self {
         let missing_set: HashSet<&ChunkId> = missing.iter().collect();
         let mut with_new_salt = || {
             let mut filter = BloomFilter::new(all_slices.len(), salt());
-            all_slices.iter().filter(|id| !missing_set.contains(id)).for_each(|id| filter.insert(id));
-            Self { visible_missing: missing.iter().filter(|id| !filter.may_contain(id)).count(), filter }
+            all_slices
+                .iter()
+                .filter(|id| !missing_set.contains(id))
+                .for_each(|id| filter.insert(id));
+            Self {
+                visible_missing: missing.iter().filter(|id| !filter.may_contain(id)).count(),
+                filter,
+            }
         };
         let mut best = with_new_salt();
         for _ in 1..MAX_SALTS {
@@ -45,7 +55,14 @@ impl FocusRound {
     /// the outcome allows requesting from the same peer again. `ids` are all the chunks being fetched, which
     /// `part` refers to by index.
     pub fn outcome(&self, part: &SourcePart, ids: &[ChunkId]) -> PartOutcome {
-        let is_hidden = part.chunks.iter().any(|at| self.filter.may_contain(&ids[*at]));
-        if is_hidden { PartOutcome::Abandoned } else { PartOutcome::Complete }
+        let is_hidden = part
+            .chunks
+            .iter()
+            .any(|at| self.filter.may_contain(&ids[*at]));
+        if is_hidden {
+            PartOutcome::Abandoned
+        } else {
+            PartOutcome::Complete
+        }
     }
 }

@@ -117,13 +117,19 @@ impl WantedChunks {
 
     /// Creates a call that only uses devices as sources. Used by the server itself.
     pub fn without_server(count: usize) -> Self {
-        Self { offers: vec![(SourceId::SERVER, vec![false; count])], ..Self::new(count) }
+        Self {
+            offers: vec![(SourceId::SERVER, vec![false; count])],
+            ..Self::new(count)
+        }
     }
 
     /// Creates a call for a focused sync. Each part then covers every chunk for which its peer is the best
     /// source. Chunks for which the server is the best source are not assigned to any part.
     pub fn focused(count: usize) -> Self {
-        Self { is_focused: true, ..Self::new(count) }
+        Self {
+            is_focused: true,
+            ..Self::new(count)
+        }
     }
 
     /// Adds a peer, with a predicate for the chunk indexes that it may have. Ties go to the peer added first.
@@ -171,15 +177,21 @@ impl Source {
     /// Returns the expected time per chunk for an additional part.
     fn cost(&self, now: Tick) -> Duration {
         // A stalled source stops getting new parts long before its current part times out.
-        let silence =
-            if self.parts_in_flight > 0 { now.since(self.last_activity_at) } else { Duration::ZERO };
-        self.pace.max(silence).saturating_mul(self.parts_in_flight + 1)
+        let silence = if self.parts_in_flight > 0 {
+            now.since(self.last_activity_at)
+        } else {
+            Duration::ZERO
+        };
+        self.pace
+            .max(silence)
+            .saturating_mul(self.parts_in_flight + 1)
     }
 
     /// Returns the sort key for choosing a source (lowest first), or `None` if the source is excluded.
     fn rank(&self, now: Tick, probe_server: bool) -> Option<Duration> {
         let is_server = self.id == SourceId::SERVER;
-        let needs_probe = self.samples == 0 && self.parts_in_flight == 0 && (probe_server || !is_server);
+        let needs_probe =
+            self.samples == 0 && self.parts_in_flight == 0 && (probe_server || !is_server);
         match (is_server, now < self.backoff_until) {
             (true, true) => Some(Duration::MAX),
             (false, true) => None,
@@ -197,13 +209,19 @@ impl Sources {
         // Only large calls probe the server, because an application may be blocked on a small call.
         let is_bulk = wanted.is_missing.len() > PROBE_CHUNKS && !wanted.is_focused;
         let probe_server = is_bulk && self.slow_chunks >= SERVER_PROBE_AFTER_CHUNKS;
-        let ranks = wanted.offers.iter().map(|(id, _)| self.source(now, *id).rank(now, probe_server));
+        let ranks = wanted
+            .offers
+            .iter()
+            .map(|(id, _)| self.source(now, *id).rank(now, probe_server));
         let ranks: Vec<Option<Duration>> = ranks.collect();
         let offers = &wanted.offers;
         let prefers_server =
             wanted.wasted >= PREFER_SERVER_AFTER && !self.is_backing_off(now, SourceId::SERVER);
         let candidates = |index| {
-            let ranked = ranks.iter().enumerate().filter_map(|(offer, rank)| Some(((*rank)?, offer)));
+            let ranked = ranks
+                .iter()
+                .enumerate()
+                .filter_map(|(offer, rank)| Some(((*rank)?, offer)));
             ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].1[index])
         };
         let missing = (0..wanted.is_missing.len()).filter(|index| wanted.is_missing[*index]);
@@ -212,7 +230,9 @@ impl Sources {
                 .min_by_key(|(rank, offer)| (prefers_server && offer + 1 < offers.len(), *rank))?;
             Some((index, offer))
         });
-        let mut best = best.filter(|(_, offer)| !wanted.is_focused || offer + 1 < offers.len()).peekable();
+        let mut best = best
+            .filter(|(_, offer)| !wanted.is_focused || offer + 1 < offers.len())
+            .peekable();
         let chosen = best.peek()?.1;
         let is_server = offers[chosen].0 == SourceId::SERVER;
         self.slow_chunks *= u32::from(!is_server);
@@ -227,7 +247,9 @@ impl Sources {
         let mut chunks = Vec::new();
         for (index, _) in best.filter(|(_, offer)| *offer == chosen) {
             // Include chunks that only the server has, to save another round trip.
-            if chunks.len() < max_chunks || wanted.is_focused || (is_server && candidates(index).count() == 1)
+            if chunks.len() < max_chunks
+                || wanted.is_focused
+                || (is_server && candidates(index).count() == 1)
             {
                 chunks.push(index);
             }
@@ -239,7 +261,8 @@ impl Sources {
         wanted.last_progress_at = now;
         let time_for =
             |count: usize| GRACE.saturating_add(cost.saturating_mul(TIMEOUT_FACTOR * count as u32));
-        let timeout = time_for(chunks.len()).min(time_for(1).clamp(MAX_PART_TIMEOUT, MAX_CHUNK_TIMEOUT));
+        let timeout =
+            time_for(chunks.len()).min(time_for(1).clamp(MAX_PART_TIMEOUT, MAX_CHUNK_TIMEOUT));
         Some(SourcePart {
             source: source.id,
             offer_index: chosen,
@@ -249,7 +272,13 @@ impl Sources {
     }
 
     /// Records the arrival of a verified chunk of `part`. `index` is the chunk's index in the call.
-    pub fn record_arrival(&mut self, now: Tick, wanted: &mut WantedChunks, part: &SourcePart, index: usize) {
+    pub fn record_arrival(
+        &mut self,
+        now: Tick,
+        wanted: &mut WantedChunks,
+        part: &SourcePart,
+        index: usize,
+    ) {
         wanted.is_missing[index] = false;
         wanted.last_progress_at = now;
         let source = self.source(now, part.source);
@@ -279,7 +308,11 @@ impl Sources {
         }
         // Measure how long the source kept the call waiting without delivering a chunk.
         let is_complete = part.chunks.iter().all(|index| !wanted.is_missing[*index]);
-        let silence = if is_complete { Duration::ZERO } else { now.since(wanted.last_progress_at) };
+        let silence = if is_complete {
+            Duration::ZERO
+        } else {
+            now.since(wanted.last_progress_at)
+        };
         if part.source != SourceId::SERVER {
             wanted.wasted += silence;
         }
@@ -289,7 +322,11 @@ impl Sources {
         }
         match outcome {
             // The source may be retried with a longer timeout if all others are even slower.
-            PartOutcome::Abandoned if wanted.wasted < MAX_PART_TIMEOUT || part.timeout.is_none() => return,
+            PartOutcome::Abandoned
+                if wanted.wasted < MAX_PART_TIMEOUT || part.timeout.is_none() =>
+            {
+                return;
+            }
             PartOutcome::Complete => {}
             // Already backing off. The source's other parts fail for the same reason.
             PartOutcome::Failed | PartOutcome::Abandoned if now < source.backoff_until => {}
@@ -306,34 +343,51 @@ impl Sources {
             // turns, because the first would be eligible again before the last has failed.
             may_have.fill(false);
         }
-        part.chunks.iter().for_each(|index| may_have[*index] = false);
+        part.chunks
+            .iter()
+            .for_each(|index| may_have[*index] = false);
     }
 
     /// Returns true if a source is temporarily excluded after failing or sending corrupt data.
     pub fn is_backing_off(&self, now: Tick, id: SourceId) -> bool {
-        self.tracked.iter().any(|source| source.id == id && now < source.backoff_until)
+        self.tracked
+            .iter()
+            .any(|source| source.id == id && now < source.backoff_until)
     }
 
     /// Returns the statistics for a source, discarding stale measurements.
     fn source(&mut self, now: Tick, id: SourceId) -> &mut Source {
-        let pace = if id == SourceId::SERVER { DEFAULT_SERVER_PACE } else { DEFAULT_PEER_PACE };
-        let index = self.tracked.iter().position(|source| source.id == id).unwrap_or_else(|| {
-            let idle = self.tracked.iter().enumerate().filter(|(_, source)| source.parts_in_flight == 0);
-            let oldest = idle.min_by_key(|(_, source)| source.last_activity_at.max(source.backoff_until));
-            if let Some((oldest, _)) = oldest.filter(|_| self.tracked.len() >= MAX_SOURCES) {
-                self.tracked.swap_remove(oldest);
-            }
-            self.tracked.push(Source {
-                id,
-                pace,
-                samples: 0,
-                parts_in_flight: 0,
-                last_activity_at: now,
-                failures: 0,
-                backoff_until: now,
+        let pace = if id == SourceId::SERVER {
+            DEFAULT_SERVER_PACE
+        } else {
+            DEFAULT_PEER_PACE
+        };
+        let index = self
+            .tracked
+            .iter()
+            .position(|source| source.id == id)
+            .unwrap_or_else(|| {
+                let idle = self
+                    .tracked
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, source)| source.parts_in_flight == 0);
+                let oldest = idle
+                    .min_by_key(|(_, source)| source.last_activity_at.max(source.backoff_until));
+                if let Some((oldest, _)) = oldest.filter(|_| self.tracked.len() >= MAX_SOURCES) {
+                    self.tracked.swap_remove(oldest);
+                }
+                self.tracked.push(Source {
+                    id,
+                    pace,
+                    samples: 0,
+                    parts_in_flight: 0,
+                    last_activity_at: now,
+                    failures: 0,
+                    backoff_until: now,
+                });
+                self.tracked.len() - 1
             });
-            self.tracked.len() - 1
-        });
         let source = &mut self.tracked[index];
         if source.parts_in_flight == 0
             && now.since(source.last_activity_at) > MEASUREMENT_TTL + source.pace * REPROBE_FACTOR

@@ -78,7 +78,12 @@ impl JobList {
     }
 
     fn remove(&mut self, job: JobId) {
-        let mut rest: Vec<JobId> = self.jobs().iter().copied().filter(|other| *other != job).collect();
+        let mut rest: Vec<JobId> = self
+            .jobs()
+            .iter()
+            .copied()
+            .filter(|other| *other != job)
+            .collect();
         *self = match rest[..] {
             [one] => JobList::One(one),
             _ => {
@@ -98,7 +103,11 @@ pub(super) struct ChunkSlab {
 
 impl ChunkSlab {
     pub(super) fn new() -> Self {
-        Self { slots: Vec::new(), free_slots: Vec::new(), by_id: HashMap::new() }
+        Self {
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            by_id: HashMap::new(),
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -112,12 +121,16 @@ impl ChunkSlab {
 
     /// Returns the chunk in `slot`.
     pub(super) fn get(&self, slot: u32) -> &Chunk {
-        self.slots[slot as usize].as_ref().expect("queued and in-flight slots are occupied")
+        self.slots[slot as usize]
+            .as_ref()
+            .expect("queued and in-flight slots are occupied")
     }
 
     /// Returns a mutable reference to the chunk in `slot`.
     pub(super) fn get_mut(&mut self, slot: u32) -> &mut Chunk {
-        self.slots[slot as usize].as_mut().expect("queued and in-flight slots are occupied")
+        self.slots[slot as usize]
+            .as_mut()
+            .expect("queued and in-flight slots are occupied")
     }
 
     /// Returns true if `job` wants the chunk in `slot`. A job still lists the slots of chunks that were
@@ -128,8 +141,18 @@ impl ChunkSlab {
     }
 
     /// Records that `job` wants the chunk. Returns the chunk's slot, or `None` if the job already wants it.
-    pub(super) fn add_job(&mut self, id: ChunkId, size_bytes: u32, request: &TransferRequest) -> Option<u32> {
-        let TransferRequest { job, file, may_share_call, .. } = *request;
+    pub(super) fn add_job(
+        &mut self,
+        id: ChunkId,
+        size_bytes: u32,
+        request: &TransferRequest,
+    ) -> Option<u32> {
+        let TransferRequest {
+            job,
+            file,
+            may_share_call,
+            ..
+        } = *request;
         if let Some(slot) = self.slot(&id) {
             let jobs = &mut self.get_mut(slot).wanted_by;
             // A job adds all its chunks before the next job does, so if this job is in the list, it is the
@@ -172,7 +195,9 @@ impl ChunkSlab {
 
     /// Removes the chunk and frees its slot.
     pub(super) fn remove(&mut self, slot: u32) -> Chunk {
-        let chunk = self.slots[slot as usize].take().expect("the slot is occupied");
+        let chunk = self.slots[slot as usize]
+            .take()
+            .expect("the slot is occupied");
         self.by_id.remove(&chunk.id);
         self.free_slots.push(slot);
         if self.by_id.is_empty() && self.slots.len() > MAX_RETAINED_SLOTS {

@@ -42,9 +42,9 @@ impl Class {
             0 => Urgency::Reader,
             1 => Urgency::Readahead,
             2 => Urgency::Prefetch,
-            requested @ 3..=12 => {
-                Urgency::Requested(Priority::new(13 - requested).expect("3 to 12 are priorities 10 to 1"))
-            }
+            requested @ 3..=12 => Urgency::Requested(
+                Priority::new(13 - requested).expect("3 to 12 are priorities 10 to 1"),
+            ),
             _ => Urgency::Pin,
         }
     }
@@ -52,14 +52,18 @@ impl Class {
 
 #[test]
 fn classes_are_ordered_by_urgency() {
-    let requested = |number| Urgency::Requested(Priority::new(number).expect("the priority is valid"));
+    let requested =
+        |number| Urgency::Requested(Priority::new(number).expect("the priority is valid"));
     let order = [Urgency::Reader, Urgency::Readahead, Urgency::Prefetch]
         .into_iter()
         .chain((1..=10).rev().map(requested))
         .chain([Urgency::Pin]);
     for (index, urgency) in order.enumerate() {
         assert_eq!(
-            (Class::from_urgency(urgency).index(), Class::from_index(index).urgency()),
+            (
+                Class::from_urgency(urgency).index(),
+                Class::from_index(index).urgency()
+            ),
             (index, urgency)
         );
     }

@@ -139,9 +139,20 @@ mod tests {
     fn window_shrinks_back_if_throughput_does_not_grow() {
         let mut window = ConcurrencyWindow::new();
         let sizes = run(&mut window, 0, 60, 10, 12.5e6);
-        assert!(sizes.iter().all(|size| *size <= INITIAL_IN_FLIGHT + 1), "{:?}", sizes.iter().max());
-        let tries = sizes.iter().filter(|size| **size > INITIAL_IN_FLIGHT).count();
-        assert!(tries > 0 && tries * 8 < sizes.len(), "{tries} of {}", sizes.len());
+        assert!(
+            sizes.iter().all(|size| *size <= INITIAL_IN_FLIGHT + 1),
+            "{:?}",
+            sizes.iter().max()
+        );
+        let tries = sizes
+            .iter()
+            .filter(|size| **size > INITIAL_IN_FLIGHT)
+            .count();
+        assert!(
+            tries > 0 && tries * 8 < sizes.len(),
+            "{tries} of {}",
+            sizes.len()
+        );
     }
 
     #[test]

@@ -146,7 +146,11 @@ impl Dispatcher {
         now: Tick,
         out: &mut VecDeque<PlannerAction>,
     ) {
-        let highest = self.chunks.get(slot).class.map_or(class, |old| old.min(class));
+        let highest = self
+            .chunks
+            .get(slot)
+            .class
+            .map_or(class, |old| old.min(class));
         self.update_class(slot, Some(highest), now, out);
     }
 
@@ -169,7 +173,8 @@ impl Dispatcher {
         match (self.chunks.get(slot).stage, class) {
             (Stage::Idle, _) => self.queue(slot, Queues::push_back),
             (Stage::Queued, _) => {
-                self.queues.unlink(old.expect("a queued chunk has a class"), slot);
+                self.queues
+                    .unlink(old.expect("a queued chunk has a class"), slot);
                 self.queue(slot, Queues::push_back);
             }
             (Stage::Waiting(due_at), None) => {
@@ -191,7 +196,9 @@ impl Dispatcher {
             (Stage::InFlight, Some(class))
                 if self.admission.allows(class)
                     && (class == Class::READER || self.bulk_in_flight() < MAX_IN_FLIGHT) => {}
-            (Stage::InFlight, Some(class)) if self.admission.allows(class) => self.abandon_call_of(slot, out),
+            (Stage::InFlight, Some(class)) if self.admission.allows(class) => {
+                self.abandon_call_of(slot, out)
+            }
             (Stage::InFlight, _) => self.abandon(slot, out),
         }
     }
@@ -203,18 +210,31 @@ impl Dispatcher {
 
     /// Returns true if a request for a chunk of `job` is in flight.
     pub(super) fn is_active(&self, job: JobId) -> bool {
-        self.requests.iter().any(|flight| self.chunks.is_wanted_by(flight.slot, job))
+        self.requests
+            .iter()
+            .any(|flight| self.chunks.is_wanted_by(flight.slot, job))
     }
 
     /// Returns the number of calls in flight.
     pub(super) fn calls_in_flight(&self) -> usize {
-        self.requests.chunk_by(|a, b| a.call_id == b.call_id).count()
+        self.requests
+            .chunk_by(|a, b| a.call_id == b.call_id)
+            .count()
     }
 
     /// Changes which requests may start, and abandons those in flight that may not run any more.
-    pub(super) fn set_admission(&mut self, admission: Admission, out: &mut VecDeque<PlannerAction>) {
+    pub(super) fn set_admission(
+        &mut self,
+        admission: Admission,
+        out: &mut VecDeque<PlannerAction>,
+    ) {
         self.admission = admission;
-        let class = |slot| self.chunks.get(slot).class.expect("a chunk in flight has a class");
+        let class = |slot| {
+            self.chunks
+                .get(slot)
+                .class
+                .expect("a chunk in flight has a class")
+        };
         let stopped: Vec<u32> = self
             .requests
             .iter()
@@ -222,7 +242,10 @@ impl Dispatcher {
             .filter(|slot| !admission.allows(class(*slot)))
             .collect();
         // Each chunk goes to the front of its queue, so iterating in reverse restores the original order.
-        stopped.into_iter().rev().for_each(|slot| self.abandon(slot, out));
+        stopped
+            .into_iter()
+            .rev()
+            .for_each(|slot| self.abandon(slot, out));
     }
 
     /// Removes a chunk in any state.
@@ -230,7 +253,9 @@ impl Dispatcher {
         let chunk = self.chunks.get(slot);
         match chunk.stage {
             Stage::Idle => {}
-            Stage::Queued => self.queues.unlink(chunk.class.expect("a queued chunk has a class"), slot),
+            Stage::Queued => self
+                .queues
+                .unlink(chunk.class.expect("a queued chunk has a class"), slot),
             Stage::Waiting(due_at) => _ = self.retries.remove(&(due_at, slot)),
             Stage::InFlight => {
                 if let Some(flight) = self.remove_request(|flight| flight.slot == slot) {
@@ -247,8 +272,13 @@ impl Dispatcher {
         let flight = self.remove_request(|flight| flight.request == request)?;
         let chunk = self.chunks.remove(flight.slot);
         let elapsed = flight.previous_arrival_at.map(|since| now.since(since));
-        self.preemption.record_arrival(now, chunk.size_bytes, elapsed, calls);
-        if let Some(next) = self.requests.iter_mut().find(|next| next.call_id == flight.call_id) {
+        self.preemption
+            .record_arrival(now, chunk.size_bytes, elapsed, calls);
+        if let Some(next) = self
+            .requests
+            .iter_mut()
+            .find(|next| next.call_id == flight.call_id)
+        {
             next.previous_arrival_at = Some(now);
         }
         for other in &self.requests {
@@ -262,14 +292,23 @@ impl Dispatcher {
     }
 
     /// Removes a request from those in flight. Its chunk stays marked as in flight.
-    pub(super) fn remove_request(&mut self, predicate: impl Fn(&InFlight) -> bool) -> Option<InFlight> {
+    pub(super) fn remove_request(
+        &mut self,
+        predicate: impl Fn(&InFlight) -> bool,
+    ) -> Option<InFlight> {
         let index = self.requests.iter().position(predicate)?;
         Some(self.requests.remove(index))
     }
 
     /// Schedules a retry for a failed chunk whose request has been removed. The delay stays short after a
     /// hash mismatch, because the server is responding and does not need relief.
-    pub(super) fn schedule_retry(&mut self, slot: u32, now: Tick, jitter: u32, is_hash_mismatch: bool) {
+    pub(super) fn schedule_retry(
+        &mut self,
+        slot: u32,
+        now: Tick,
+        jitter: u32,
+        is_hash_mismatch: bool,
+    ) {
         let chunk = self.chunks.get_mut(slot);
         chunk.failures = chunk.failures.saturating_add(1);
         let ceiling = match chunk.class {
@@ -290,7 +329,11 @@ impl Dispatcher {
         retry_after: Option<Duration>,
         jitter: u32,
     ) {
-        let failed = FailedRequest { id, next_id: self.next_request, retry_after };
+        let failed = FailedRequest {
+            id,
+            next_id: self.next_request,
+            retry_after,
+        };
         if self.server_backoff.record_failure(failed, now, jitter) {
             self.window.shrink(now);
         }
@@ -303,17 +346,23 @@ impl Dispatcher {
         }
         let later = self.retries.split_off(&(Tick(now.0.saturating_add(1)), 0));
         let due = std::mem::replace(&mut self.retries, later);
-        due.into_iter().rev().for_each(|(_, slot)| self.queue(slot, Queues::push_front));
+        due.into_iter()
+            .rev()
+            .for_each(|(_, slot)| self.queue(slot, Queues::push_front));
     }
 
     /// Abandons the less urgent chunks in flight that would delay the first queued chunk. Does nothing if
     /// that chunk may not start yet anyway.
     pub(super) fn preempt_less_urgent(&mut self, now: Tick, out: &mut VecDeque<PlannerAction>) {
-        let Some((class, slot)) = self.queues.first() else { return };
+        let Some((class, slot)) = self.queues.first() else {
+            return;
+        };
         if !self.admission.allows(class) || self.server_backoff.resumes_at(class) > now {
             return;
         }
-        let preempted = self.preemption.chunks_to_preempt(self.chunks.get(slot), self.in_flight());
+        let preempted = self
+            .preemption
+            .chunks_to_preempt(self.chunks.get(slot), self.in_flight());
         // Abandon the latest request first, so that the queue keeps the original order, as in
         // `set_admission`.
         for id in preempted.iter().rev() {
@@ -328,7 +377,12 @@ impl Dispatcher {
     pub(super) fn start(&mut self, now: Tick, batch_size: usize) -> Option<ChunkRequest> {
         let open_batch = self.open_batch.take();
         let (class, slot) = self.queues.first()?;
-        let Chunk { file, size_bytes, is_grouped, .. } = *self.chunks.get(slot);
+        let Chunk {
+            file,
+            size_bytes,
+            is_grouped,
+            ..
+        } = *self.chunks.get(slot);
         let kind = CallKind::of(self.chunks.get(slot));
         let max_shared_bytes = chunker::AVG_BYTES.max(self.budget.max_shared_call_bytes() as usize);
         let open_call = open_batch.filter(|call| {
@@ -340,11 +394,14 @@ impl Dispatcher {
             Some(_) if is_grouped => !self.must_wait(slot),
             // Together, these small files delay other work no more than a single chunk would.
             Some(call)
-                if kind == CallKind::Shared && call.bytes + size_bytes as usize <= chunker::AVG_BYTES =>
+                if kind == CallKind::Shared
+                    && call.bytes + size_bytes as usize <= chunker::AVG_BYTES =>
             {
                 true
             }
-            Some(_) => self.budget.can_extend_call(self.bytes_ahead_of(class)) && !self.must_wait(slot),
+            Some(_) => {
+                self.budget.can_extend_call(self.bytes_ahead_of(class)) && !self.must_wait(slot)
+            }
             None => self.earliest_start(class, slot)? <= now,
         };
         if !may_start {
@@ -356,7 +413,13 @@ impl Dispatcher {
         }
         let id = self.next_request;
         self.next_request = RequestId(id.0 + 1);
-        let mut call = open_call.unwrap_or(OpenBatch { call_id: id, class, kind, chunks: 0, bytes: 0 });
+        let mut call = open_call.unwrap_or(OpenBatch {
+            call_id: id,
+            class,
+            kind,
+            chunks: 0,
+            bytes: 0,
+        });
         call.chunks += 1;
         call.bytes += size_bytes as usize;
         let call_id = call.call_id;
@@ -374,32 +437,51 @@ impl Dispatcher {
             previous_arrival_at: None,
             is_grouped,
         });
-        Some(ChunkRequest { id, chunk: chunk.id, urgency: class.urgency(), file, call_id, is_grouped })
+        Some(ChunkRequest {
+            id,
+            chunk: chunk.id,
+            urgency: class.urgency(),
+            file,
+            call_id,
+            is_grouped,
+        })
     }
 
     /// Returns a request whose class has changed since it was last reported to the caller.
     pub(super) fn unreported_class_change(&self) -> Option<(usize, Class)> {
-        self.requests.iter().enumerate().find_map(|(index, flight)| {
-            self.chunks
-                .get(flight.slot)
-                .class
-                .filter(|class| *class != flight.reported_class)
-                .map(|class| (index, class))
-        })
+        self.requests
+            .iter()
+            .enumerate()
+            .find_map(|(index, flight)| {
+                self.chunks
+                    .get(flight.slot)
+                    .class
+                    .filter(|class| *class != flight.reported_class)
+                    .map(|class| (index, class))
+            })
     }
 
     /// Returns the action that reports the next unreported class change.
     pub(super) fn report_class(&mut self) -> Option<PlannerAction> {
         let (index, class) = self.unreported_class_change()?;
         self.requests[index].reported_class = class;
-        Some(PlannerAction::Reprioritize(self.requests[index].request, class.urgency()))
+        Some(PlannerAction::Reprioritize(
+            self.requests[index].request,
+            class.urgency(),
+        ))
     }
 
     /// Returns when a request may start if no event comes first.
     pub(super) fn wake_at(&self) -> Option<Tick> {
-        let queued = self.queues.first().and_then(|(class, slot)| self.earliest_start(class, slot));
-        let retried =
-            self.retries.first().map(|(due_at, _)| *due_at).filter(|_| self.admission != Admission::Closed);
+        let queued = self
+            .queues
+            .first()
+            .and_then(|(class, slot)| self.earliest_start(class, slot));
+        let retried = self
+            .retries
+            .first()
+            .map(|(due_at, _)| *due_at)
+            .filter(|_| self.admission != Admission::Closed);
         [queued, retried].into_iter().flatten().min()
     }
 
@@ -416,7 +498,8 @@ impl Dispatcher {
                 && self.budget.can_start_call(self.bytes_ahead_of(class))
                 && !self.must_wait(slot)
         };
-        (has_free_call && self.admission.allows(class)).then(|| self.server_backoff.resumes_at(class))
+        (has_free_call && self.admission.allows(class))
+            .then(|| self.server_backoff.resumes_at(class))
     }
 
     /// Returns the bytes in flight that are at least as urgent as `class`. Always 0 for Readers, which never
@@ -425,36 +508,56 @@ impl Dispatcher {
         if class == Class::READER {
             return 0;
         }
-        let ahead = self.in_flight().filter(|chunk| chunk.class.is_some_and(|other| other <= class));
+        let ahead = self
+            .in_flight()
+            .filter(|chunk| chunk.class.is_some_and(|other| other <= class));
         ahead.map(|chunk| u64::from(chunk.size_bytes)).sum()
     }
 
     /// Returns true if a chunk would delay more urgent ones.
     fn must_wait(&self, slot: u32) -> bool {
-        self.preemption.must_wait(self.chunks.get(slot), self.in_flight())
+        self.preemption
+            .must_wait(self.chunks.get(slot), self.in_flight())
     }
 
     /// Returns the chunks in flight, in the order in which they were requested.
     fn in_flight(&self) -> impl Iterator<Item = &Chunk> {
-        self.requests.iter().map(|flight| self.chunks.get(flight.slot))
+        self.requests
+            .iter()
+            .map(|flight| self.chunks.get(flight.slot))
     }
 
     /// Returns the number of calls in flight with at least one chunk that no application waits for.
     fn bulk_in_flight(&self) -> usize {
         let is_bulk = |flight: &InFlight| self.chunks.get(flight.slot).class != Some(Class::READER);
-        self.requests.chunk_by(|a, b| a.call_id == b.call_id).filter(|call| call.iter().any(is_bulk)).count()
+        self.requests
+            .chunk_by(|a, b| a.call_id == b.call_id)
+            .filter(|call| call.iter().any(is_bulk))
+            .count()
     }
 
     fn is_in_grouped_call(&self, slot: u32) -> bool {
-        self.requests.iter().any(|flight| flight.slot == slot && flight.is_grouped)
+        self.requests
+            .iter()
+            .any(|flight| flight.slot == slot && flight.is_grouped)
     }
 
     /// Abandons the call of the chunk in `slot`, with all its chunks.
     fn abandon_call_of(&mut self, slot: u32, out: &mut VecDeque<PlannerAction>) {
-        let call_id = self.requests.iter().find(|flight| flight.slot == slot).map(|flight| flight.call_id);
-        let call_requests = self.requests.iter().filter(|flight| Some(flight.call_id) == call_id);
+        let call_id = self
+            .requests
+            .iter()
+            .find(|flight| flight.slot == slot)
+            .map(|flight| flight.call_id);
+        let call_requests = self
+            .requests
+            .iter()
+            .filter(|flight| Some(flight.call_id) == call_id);
         let slots: Vec<u32> = call_requests.map(|flight| flight.slot).collect();
-        slots.into_iter().rev().for_each(|slot| self.abandon(slot, out));
+        slots
+            .into_iter()
+            .rev()
+            .for_each(|slot| self.abandon(slot, out));
     }
 
     /// Puts the chunk of a request back at the front of its queue.

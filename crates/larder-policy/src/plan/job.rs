@@ -35,7 +35,8 @@ impl Job {
     /// Gives a Reader job the default deadline if it has none, so that no application waits forever.
     pub(super) fn apply_reader_deadline(&mut self, now: Tick, settings: &PlannerSettings) {
         if self.class == Class::READER {
-            self.deadline.get_or_insert(now.after(settings.reader_timeout));
+            self.deadline
+                .get_or_insert(now.after(settings.reader_timeout));
         }
     }
 
@@ -51,13 +52,21 @@ impl Job {
 
     /// Counts a chunk that has arrived.
     pub(super) fn record_arrival(&mut self, now: Tick, size_bytes: u32) {
-        self.done = self.done.plus(Amount { bytes: u64::from(size_bytes), chunks: 1 });
+        self.done = self.done.plus(Amount {
+            bytes: u64::from(size_bytes),
+            chunks: 1,
+        });
         self.last_progress_at = now;
         self.speed.record(now, u64::from(size_bytes));
     }
 
     pub(super) fn progress(&self, state: TransferState, now: Tick) -> TransferProgress {
         let speed_bytes_per_s = self.speed.bytes_per_s(now);
-        TransferProgress { state, done: self.done, total: self.total, speed_bytes_per_s }
+        TransferProgress {
+            state,
+            done: self.done,
+            total: self.total,
+            speed_bytes_per_s,
+        }
     }
 }

@@ -24,7 +24,9 @@ impl Priority {
     pub fn new(number: u8) -> Result<Self> {
         match number {
             1..=10 => Ok(Self(number)),
-            _ => Err(Error::invalid(format!("invalid priority {number}: expected 1 to 10 (most urgent)"))),
+            _ => Err(Error::invalid(format!(
+                "invalid priority {number}: expected 1 to 10 (most urgent)"
+            ))),
         }
     }
 
@@ -209,7 +211,11 @@ pub struct PlannerSettings {
 
 impl Default for PlannerSettings {
     fn default() -> Self {
-        Self { pause_blocks_readers: false, reader_timeout: Duration::from_secs(30), batch_size: 1 }
+        Self {
+            pause_blocks_readers: false,
+            reader_timeout: Duration::from_secs(30),
+            batch_size: 1,
+        }
     }
 }
 

@@ -42,8 +42,8 @@ mod server_backoff;
 
 pub use concurrency_window::{MAX_IN_FLIGHT, MIN_IN_FLIGHT};
 pub use messages::{
-    ChunkRequest, JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, PlannerStats, Priority,
-    RequestFailure, RequestId, TransferRequest, Urgency,
+    ChunkRequest, JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, PlannerStats,
+    Priority, RequestFailure, RequestId, TransferRequest, Urgency,
 };
 pub use planner::Planner;
 

@@ -5,8 +5,8 @@ use super::class::Class;
 use super::dispatcher::{Admission, Dispatcher};
 use super::job::Job;
 use super::messages::{
-    JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, PlannerStats, RequestFailure, RequestId,
-    TransferRequest, Urgency,
+    JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, PlannerStats, RequestFailure,
+    RequestId, TransferRequest, Urgency,
 };
 use super::{MAX_CHUNKS, MAX_HASH_MISMATCHES, MAX_JOBS, URGENT_HEADROOM};
 use crate::speed::Speed;
@@ -102,7 +102,9 @@ impl Planner {
             PlannerEvent::Arrived(request) => self.on_arrived(request, None),
             PlannerEvent::NotStored(request, kind) => self.on_arrived(request, Some(kind)),
             PlannerEvent::Stored(chunk) => self.on_stored(&chunk),
-            PlannerEvent::Failed(request, failure, jitter) => self.on_failed(request, failure, jitter),
+            PlannerEvent::Failed(request, failure, jitter) => {
+                self.on_failed(request, failure, jitter)
+            }
             PlannerEvent::Requeued(request) => self.dispatcher.requeue(request),
             PlannerEvent::Offline => {
                 self.is_offline = true;
@@ -131,10 +133,14 @@ impl Planner {
         if let Some(action) = self.dispatcher.report_class() {
             return Some(action);
         }
-        self.dispatcher.preempt_less_urgent(self.now, &mut self.pending_actions);
+        self.dispatcher
+            .preempt_less_urgent(self.now, &mut self.pending_actions);
         let abandoned = self.pending_actions.pop_front();
-        abandoned
-            .or_else(|| self.dispatcher.start(self.now, self.settings.batch_size).map(PlannerAction::Start))
+        abandoned.or_else(|| {
+            self.dispatcher
+                .start(self.now, self.settings.batch_size)
+                .map(PlannerAction::Start)
+        })
     }
 
     /// Returns when to poll again if no event comes first, or `None` if only an event can lead to new
@@ -144,7 +150,10 @@ impl Planner {
             return Some(self.now);
         }
         let timer = self.timers.first().map(|(at, _)| *at);
-        let earliest = [self.dispatcher.wake_at(), timer].into_iter().flatten().min()?;
+        let earliest = [self.dispatcher.wake_at(), timer]
+            .into_iter()
+            .flatten()
+            .min()?;
         Some(earliest.max(self.now))
     }
 
@@ -164,8 +173,15 @@ impl Planner {
     /// Returns true if a job other than a [`Urgency::Prefetch`] wants the chunk.
     pub fn is_needed(&self, id: &ChunkId) -> bool {
         let chunks = &self.dispatcher.chunks;
-        let Some(slot) = chunks.slot(id) else { return false };
-        let mut jobs = chunks.get(slot).wanted_by.jobs().iter().filter_map(|job| self.jobs.get(job));
+        let Some(slot) = chunks.slot(id) else {
+            return false;
+        };
+        let mut jobs = chunks
+            .get(slot)
+            .wanted_by
+            .jobs()
+            .iter()
+            .filter_map(|job| self.jobs.get(job));
         jobs.any(|job| job.class != Class::PREFETCH)
     }
 
@@ -181,11 +197,22 @@ impl Planner {
     }
 
     fn add_job(&mut self, transfer: TransferRequest) -> Result<()> {
-        let TransferRequest { job: id, urgency, ref chunks, already_local, deadline, ttl, .. } = transfer;
+        let TransferRequest {
+            job: id,
+            urgency,
+            ref chunks,
+            already_local,
+            deadline,
+            ttl,
+            ..
+        } = transfer;
         if self.jobs.contains_key(&id) {
             return Err(Error::exists(format!("transfer {} already exists", id.0)));
         }
-        let is_bulk = matches!(urgency, Urgency::Prefetch | Urgency::Requested(_) | Urgency::Pin);
+        let is_bulk = matches!(
+            urgency,
+            Urgency::Prefetch | Urgency::Requested(_) | Urgency::Pin
+        );
         let headroom = if is_bulk { 0 } else { URGENT_HEADROOM };
         let dispatcher = &mut self.dispatcher;
         if self.jobs.len() + self.pending_actions.len() >= MAX_JOBS + headroom
@@ -210,7 +237,10 @@ impl Planner {
             if let Some(slot) = dispatcher.chunks.add_job(chunk, size_bytes, &transfer) {
                 dispatcher.raise_class(slot, job.class, self.now, &mut self.pending_actions);
                 let size_bytes = u64::from(dispatcher.chunks.get(slot).size_bytes);
-                job.total = job.total.plus(Amount { bytes: size_bytes, chunks: 1 });
+                job.total = job.total.plus(Amount {
+                    bytes: size_bytes,
+                    chunks: 1,
+                });
                 job.slots.push(slot);
             }
         }
@@ -235,7 +265,9 @@ impl Planner {
     }
 
     fn reprioritize(&mut self, id: JobId, urgency: Urgency) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(job) = self.jobs.get_mut(&id) else {
+            return;
+        };
         job.class = Class::from_urgency(urgency);
         job.apply_reader_deadline(self.now, &self.settings);
         self.set_timer(id);
@@ -245,7 +277,9 @@ impl Planner {
     fn set_paused(&mut self, scope: TransferScope<JobId>, is_paused: bool) {
         match scope {
             TransferScope::Only(id) => {
-                let Some(job) = self.jobs.get_mut(&id) else { return };
+                let Some(job) = self.jobs.get_mut(&id) else {
+                    return;
+                };
                 job.is_paused = is_paused;
                 self.update_class(id);
             }
@@ -257,8 +291,12 @@ impl Planner {
 
     fn set_settings(&mut self, settings: PlannerSettings) {
         self.settings = settings;
-        let paused: Vec<JobId> =
-            self.jobs.iter().filter(|(_, job)| job.is_paused).map(|(id, _)| *id).collect();
+        let paused: Vec<JobId> = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.is_paused)
+            .map(|(id, _)| *id)
+            .collect();
         paused.into_iter().for_each(|id| self.update_class(id));
         self.update_admission();
     }
@@ -283,7 +321,9 @@ impl Planner {
     /// could not be stored.
     fn credit_jobs(&mut self, chunk: &Chunk, store_error: Option<ErrorKind>) {
         for id in chunk.wanted_by.jobs().iter().copied() {
-            let Some(job) = self.jobs.get_mut(&id) else { continue };
+            let Some(job) = self.jobs.get_mut(&id) else {
+                continue;
+            };
             let needs_storage = matches!(job.class.urgency(), Urgency::Requested(_) | Urgency::Pin);
             if let Some(kind) = store_error.filter(|_| needs_storage) {
                 self.finish_job(id, JobOutcome::Rejected(kind));
@@ -300,7 +340,9 @@ impl Planner {
 
     fn on_failed(&mut self, request: RequestId, failure: RequestFailure, jitter: u32) {
         let dispatcher = &mut self.dispatcher;
-        let Some(flight) = dispatcher.remove_request(|flight| flight.request == request) else { return };
+        let Some(flight) = dispatcher.remove_request(|flight| flight.request == request) else {
+            return;
+        };
         let outcome = match failure {
             RequestFailure::Unavailable { retry_after } => {
                 dispatcher.record_server_failure(request, self.now, retry_after, jitter);
@@ -324,14 +366,20 @@ impl Planner {
             ),
             Some(outcome) => {
                 let chunk = dispatcher.remove(flight.slot, &mut self.pending_actions);
-                chunk.wanted_by.jobs().iter().for_each(|id| self.finish_job(*id, outcome));
+                chunk
+                    .wanted_by
+                    .jobs()
+                    .iter()
+                    .for_each(|id| self.finish_job(*id, outcome));
             }
         }
     }
 
     /// Ends a job and removes the chunks that no other job wants.
     fn finish_job(&mut self, id: JobId, outcome: JobOutcome) {
-        let Some(job) = self.jobs.remove(&id) else { return };
+        let Some(job) = self.jobs.remove(&id) else {
+            return;
+        };
         if let Some(timer) = job.timer {
             self.timers.remove(&(timer, id));
         }
@@ -344,17 +392,21 @@ impl Planner {
                 if dispatcher.chunks.remove_job(slot, id) {
                     dispatcher.remove(slot, &mut self.pending_actions);
                 } else {
-                    let class = highest_class(dispatcher.chunks.get(slot), &self.jobs, &self.settings);
+                    let class =
+                        highest_class(dispatcher.chunks.get(slot), &self.jobs, &self.settings);
                     dispatcher.update_class(slot, class, self.now, &mut self.pending_actions);
                 }
             }
         }
-        self.pending_actions.push_back(PlannerAction::Finished(id, outcome));
+        self.pending_actions
+            .push_back(PlannerAction::Finished(id, outcome));
     }
 
     /// Updates the class of each chunk of a job.
     fn update_class(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get(&id) else { return };
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
         let dispatcher = &mut self.dispatcher;
         for slot in job.slots.iter().copied() {
             if dispatcher.chunks.is_wanted_by(slot, id) {
@@ -366,15 +418,26 @@ impl Planner {
 
     fn expire_overdue_jobs(&mut self) {
         while self.timers.first().is_some_and(|(at, _)| *at <= self.now) {
-            let Some((_, id)) = self.timers.pop_first() else { return };
+            let Some((_, id)) = self.timers.pop_first() else {
+                return;
+            };
             let deadline = self.jobs.get(&id).and_then(|job| job.deadline);
             let is_past_deadline = deadline.is_some_and(|deadline| deadline <= self.now);
-            self.finish_job(id, if is_past_deadline { JobOutcome::TimedOut } else { JobOutcome::Expired });
+            self.finish_job(
+                id,
+                if is_past_deadline {
+                    JobOutcome::TimedOut
+                } else {
+                    JobOutcome::Expired
+                },
+            );
         }
     }
 
     fn set_timer(&mut self, id: JobId) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(job) = self.jobs.get_mut(&id) else {
+            return;
+        };
         let times_out_at = job.times_out_at();
         if let Some(old) = job.timer.filter(|old| Some(*old) != times_out_at) {
             self.timers.remove(&(old, id));
@@ -390,12 +453,17 @@ impl Planner {
             (true, false) => Admission::ReadersOnly,
             (true, true) => Admission::Closed,
         };
-        self.dispatcher.set_admission(admission, &mut self.pending_actions);
+        self.dispatcher
+            .set_admission(admission, &mut self.pending_actions);
     }
 }
 
 /// Returns the highest class among the jobs that want the chunk and are not paused.
-fn highest_class(chunk: &Chunk, jobs: &BTreeMap<JobId, Job>, settings: &PlannerSettings) -> Option<Class> {
+fn highest_class(
+    chunk: &Chunk,
+    jobs: &BTreeMap<JobId, Job>,
+    settings: &PlannerSettings,
+) -> Option<Class> {
     let jobs = chunk.wanted_by.jobs().iter().filter_map(|id| jobs.get(id));
     jobs.filter_map(|job| job.effective_class(settings)).min()
 }

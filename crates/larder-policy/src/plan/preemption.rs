@@ -40,7 +40,10 @@ pub(super) struct Preemption {
 
 impl Preemption {
     pub(super) fn new() -> Self {
-        Self { bytes_per_s: None, last_arrival_at: Tick(0) }
+        Self {
+            bytes_per_s: None,
+            last_arrival_at: Tick(0),
+        }
     }
 
     /// Records that a request starts while nothing is in flight.
@@ -52,7 +55,13 @@ impl Preemption {
 
     /// Records the arrival of a chunk. `calls` is the number of calls in flight, and `elapsed` is the time
     /// since the previous chunk of the same response.
-    pub(super) fn record_arrival(&mut self, now: Tick, bytes: u32, elapsed: Option<Duration>, calls: usize) {
+    pub(super) fn record_arrival(
+        &mut self,
+        now: Tick,
+        bytes: u32,
+        elapsed: Option<Duration>,
+        calls: usize,
+    ) {
         self.last_arrival_at = now;
         let Some(elapsed) = elapsed else { return };
         // The calls share the connection, so its total speed is this call's speed times the number of calls.
@@ -72,7 +81,9 @@ impl Preemption {
         if !self.takes_longer(u64::from(next.size_bytes), SLOW_CHUNK_TIME) {
             return Vec::new();
         }
-        let others = in_flight.filter(|chunk| chunk.is_less_urgent_than(next)).skip(1);
+        let others = in_flight
+            .filter(|chunk| chunk.is_less_urgent_than(next))
+            .skip(1);
         let others: Vec<&Chunk> = others.filter(|chunk| !chunk.was_preempted).collect();
         let bytes: u64 = others.iter().map(|chunk| u64::from(chunk.size_bytes)).sum();
         if self.takes_longer(bytes, RECONNECT_TIME) {
@@ -85,9 +96,15 @@ impl Preemption {
     /// Returns true if `next` must be delayed, because a more urgent chunk would otherwise wait for a second
     /// less urgent one. A previously preempted chunk also waits until no other bulk fetch is in flight,
     /// because only the earliest one is spared from preemption.
-    pub(super) fn must_wait<'a>(&self, next: &Chunk, in_flight: impl Iterator<Item = &'a Chunk>) -> bool {
+    pub(super) fn must_wait<'a>(
+        &self,
+        next: &Chunk,
+        in_flight: impl Iterator<Item = &'a Chunk>,
+    ) -> bool {
         let lowest_read_class = Some(Class::READAHEAD);
-        if next.class <= lowest_read_class || !self.takes_longer(chunker::AVG_BYTES as u64, SLOW_CHUNK_TIME) {
+        if next.class <= lowest_read_class
+            || !self.takes_longer(chunker::AVG_BYTES as u64, SLOW_CHUNK_TIME)
+        {
             return false;
         }
         let mut is_only_bulk_fetch = true;
@@ -105,7 +122,8 @@ impl Preemption {
     }
 
     fn takes_longer(&self, bytes: u64, threshold: Duration) -> bool {
-        self.bytes_per_s.is_some_and(|speed| bytes as f64 > speed * threshold.as_secs_f64())
+        self.bytes_per_s
+            .is_some_and(|speed| bytes as f64 > speed * threshold.as_secs_f64())
     }
 }
 
@@ -136,7 +154,10 @@ mod tests {
         let mut preemption = Preemption::new();
         assert!(is_slow(&mut preemption, 250, 1));
         preemption.begin(Tick(1_000_000_000));
-        assert!(is_slow(&mut preemption, 0, 0), "a short pause changes nothing");
+        assert!(
+            is_slow(&mut preemption, 0, 0),
+            "a short pause changes nothing"
+        );
         preemption.begin(Tick(2_000_000_000));
         assert!(!is_slow(&mut preemption, 0, 0));
     }

@@ -31,7 +31,14 @@ pub(super) struct Queues {
 
 impl Queues {
     pub(super) fn new() -> Self {
-        Self { links: Vec::new(), ends: [Ends { first: NONE, last: NONE }; CLASS_COUNT], occupied: 0 }
+        Self {
+            links: Vec::new(),
+            ends: [Ends {
+                first: NONE,
+                last: NONE,
+            }; CLASS_COUNT],
+            occupied: 0,
+        }
     }
 
     /// Returns the highest class whose queue is not empty, and the first slot in that queue.
@@ -68,7 +75,13 @@ impl Queues {
 
     fn insert(&mut self, class: Class, slot: u32, prev: u32, next: u32) {
         if self.links.len() <= slot as usize {
-            self.links.resize(slot as usize + 1, Link { prev: NONE, next: NONE });
+            self.links.resize(
+                slot as usize + 1,
+                Link {
+                    prev: NONE,
+                    next: NONE,
+                },
+            );
         }
         self.connect(class, prev, slot);
         self.connect(class, slot, next);
@@ -114,7 +127,10 @@ mod tests {
             queues.push_back(high, slot);
         }
         queues.push_front(low, 9);
-        assert_eq!(drain(&mut queues), [(3, 4), (3, 5), (12, 9), (12, 0), (12, 1), (12, 2), (12, 3)]);
+        assert_eq!(
+            drain(&mut queues),
+            [(3, 4), (3, 5), (12, 9), (12, 0), (12, 1), (12, 2), (12, 3)]
+        );
         assert_eq!(queues.highest_class(), None);
     }
 

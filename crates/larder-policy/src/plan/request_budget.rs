@@ -32,7 +32,12 @@ pub(super) struct RequestBudget {
 
 impl RequestBudget {
     pub(super) fn new() -> Self {
-        Self { bytes: INITIAL_BYTES, measuring_since: Tick(0), received_bytes: 0, last_arrival_at: Tick(0) }
+        Self {
+            bytes: INITIAL_BYTES,
+            measuring_since: Tick(0),
+            received_bytes: 0,
+            last_arrival_at: Tick(0),
+        }
     }
 
     /// Returns true if another call may start while this many bytes are in flight. Half of the budget must be
@@ -74,7 +79,9 @@ impl RequestBudget {
         }
         let target_bytes =
             self.received_bytes as f64 * TARGET_DRAIN_TIME.as_secs_f64() / elapsed.as_secs_f64();
-        self.bytes = (target_bytes as u64).max(self.bytes / 2).clamp(MIN_BYTES, MAX_BYTES);
+        self.bytes = (target_bytes as u64)
+            .max(self.bytes / 2)
+            .clamp(MIN_BYTES, MAX_BYTES);
         (self.measuring_since, self.received_bytes) = (now, 0);
     }
 }
@@ -87,7 +94,13 @@ mod tests {
 
     /// Fetches for `seconds` over a path with this round trip and bandwidth, with as much in flight as the
     /// budget allows. Returns the budget at the end.
-    fn run(budget: &mut RequestBudget, start_s: f64, seconds: f64, rtt_s: f64, bytes_per_s: f64) -> u64 {
+    fn run(
+        budget: &mut RequestBudget,
+        start_s: f64,
+        seconds: f64,
+        rtt_s: f64,
+        bytes_per_s: f64,
+    ) -> u64 {
         let tick = |at: f64| Tick((at * 1e9) as u64);
         let mut now = start_s;
         while now < start_s + seconds {
@@ -105,17 +118,35 @@ mod tests {
     #[test]
     fn budget_settles_near_one_second_under_a_rate_limit() {
         for limit in [512 << 10, 1 << 20, 4 << 20] {
-            let bytes = run(&mut RequestBudget::new(), 1.0, 30.0, 0.001, f64::from(limit));
-            assert!((limit as u64 / 2..=limit as u64 * 2).contains(&bytes), "{bytes} at {limit} bytes/s");
+            let bytes = run(
+                &mut RequestBudget::new(),
+                1.0,
+                30.0,
+                0.001,
+                f64::from(limit),
+            );
+            assert!(
+                (limit as u64 / 2..=limit as u64 * 2).contains(&bytes),
+                "{bytes} at {limit} bytes/s"
+            );
         }
-        assert_eq!(run(&mut RequestBudget::new(), 1.0, 60.0, 0.001, 16_384.0), MIN_BYTES);
+        assert_eq!(
+            run(&mut RequestBudget::new(), 1.0, 60.0, 0.001, 16_384.0),
+            MIN_BYTES
+        );
     }
 
     #[test]
     fn budget_saturates_fast_and_high_latency_links() {
-        assert_eq!(run(&mut RequestBudget::new(), 1.0, 1.0, 0.000_1, 1e9), MAX_BYTES);
+        assert_eq!(
+            run(&mut RequestBudget::new(), 1.0, 1.0, 0.000_1, 1e9),
+            MAX_BYTES
+        );
         let satellite = run(&mut RequestBudget::new(), 1.0, 60.0, 0.6, 6e6);
-        assert!(satellite > 2 << 20, "{satellite} bytes over a path that holds 3.6 MB");
+        assert!(
+            satellite > 2 << 20,
+            "{satellite} bytes over a path that holds 3.6 MB"
+        );
     }
 
     #[test]

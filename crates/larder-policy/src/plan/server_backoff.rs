@@ -43,15 +43,23 @@ impl ServerBackoff {
     /// Records a failure and returns true if it was counted. Requests that were in flight together, for
     /// example when a connection is lost, count as one failure.
     pub(super) fn record_failure(&mut self, failed: FailedRequest, now: Tick, jitter: u32) -> bool {
-        let FailedRequest { id, next_id, retry_after } = failed;
+        let FailedRequest {
+            id,
+            next_id,
+            retry_after,
+        } = failed;
         let requested_delay = retry_after.unwrap_or_default().min(retry::MAX_RETRY_AFTER);
         self.retry_after_until = self.retry_after_until.max(now.after(requested_delay));
         if id < self.first_uncounted {
             return false;
         }
         self.first_uncounted = next_id;
-        self.bulk_until = self.bulk_until.max(self.bulk.failed(now, retry_after, jitter));
-        self.urgent_until = self.urgent_until.max(self.urgent.failed(now, retry_after, jitter));
+        self.bulk_until = self
+            .bulk_until
+            .max(self.bulk.failed(now, retry_after, jitter));
+        self.urgent_until = self
+            .urgent_until
+            .max(self.urgent.failed(now, retry_after, jitter));
         true
     }
 
@@ -64,6 +72,10 @@ impl ServerBackoff {
 
     /// Returns when requests of `class` may start again.
     pub(super) fn resumes_at(&self, class: Class) -> Tick {
-        self.retry_after_until.max(if class == Class::READER { self.urgent_until } else { self.bulk_until })
+        self.retry_after_until.max(if class == Class::READER {
+            self.urgent_until
+        } else {
+            self.bulk_until
+        })
     }
 }

@@ -67,7 +67,9 @@ impl Burst {
     }
 
     fn quiet_time(&self) -> Duration {
-        self.last_change_at.since(self.first_change_at).min(MAX_QUIET_PERIOD)
+        self.last_change_at
+            .since(self.first_change_at)
+            .min(MAX_QUIET_PERIOD)
     }
 
     fn is_over(&self, now: Tick) -> bool {
@@ -82,18 +84,33 @@ impl Burst {
         if self.pending_since.is_none() {
             (self.pending_since, self.largest_file_bytes) = (Some(now), 0);
         }
-        self.largest_file_bytes =
-            entry.manifest_roots().map(|root| root.allocated_bytes).fold(self.largest_file_bytes, u64::max);
+        self.largest_file_bytes = entry
+            .manifest_roots()
+            .map(|root| root.allocated_bytes)
+            .fold(self.largest_file_bytes, u64::max);
     }
 
     /// Returns when the unsent changes are due.
     fn due_at(&self, key: FolderKey) -> Option<Tick> {
         let since = self.pending_since?;
-        let max_wait = if key.is_some() { MAX_BUSY_DELAY } else { MAX_SHARED_DELAY };
-        let burst_length = since.since(self.first_change_at).clamp(MIN_BUSY_DELAY, MAX_SHARED_DELAY);
-        let wait =
-            burst_length.max(Duration::from_secs(self.largest_file_bytes / BUSY_BYTES_PER_S)).min(max_wait);
-        Some(self.last_change_at.after(self.quiet_time()).min(since.after(wait)))
+        let max_wait = if key.is_some() {
+            MAX_BUSY_DELAY
+        } else {
+            MAX_SHARED_DELAY
+        };
+        let burst_length = since
+            .since(self.first_change_at)
+            .clamp(MIN_BUSY_DELAY, MAX_SHARED_DELAY);
+        let wait = burst_length
+            .max(Duration::from_secs(
+                self.largest_file_bytes / BUSY_BYTES_PER_S,
+            ))
+            .min(max_wait);
+        Some(
+            self.last_change_at
+                .after(self.quiet_time())
+                .min(since.after(wait)),
+        )
     }
 }
 
@@ -120,14 +137,27 @@ pub(super) struct Activity {
 impl Activity {
     pub(super) fn record_queued(&mut self, now: Tick, entry: &QueuedEntry, folders: &[NodeId]) {
         self.next_entry = entry.number + 1;
-        for key in folders.iter().copied().map(Some).chain(folders.is_empty().then_some(None)) {
+        for key in folders
+            .iter()
+            .copied()
+            .map(Some)
+            .chain(folders.is_empty().then_some(None))
+        {
             if self.bursts.len() >= MAX_FOLDERS {
-                self.bursts.retain(|_, burst| burst.pending_since.is_some() || !burst.is_over(now));
+                self.bursts
+                    .retain(|_, burst| burst.pending_since.is_some() || !burst.is_over(now));
             }
             let has_room = self.bursts.len() < MAX_FOLDERS;
-            let has_active_burst = self.bursts.get(&key).is_some_and(|burst| !burst.is_over(now));
-            let burst_key = key.filter(|_| has_active_burst || (overwrites_content(entry) && has_room));
-            self.bursts.entry(burst_key).or_insert_with(|| Burst::new(now)).add(entry, now);
+            let has_active_burst = self
+                .bursts
+                .get(&key)
+                .is_some_and(|burst| !burst.is_over(now));
+            let burst_key =
+                key.filter(|_| has_active_burst || (overwrites_content(entry) && has_room));
+            self.bursts
+                .entry(burst_key)
+                .or_insert_with(|| Burst::new(now))
+                .add(entry, now);
         }
     }
 
@@ -137,11 +167,15 @@ impl Activity {
         if !self.is_cut_sent || (!has_retries && self.wake_at().is_some_and(|at| at > now)) {
             return;
         }
-        let waiting =
-            self.bursts.iter().filter_map(|(key, burst)| Some((*key, burst.last_entry, burst.due_at(*key)?)));
+        let waiting = self
+            .bursts
+            .iter()
+            .filter_map(|(key, burst)| Some((*key, burst.last_entry, burst.due_at(*key)?)));
         let (due, busy): (Vec<_>, Vec<_>) = waiting.partition(|(_, _, at)| *at <= now);
         let newest = due.iter().map(|(_, entry, _)| *entry).max();
-        let changed_later = busy.into_iter().filter(|(_, entry, _)| Some(*entry) > newest);
+        let changed_later = busy
+            .into_iter()
+            .filter(|(_, entry, _)| Some(*entry) > newest);
         self.start_cut(changed_later.filter_map(|(folder, ..)| folder).collect());
     }
 
@@ -161,13 +195,19 @@ impl Activity {
                 burst.pending_since = None;
             }
         }
-        self.cut = Cut { held_back, end: None };
+        self.cut = Cut {
+            held_back,
+            end: None,
+        };
         self.is_cut_sent = false;
     }
 
     /// Returns when the next folder is due, or `None` if no folder has unsent changes.
     pub(super) fn wake_at(&self) -> Option<Tick> {
-        self.bursts.iter().filter_map(|(key, burst)| burst.due_at(*key)).min()
+        self.bursts
+            .iter()
+            .filter_map(|(key, burst)| burst.due_at(*key))
+            .min()
     }
 }
 

@@ -53,7 +53,12 @@ impl Deferrals {
         self.insert(
             now,
             entry.number,
-            Deferral { op_id: entry.op_id, error, not_before: now, space_needed: None },
+            Deferral {
+                op_id: entry.op_id,
+                error,
+                not_before: now,
+                space_needed: None,
+            },
         );
     }
 
@@ -66,15 +71,25 @@ impl Deferrals {
         error: Error,
         wasted_bytes: u64,
     ) {
-        let not_before =
-            now.after(Duration::from_secs(wasted_bytes / WASTED_BYTES_PER_S).min(MAX_NO_SPACE_DELAY));
+        let not_before = now
+            .after(Duration::from_secs(wasted_bytes / WASTED_BYTES_PER_S).min(MAX_NO_SPACE_DELAY));
         let space_needed = Some(required_space(entry));
-        self.insert(now, entry.number, Deferral { op_id: entry.op_id, error, not_before, space_needed });
+        self.insert(
+            now,
+            entry.number,
+            Deferral {
+                op_id: entry.op_id,
+                error,
+                not_before,
+                space_needed,
+            },
+        );
     }
 
     fn insert(&mut self, now: Tick, number: u64, reason: Deferral) {
         self.remove(number);
-        self.no_space.extend(reason.space_needed.map(|space| (space, number)));
+        self.no_space
+            .extend(reason.space_needed.map(|space| (space, number)));
         self.entries.insert(number, reason);
         self.schedule_retry(now);
     }
@@ -89,14 +104,28 @@ impl Deferrals {
 
     /// Drops deferred entries that are no longer in the outbox. `page` is the part of the outbox that begins
     /// at number `from`.
-    pub(super) fn reconcile_page(&mut self, now: Tick, from: u64, page: &[QueuedEntry], is_last_page: bool) {
-        let last = if is_last_page { u64::MAX } else { page.last().map_or(from, |entry| entry.number) };
-        let is_gone = |number: &u64| page.binary_search_by_key(number, |entry| entry.number).is_err();
+    pub(super) fn reconcile_page(
+        &mut self,
+        now: Tick,
+        from: u64,
+        page: &[QueuedEntry],
+        is_last_page: bool,
+    ) {
+        let last = if is_last_page {
+            u64::MAX
+        } else {
+            page.last().map_or(from, |entry| entry.number)
+        };
+        let is_gone = |number: &u64| {
+            page.binary_search_by_key(number, |entry| entry.number)
+                .is_err()
+        };
         let deferred_numbers = self.entries.range(from..=last).map(|(number, _)| *number);
         let gone: Vec<u64> = deferred_numbers.filter(is_gone).collect();
         for number in gone {
             let reason = self.remove(number);
-            self.moved.extend(reason.map(|reason| (reason.op_id, reason)));
+            self.moved
+                .extend(reason.map(|reason| (reason.op_id, reason)));
         }
         for entry in page {
             if let Some(reason) = self.moved.remove(&entry.op_id) {
@@ -109,7 +138,9 @@ impl Deferrals {
     }
 
     pub(super) fn lacks_space_for(&self, entry: &QueuedEntry) -> bool {
-        let Some((space, _)) = self.no_space.iter().nth(MAX_NO_SPACE_REJECTIONS - 1) else { return false };
+        let Some((space, _)) = self.no_space.iter().nth(MAX_NO_SPACE_REJECTIONS - 1) else {
+            return false;
+        };
         // Each batch of rejections lowers the threshold by a quarter, so only a few attempts fail regardless
         // of the sizes.
         entry.needs_space() && required_space(entry) >= space - space / 4
@@ -118,14 +149,21 @@ impl Deferrals {
     fn schedule_retry(&mut self, now: Tick) {
         // Always use the full backoff delay, without jitter. Unreadable content is given up on after ten
         // delays, and those must add up to about a minute.
-        let retry_delay = delay(self.backoff_rounds.saturating_add(1), MAX_SYNC_DELAY, u32::MAX);
+        let retry_delay = delay(
+            self.backoff_rounds.saturating_add(1),
+            MAX_SYNC_DELAY,
+            u32::MAX,
+        );
         self.retry_at.get_or_insert(now.after(retry_delay));
     }
 
     /// Handles acknowledged entries. A successful retry resets the backoff, because any further rejection has
     /// a different cause. A deletion triggers an immediate retry, because it may have freed space.
     pub(super) fn record_acknowledged(&mut self, now: Tick, entries: &[QueuedEntry]) {
-        if entries.iter().any(|entry| entry.number == self.last_retried) {
+        if entries
+            .iter()
+            .any(|entry| entry.number == self.last_retried)
+        {
             self.backoff_rounds = 0;
         }
         let mut steps = entries.iter().flat_map(|entry| &entry.steps);
@@ -151,7 +189,9 @@ impl Deferrals {
     /// Makes all entries due at once.
     pub(super) fn retry_now(&mut self, now: Tick) {
         self.retry_at = self.retry_at.map(|_| now);
-        self.entries.values_mut().for_each(|reason| reason.not_before = now);
+        self.entries
+            .values_mut()
+            .for_each(|reason| reason.not_before = now);
     }
 
     /// Releases up to [`MAX_RETRY_BATCH`] due entries, in round-robin order. Returns true if the retry timer
@@ -163,7 +203,10 @@ impl Deferrals {
         let later = self.entries.range(self.last_retried + 1..);
         let round_robin = later.chain(self.entries.range(..=self.last_retried));
         let due = round_robin.filter(|(_, reason)| reason.not_before <= now);
-        let released: Vec<u64> = due.map(|(number, _)| *number).take(MAX_RETRY_BATCH).collect();
+        let released: Vec<u64> = due
+            .map(|(number, _)| *number)
+            .take(MAX_RETRY_BATCH)
+            .collect();
         for number in released {
             self.remove(number);
             self.last_retried = number;
@@ -184,13 +227,20 @@ impl Deferrals {
 /// Returns a measure of the space that an entry needs: 0 for name and attribute changes, and the growth in
 /// bytes plus one for content changes.
 fn required_space(entry: &QueuedEntry) -> u64 {
-    if entry.steps.iter().any(|step| matches!(step, OutboxStep::Undelete { .. })) {
+    if entry
+        .steps
+        .iter()
+        .any(|step| matches!(step, OutboxStep::Undelete { .. }))
+    {
         // The size of the restored data is unknown.
         return u64::MAX;
     }
     if !entry.has_content() {
         return 0;
     }
-    let all_bytes = entry.manifest_roots().map(|root| root.allocated_bytes).sum();
+    let all_bytes = entry
+        .manifest_roots()
+        .map(|root| root.allocated_bytes)
+        .sum();
     entry.growth_bytes().unwrap_or(all_bytes).saturating_add(1)
 }

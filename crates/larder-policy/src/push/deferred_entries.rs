@@ -29,12 +29,26 @@ struct Change {
 impl Change {
     fn from_step(step: &OutboxStep) -> Self {
         if let OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } = step {
-            return Self { names: vec![], modified_nodes: vec![], attrs: Some(*node), folders: vec![] };
+            return Self {
+                names: vec![],
+                modified_nodes: vec![],
+                attrs: Some(*node),
+                folders: vec![],
+            };
         }
         let touched = step.touched();
         let folders: Vec<NodeId> = touched.names.iter().map(|location| location.0).collect();
-        let modified_nodes = touched.nodes.into_iter().filter(|node| !folders.contains(node)).collect();
-        Self { names: touched.names, modified_nodes, attrs: None, folders }
+        let modified_nodes = touched
+            .nodes
+            .into_iter()
+            .filter(|node| !folders.contains(node))
+            .collect();
+        Self {
+            names: touched.names,
+            modified_nodes,
+            attrs: None,
+            folders,
+        }
     }
 }
 
@@ -61,19 +75,36 @@ impl DeferredEntries {
     pub fn blocks(&self, entry: &QueuedEntry) -> bool {
         entry.steps.iter().any(|step| {
             let change = Change::from_step(step);
-            let is_changed = |id: &NodeId| self.modified_nodes.contains(id) || self.attrs.contains(id);
+            let is_changed =
+                |id: &NodeId| self.modified_nodes.contains(id) || self.attrs.contains(id);
             change.names.iter().any(|name| self.names.contains(name))
                 || change.attrs.iter().any(is_changed)
-                || change.modified_nodes.iter().any(|id| is_changed(id) || self.folders.contains(id))
-                || change.folders.iter().any(|id| self.modified_nodes.contains(id))
+                || change
+                    .modified_nodes
+                    .iter()
+                    .any(|id| is_changed(id) || self.folders.contains(id))
+                || change
+                    .folders
+                    .iter()
+                    .any(|id| self.modified_nodes.contains(id))
                 || (self.has_moves && is_move(step))
-                || (self.has_any && matches!(step, OutboxStep::Unlink { what: Removal::Tree, .. }))
+                || (self.has_any
+                    && matches!(
+                        step,
+                        OutboxStep::Unlink {
+                            what: Removal::Tree,
+                            ..
+                        }
+                    ))
         })
     }
 }
 
 fn is_move(step: &OutboxStep) -> bool {
-    matches!(step, OutboxStep::Rename { .. } | OutboxStep::Exchange { .. })
+    matches!(
+        step,
+        OutboxStep::Rename { .. } | OutboxStep::Exchange { .. }
+    )
 }
 
 #[cfg(test)]
@@ -86,20 +117,39 @@ mod tests {
     }
 
     fn entry(step: OutboxStep) -> QueuedEntry {
-        QueuedEntry { number: 0, op_id: OpId(0), steps: vec![step] }
+        QueuedEntry {
+            number: 0,
+            op_id: OpId(0),
+            steps: vec![step],
+        }
     }
 
     fn content(node: u64) -> QueuedEntry {
         let mtime = Default::default();
-        entry(OutboxStep::Content { node: NodeId(node), was: None, head: ManifestRoot::default(), mtime })
+        entry(OutboxStep::Content {
+            node: NodeId(node),
+            was: None,
+            head: ManifestRoot::default(),
+            mtime,
+        })
     }
 
     fn unlink(folder: u64, name: &str, node: u64, what: Removal) -> QueuedEntry {
-        entry(OutboxStep::Unlink { at: location(folder, name), node: NodeId(node), was: None, what })
+        entry(OutboxStep::Unlink {
+            at: location(folder, name),
+            node: NodeId(node),
+            was: None,
+            what,
+        })
     }
 
     fn rename(node: u64, from: Location, to: Location) -> QueuedEntry {
-        entry(OutboxStep::Rename { node: NodeId(node), from, to, over: None })
+        entry(OutboxStep::Rename {
+            node: NodeId(node),
+            from,
+            to,
+            over: None,
+        })
     }
 
     #[test]
@@ -114,12 +164,25 @@ mod tests {
             rename(7, location(8, "x"), location(9, "x")),
             unlink(8, "x", 9, Removal::Tree),
         ];
-        blocked.iter().for_each(|entry| assert!(waiting.blocks(entry), "{entry:?}"));
-        let attrs = |node| entry(OutboxStep::Attrs { node: NodeId(node), attrs: Default::default() });
+        blocked
+            .iter()
+            .for_each(|entry| assert!(waiting.blocks(entry), "{entry:?}"));
+        let attrs = |node| {
+            entry(OutboxStep::Attrs {
+                node: NodeId(node),
+                attrs: Default::default(),
+            })
+        };
         assert!(waiting.blocks(&attrs(5)));
         // Setting the mtime of a folder in which a name changes is not blocked either.
-        let free = [content(6), unlink(1, "c", 6, Removal::File), unlink(2, "a", 6, Removal::File), attrs(1)];
-        free.iter().for_each(|entry| assert!(!waiting.blocks(entry), "{entry:?}"));
+        let free = [
+            content(6),
+            unlink(1, "c", 6, Removal::File),
+            unlink(2, "a", 6, Removal::File),
+            attrs(1),
+        ];
+        free.iter()
+            .for_each(|entry| assert!(!waiting.blocks(entry), "{entry:?}"));
         assert!(!DeferredEntries::default().blocks(&unlink(8, "x", 9, Removal::Tree)));
     }
 }

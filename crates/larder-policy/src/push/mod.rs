@@ -105,14 +105,23 @@ impl Default for PushSchedule {
 impl PushSchedule {
     /// Applies an event.
     pub fn handle(&mut self, now: Tick, event: PushEvent<'_>) {
-        let Self { activity, deferrals, .. } = self;
+        let Self {
+            activity,
+            deferrals,
+            ..
+        } = self;
         match event {
             PushEvent::Queued(entry, folders) => activity.record_queued(now, entry, folders),
-            PushEvent::Listed { from, page, is_last_page } => {
-                deferrals.reconcile_page(now, from, page, is_last_page)
-            }
+            PushEvent::Listed {
+                from,
+                page,
+                is_last_page,
+            } => deferrals.reconcile_page(now, from, page, is_last_page),
             PushEvent::Referenced(folders) => {
-                activity.cut.held_back.retain(|folder| !folders.contains(folder));
+                activity
+                    .cut
+                    .held_back
+                    .retain(|folder| !folders.contains(folder));
                 // The entries of these folders have not been claimed yet.
                 activity.cut.end = None;
             }
@@ -147,12 +156,22 @@ impl PushSchedule {
         } else {
             self.activity.cut_if_due(now, has_retries);
         }
-        if self.activity.is_cut_sent { PushAction::AwaitQuiet } else { PushAction::Send }
+        if self.activity.is_cut_sent {
+            PushAction::AwaitQuiet
+        } else {
+            PushAction::Send
+        }
     }
 
     /// Returns when to call `next` again, or `None` if nothing is waiting.
     pub fn wake_at(&self) -> Option<Tick> {
-        self.retry_at.or_else(|| self.deferrals.wake_at().into_iter().chain(self.activity.wake_at()).min())
+        self.retry_at.or_else(|| {
+            self.deferrals
+                .wake_at()
+                .into_iter()
+                .chain(self.activity.wake_at())
+                .min()
+        })
     }
 
     /// Returns the cut that is being sent.
@@ -180,6 +199,8 @@ impl PushSchedule {
     /// Returns the reason that the first deferred entry is waiting. Returns `None` during a backoff, whose
     /// cause takes precedence.
     pub fn deferral_reason(&self) -> Option<&Error> {
-        self.deferrals.first_error().filter(|_| self.retry_at.is_none())
+        self.deferrals
+            .first_error()
+            .filter(|_| self.retry_at.is_none())
     }
 }

@@ -45,12 +45,18 @@ impl Days {
     /// # Errors
     /// `Invalid` if `text` is not a day of the week.
     pub fn weekly(text: &str) -> Result<Self> {
-        let number = text.parse::<i8>().ok().filter(|number| (0..=7).contains(number));
+        let number = text
+            .parse::<i8>()
+            .ok()
+            .filter(|number| (0..=7).contains(number));
         let named = || parse_day(text).and_then(|day| i8::try_from(day).ok());
         // Shift so that Monday is 0 and Sunday is 6.
         let day = number.map(|number| (number + 6) % 7).or_else(named);
-        day.map(Days::Weekly)
-            .ok_or_else(|| Error::invalid(format!("invalid day {text:?}: expected a day such as monday")))
+        day.map(Days::Weekly).ok_or_else(|| {
+            Error::invalid(format!(
+                "invalid day {text:?}: expected a day such as monday"
+            ))
+        })
     }
 
     /// Creates a monthly schedule for `day`, which is 1 to 31, or -1 for the last day of the month.
@@ -59,9 +65,14 @@ impl Days {
     /// `Invalid` if `day` is out of range.
     pub fn monthly(day: i8, short_month: ShortMonth) -> Result<Self> {
         match day {
-            LAST_DAY => Ok(Days::Monthly { day: MAX_MONTH_DAYS, short_month: ShortMonth::LastDay }),
+            LAST_DAY => Ok(Days::Monthly {
+                day: MAX_MONTH_DAYS,
+                short_month: ShortMonth::LastDay,
+            }),
             1..=MAX_MONTH_DAYS => Ok(Days::Monthly { day, short_month }),
-            _ => Err(Error::invalid(format!("invalid day {day}: expected 1 to 31, or -1 for the last day"))),
+            _ => Err(Error::invalid(format!(
+                "invalid day {day}: expected 1 to 31, or -1 for the last day"
+            ))),
         }
     }
 
@@ -75,7 +86,10 @@ impl Days {
     /// Returns the day of the month (-1 for the last day), or `None` if the schedule is not monthly.
     pub fn day_of_month(self) -> Option<i8> {
         match self {
-            Days::Monthly { day: MAX_MONTH_DAYS, short_month: ShortMonth::LastDay } => Some(LAST_DAY),
+            Days::Monthly {
+                day: MAX_MONTH_DAYS,
+                short_month: ShortMonth::LastDay,
+            } => Some(LAST_DAY),
             Days::Monthly { day, .. } => Some(day),
             Days::Daily | Days::Weekly(_) => None,
         }
@@ -88,7 +102,11 @@ impl Days {
             Days::Weekly(day) => date.weekday().to_monday_zero_offset() == day,
             Days::Monthly { day, short_month } => {
                 let last = date.days_in_month();
-                let day = if short_month == ShortMonth::LastDay { day.min(last) } else { day };
+                let day = if short_month == ShortMonth::LastDay {
+                    day.min(last)
+                } else {
+                    day
+                };
                 date.day() == day
             }
         }
@@ -105,14 +123,25 @@ mod tests {
             assert_eq!(Days::weekly(text).expect(text), Days::Weekly(0));
         }
         for text in ["sunday", "0", "7"] {
-            assert_eq!(Days::weekly(text).expect(text).day_of_week().expect("there is a day"), "sunday");
+            assert_eq!(
+                Days::weekly(text)
+                    .expect(text)
+                    .day_of_week()
+                    .expect("there is a day"),
+                "sunday"
+            );
         }
         for text in ["", "m", "8", "-1", "mon-fri"] {
             assert!(Days::weekly(text).is_err(), "{text}");
         }
         let last = Days::monthly(-1, ShortMonth::Skip).expect("the day is valid");
         assert_eq!((last.day_of_month(), last.day_of_week()), (Some(-1), None));
-        assert_eq!(Days::monthly(31, ShortMonth::Skip).expect("the day is valid").day_of_month(), Some(31));
+        assert_eq!(
+            Days::monthly(31, ShortMonth::Skip)
+                .expect("the day is valid")
+                .day_of_month(),
+            Some(31)
+        );
         for day in [0, -2, 32] {
             assert!(Days::monthly(day, ShortMonth::Skip).is_err(), "{day}");
         }

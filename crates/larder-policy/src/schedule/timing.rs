@@ -2,7 +2,9 @@
 //! never stops a run in progress.
 
 use super::Days;
-use crate::weekly_window::{MINUTES_PER_DAY, MINUTES_PER_WEEK, parse_minute_mask, parse_time_of_day};
+use crate::weekly_window::{
+    MINUTES_PER_DAY, MINUTES_PER_WEEK, parse_minute_mask, parse_time_of_day,
+};
 use jiff::Timestamp as Instant;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
@@ -30,7 +32,9 @@ impl FromStr for TimeOfDay {
     fn from_str(text: &str) -> Result<Self> {
         let minute = parse_time_of_day(text).filter(|minute| *minute < MINUTES_PER_DAY);
         minute.map(Self).ok_or_else(|| {
-            Error::invalid(format!("invalid time of day {text:?}: expected a time such as 02:00"))
+            Error::invalid(format!(
+                "invalid time of day {text:?}: expected a time such as 02:00"
+            ))
         })
     }
 }
@@ -69,7 +73,9 @@ impl Timing {
     pub fn new(days: Days, at: TimeOfDay, window: Option<String>) -> Result<Self> {
         if let Some(window) = &window {
             if window.len() > MAX_WINDOW_BYTES {
-                return Err(Error::invalid(format!("the window has more than {MAX_WINDOW_BYTES} bytes")));
+                return Err(Error::invalid(format!(
+                    "the window has more than {MAX_WINDOW_BYTES} bytes"
+                )));
             }
             parse_minute_mask(window)?;
         }
@@ -98,11 +104,17 @@ impl Timing {
 
     /// Returns the earliest time at or after `from` when a run may start.
     pub fn earliest_start(&self, from: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        let Some(window) = &self.window else { return Some(from) };
+        let Some(window) = &self.window else {
+            return Some(from);
+        };
         let open_minutes = parse_minute_mask(window).ok()?;
         let is_open = |at: Timestamp| {
             let local = zone.to_datetime(instant(at));
-            let parts = [local.weekday().to_monday_zero_offset(), local.hour(), local.minute()];
+            let parts = [
+                local.weekday().to_monday_zero_offset(),
+                local.hour(),
+                local.minute(),
+            ];
             let [day, hour, minute] = parts.map(|part| usize::try_from(part).unwrap_or_default());
             open_minutes[day * usize::from(MINUTES_PER_DAY) + hour * 60 + minute]
         };
@@ -123,9 +135,13 @@ fn first_instant_at(wanted: DateTime, zone: &TimeZone) -> Option<Timestamp> {
         AmbiguousOffset::Gap { before, .. } => {
             // With the offset from before the gap, `wanted` maps to the transition or later.
             let after_gap = before.to_timestamp(wanted).ok()?.as_second();
-            zone.preceding(Instant::from_second(after_gap + 1).ok()?).next()?.timestamp()
+            zone.preceding(Instant::from_second(after_gap + 1).ok()?)
+                .next()?
+                .timestamp()
         }
-        AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => ambiguous.earlier().ok()?,
+        AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => {
+            ambiguous.earlier().ok()?
+        }
     };
     i64::try_from(at.as_nanosecond()).ok().map(Timestamp)
 }
@@ -143,7 +159,13 @@ mod tests {
         for text in ["00:00", "02:05", "23:59"] {
             assert_eq!(text.parse::<TimeOfDay>().expect(text).to_string(), text);
         }
-        assert_eq!("2:05".parse::<TimeOfDay>().expect("the time is valid").to_string(), "02:05");
+        assert_eq!(
+            "2:05"
+                .parse::<TimeOfDay>()
+                .expect("the time is valid")
+                .to_string(),
+            "02:05"
+        );
         for text in ["", "2", "24:00", "12:60", "-1:00", "noon"] {
             assert!(text.parse::<TimeOfDay>().is_err(), "{text}");
         }

@@ -42,10 +42,15 @@ impl RulesChange {
                     }
                     Err(_) => {
                         let rule: Rule = selector.parse()?;
-                        lines.iter().position(|line| line.trim().parse::<Rule>().ok().as_ref() == Some(&rule))
+                        lines.iter().position(|line| {
+                            line.trim().parse::<Rule>().ok().as_ref() == Some(&rule)
+                        })
                     }
                 };
-                lines.remove(index.ok_or_else(|| Error::not_found(format!("there is no rule {selector}")))?);
+                lines.remove(
+                    index
+                        .ok_or_else(|| Error::not_found(format!("there is no rule {selector}")))?,
+                );
                 lines.iter().flat_map(|line| [*line, "\n"]).collect()
             }
         };
@@ -82,6 +87,9 @@ mod tests {
         let error = change(RulesChange::Set("pin a\nexlude b\n".into()))
             .expect_err("line 2 is not a rule")
             .to_string();
-        assert!(error.contains("line 2") && error.ends_with("\n  exlude b\n  ^^^^^^"), "{error}");
+        assert!(
+            error.contains("line 2") && error.ends_with("\n  exlude b\n  ^^^^^^"),
+            "{error}"
+        );
     }
 }

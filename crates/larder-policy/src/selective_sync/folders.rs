@@ -37,9 +37,17 @@ pub struct FoldersChange {
 
 impl SyncFolder {
     fn rule(&self) -> Result<Rule> {
-        let placement = if self.is_shown { Placement::OnDemand } else { Placement::Excluded };
+        let placement = if self.is_shown {
+            Placement::OnDemand
+        } else {
+            Placement::Excluded
+        };
         let pattern = Pattern::from_path(&self.path)?;
-        Ok(Rule { pattern, include_subfolders: self.include_subfolders, placement })
+        Ok(Rule {
+            pattern,
+            include_subfolders: self.include_subfolders,
+            placement,
+        })
     }
 }
 
@@ -61,8 +69,13 @@ impl Rules {
                 continue;
             };
             list.folders.retain(|earlier| earlier.path != path);
-            let is_shown = path_rules.placement(&path, NodeKind::Folder).placement != Placement::Excluded;
-            list.folders.push(SyncFolder { path, is_shown, include_subfolders: rule.include_subfolders });
+            let is_shown =
+                path_rules.placement(&path, NodeKind::Folder).placement != Placement::Excluded;
+            list.folders.push(SyncFolder {
+                path,
+                is_shown,
+                include_subfolders: rule.include_subfolders,
+            });
         }
         Ok(list)
     }
@@ -77,9 +90,15 @@ pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange>
     let mut sorted: Vec<&SyncFolder> = folders.iter().collect();
     // The last matching rule wins, so a folder must come after its parent.
     sorted.sort_by_key(|folder| folder.path.names().len());
-    let rules = sorted.into_iter().map(SyncFolder::rule).collect::<Result<Vec<Rule>>>()?;
+    let rules = sorted
+        .into_iter()
+        .map(SyncFolder::rule)
+        .collect::<Result<Vec<Rule>>>()?;
     let folder_rules = Rules::new(rules)?;
-    let mut change = FoldersChange { text: folder_rules.to_string(), removed_pins: Vec::new() };
+    let mut change = FoldersChange {
+        text: folder_rules.to_string(),
+        removed_pins: Vec::new(),
+    };
     for line in text.lines() {
         // Comments and empty lines do not parse.
         if let Ok(rule) = line.trim().parse::<Rule>() {
@@ -104,13 +123,21 @@ pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange>
 /// # Errors
 /// `Invalid` if the path is too long for a rule, or if `text` does not parse.
 pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Result<String> {
-    let new_rule = Rule { pattern: Pattern::from_path(path)?, include_subfolders: true, placement };
+    let new_rule = Rule {
+        pattern: Pattern::from_path(path)?,
+        include_subfolders: true,
+        placement,
+    };
     // Comments and empty lines do not parse.
     let parse_line = |line: &str| line.trim().parse::<Rule>().ok();
     let target_path = new_rule.path();
-    let is_for_target = |line: &str| parse_line(line).is_some_and(|rule| rule.path() == target_path);
+    let is_for_target =
+        |line: &str| parse_line(line).is_some_and(|rule| rule.path() == target_path);
     let mut lines: Vec<&str> = text.lines().filter(|line| !is_for_target(line)).collect();
-    let inherited = lines.join("\n").parse::<Rules>()?.placement(path, NodeKind::Folder);
+    let inherited = lines
+        .join("\n")
+        .parse::<Rules>()?
+        .placement(path, NodeKind::Folder);
     let line = new_rule.to_string();
     if inherited.placement != placement {
         // The last matching rule wins, so insert the new rule right after the one that it overrides.
@@ -126,14 +153,21 @@ fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
     let path = rule.path().filter(|_| rule.placement == Placement::Pinned);
     // The path may refer to a file. Only `--no-subfolders` rules treat files and folders differently, and the
     // pin is kept in that case.
-    path.is_some_and(|path| chosen.placement(&path, NodeKind::Folder).placement == Placement::Excluded)
+    path.is_some_and(|path| {
+        chosen.placement(&path, NodeKind::Folder).placement == Placement::Excluded
+    })
 }
 
 /// Returns the path that a rule shows or hides. Returns `None` if the rule is a pin, if its pattern is not a
 /// plain path, or if the path contains a name that is not UTF-8.
 fn listed_folder(rule: &Rule) -> Option<DrivePath> {
-    let path = rule.path().filter(|_| rule.placement != Placement::Pinned)?;
-    let is_text = path.names().iter().all(|name| std::str::from_utf8(name.as_bytes()).is_ok());
+    let path = rule
+        .path()
+        .filter(|_| rule.placement != Placement::Pinned)?;
+    let is_text = path
+        .names()
+        .iter()
+        .all(|name| std::str::from_utf8(name.as_bytes()).is_ok());
     is_text.then_some(path)
 }
 
@@ -143,11 +177,18 @@ mod tests {
 
     fn folder(path: &str, is_shown: bool) -> SyncFolder {
         let path = DrivePath::parse(path).expect("the path is valid");
-        SyncFolder { path, is_shown, include_subfolders: true }
+        SyncFolder {
+            path,
+            is_shown,
+            include_subfolders: true,
+        }
     }
 
     fn list(text: &str) -> FolderList {
-        text.parse::<Rules>().expect("the rules are valid").folders().expect("there are few rules")
+        text.parse::<Rules>()
+            .expect("the rules are valid")
+            .folders()
+            .expect("there are few rules")
     }
 
     fn texts(rules: &[Rule]) -> Vec<String> {
@@ -156,29 +197,58 @@ mod tests {
 
     #[test]
     fn folder_list_round_trips_and_deepest_folder_wins() {
-        let folders = [folder("Videos/my family", true), folder("Videos", false), folder("ü*", true)];
+        let folders = [
+            folder("Videos/my family", true),
+            folder("Videos", false),
+            folder("ü*", true),
+        ];
         let change = with_folders("", &folders).expect("the folders are valid");
-        assert_eq!(change.text, "exclude /Videos\non-demand /ü\\*\non-demand \"/Videos/my family\"\n");
+        assert_eq!(
+            change.text,
+            "exclude /Videos\non-demand /ü\\*\non-demand \"/Videos/my family\"\n"
+        );
         let back = list(&change.text);
-        assert!(folders.iter().all(|folder| back.folders.contains(folder)), "{back:?}");
+        assert!(
+            folders.iter().all(|folder| back.folders.contains(folder)),
+            "{back:?}"
+        );
         assert_eq!((back.folders.len(), back.other_rules.len()), (3, 0));
-        assert_eq!(with_folders(&change.text, &back.folders).expect("the same").text, change.text);
+        assert_eq!(
+            with_folders(&change.text, &back.folders)
+                .expect("the same")
+                .text,
+            change.text
+        );
 
-        let nothing = with_folders("", &[folder("", false)]).expect("the folders are valid").text;
-        assert_eq!((nothing.as_str(), list(&nothing).folders), ("exclude /\n", vec![folder("", false)]));
+        let nothing = with_folders("", &[folder("", false)])
+            .expect("the folders are valid")
+            .text;
+        assert_eq!(
+            (nothing.as_str(), list(&nothing).folders),
+            ("exclude /\n", vec![folder("", false)])
+        );
     }
 
     #[test]
     fn other_rules_are_kept_unless_their_path_is_hidden() {
         let text = "# mine\nexclude Old\npin Photos/2026\npin Music\nexclude \"*.iso\"\n";
-        assert_eq!(texts(&list(text).other_rules), ["pin Photos/2026", "pin Music", "exclude *.iso"]);
+        assert_eq!(
+            texts(&list(text).other_rules),
+            ["pin Photos/2026", "pin Music", "exclude *.iso"]
+        );
         let change = with_folders(text, &[folder("Photos", false)]).expect("the folders are valid");
-        assert_eq!(change.text, "exclude /Photos\n# mine\npin Music\nexclude \"*.iso\"\n");
+        assert_eq!(
+            change.text,
+            "exclude /Photos\n# mine\npin Music\nexclude \"*.iso\"\n"
+        );
         assert_eq!(texts(&change.removed_pins), ["pin Photos/2026"]);
         let shown = with_folders(text, &[folder("Photos", true)]).expect("the folders are valid");
         let rules: Rules = shown.text.parse().expect("the rules are valid");
         let pinned = DrivePath::parse("Photos/2026").expect("the path is valid");
-        assert_eq!(rules.placement(&pinned, NodeKind::Folder).placement, Placement::Pinned);
+        assert_eq!(
+            rules.placement(&pinned, NodeKind::Folder).placement,
+            Placement::Pinned
+        );
     }
 
     #[test]
@@ -190,23 +260,46 @@ mod tests {
         let text = "# mine\nexclude a/b\nexclude \"*.iso\"\n";
         let pinned = placed(text, "a", Placement::Pinned);
         assert_eq!(pinned, format!("pin /a\n{text}"));
-        assert_eq!(placed(&pinned, "a", Placement::OnDemand), text, "the same choice undoes it");
-        assert_eq!(placed(&pinned, "a/c", Placement::Pinned), pinned, "it is pinned with its parent");
+        assert_eq!(
+            placed(&pinned, "a", Placement::OnDemand),
+            text,
+            "the same choice undoes it"
+        );
+        assert_eq!(
+            placed(&pinned, "a/c", Placement::Pinned),
+            pinned,
+            "it is pinned with its parent"
+        );
         assert_eq!(
             placed(&pinned, "a/b/c", Placement::OnDemand),
             "pin /a\n# mine\nexclude a/b\non-demand /a/b/c\nexclude \"*.iso\"\n"
         );
-        assert_eq!(placed("pin a\n", "", Placement::Excluded), "exclude /\npin a\n");
-        assert_eq!(placed("exclude \"*.d\"\n", "x.d", Placement::Pinned), "exclude \"*.d\"\npin /x.d\n");
+        assert_eq!(
+            placed("pin a\n", "", Placement::Excluded),
+            "exclude /\npin a\n"
+        );
+        assert_eq!(
+            placed("exclude \"*.d\"\n", "x.d", Placement::Pinned),
+            "exclude \"*.d\"\npin /x.d\n"
+        );
     }
 
     #[test]
     fn folder_visibility_follows_rule_order() {
-        let shown =
-            |text: &str| list(text).folders.iter().map(|folder| folder.is_shown).collect::<Vec<bool>>();
+        let shown = |text: &str| {
+            list(text)
+                .folders
+                .iter()
+                .map(|folder| folder.is_shown)
+                .collect::<Vec<bool>>()
+        };
         assert_eq!(shown("on-demand a/b\nexclude a"), [false, false]);
         assert_eq!(shown("exclude a\non-demand a/b"), [false, true]);
         assert_eq!(shown("exclude a\npin a"), [true]);
-        assert_eq!(shown("exclude a\non-demand a"), [true], "each path is listed once");
+        assert_eq!(
+            shown("exclude a\non-demand a"),
+            [true],
+            "each path is listed once"
+        );
     }
 }

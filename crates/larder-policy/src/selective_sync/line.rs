@@ -7,8 +7,11 @@ use larder_core::{Error, Result};
 use std::fmt;
 use std::str::FromStr;
 
-const PLACEMENTS: [(&str, Placement); 3] =
-    [("pin", Placement::Pinned), ("on-demand", Placement::OnDemand), ("exclude", Placement::Excluded)];
+const PLACEMENTS: [(&str, Placement); 3] = [
+    ("pin", Placement::Pinned),
+    ("on-demand", Placement::OnDemand),
+    ("exclude", Placement::Excluded),
+];
 const NO_SUBFOLDERS: &str = "--no-subfolders";
 
 /// Formats the placement as its keyword in a rule.
@@ -26,7 +29,11 @@ impl fmt::Display for Placement {
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.placement, quoted(self.pattern.as_str()))?;
-        if self.include_subfolders { Ok(()) } else { write!(f, " {NO_SUBFOLDERS}") }
+        if self.include_subfolders {
+            Ok(())
+        } else {
+            write!(f, " {NO_SUBFOLDERS}")
+        }
     }
 }
 
@@ -40,7 +47,9 @@ impl FromStr for Rule {
 
 /// Parses a stored rule leniently: an invalid pattern matches nothing instead of causing an error.
 pub(super) fn parse_stored_rule(line: &str) -> Result<Rule> {
-    rule(line, |text| Ok(Pattern::parse_raw(text).unwrap_or_else(|_| Pattern::invalid(text))))
+    rule(line, |text| {
+        Ok(Pattern::parse_raw(text).unwrap_or_else(|_| Pattern::invalid(text)))
+    })
 }
 
 fn rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> Result<Rule> {
@@ -49,16 +58,29 @@ fn rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> 
         let character = line[..at].chars().count() + 1;
         let carets = "^".repeat(word.chars().count().max(1));
         let marked = format!("  {line}\n  {}{carets}", " ".repeat(character - 1));
-        Error::invalid(format!("invalid rule {line:?}: {word:?} at character {character} {why}\n{marked}"))
+        Error::invalid(format!(
+            "invalid rule {line:?}: {word:?} at character {character} {why}\n{marked}"
+        ))
     };
     let words = words(line).map_err(|at| {
-        invalid_word(at, line.len() - at, "has no closing quote before a space or the end of the line")
+        invalid_word(
+            at,
+            line.len() - at,
+            "has no closing quote before a space or the end of the line",
+        )
     })?;
     let mut words = words.into_iter();
     let (at, word) = words.next().unwrap_or((line.len(), ""));
-    let placement = PLACEMENTS.iter().find(|(name, _)| *name == word).map(|(_, placement)| *placement);
+    let placement = PLACEMENTS
+        .iter()
+        .find(|(name, _)| *name == word)
+        .map(|(_, placement)| *placement);
     let placement = placement.ok_or_else(|| {
-        invalid_word(at, word.len(), "is not a placement; expected pin, on-demand or exclude")
+        invalid_word(
+            at,
+            word.len(),
+            "is not a placement; expected pin, on-demand or exclude",
+        )
     })?;
     let (start, pattern) = words.next().ok_or_else(|| {
         invalid_word(
@@ -67,20 +89,24 @@ fn rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> 
             "is not a pattern; expected a folder such as Photos, or a pattern such as *.iso",
         )
     })?;
-    let pattern = parse_pattern(pattern).map_err(|(at, len, why)| invalid_word(start + at, len, &why))?;
+    let pattern =
+        parse_pattern(pattern).map_err(|(at, len, why)| invalid_word(start + at, len, &why))?;
     let include_subfolders = match words.next() {
         None => true,
         Some((_, NO_SUBFOLDERS)) => false,
         Some((at, word)) => return Err(invalid_word(at, word.len(), UNEXPECTED_WORD)),
     };
     match words.next() {
-        None => Ok(Rule { pattern, include_subfolders, placement }),
+        None => Ok(Rule {
+            pattern,
+            include_subfolders,
+            placement,
+        }),
         Some((at, word)) => Err(invalid_word(at, word.len(), UNEXPECTED_WORD)),
     }
 }
 
-const UNEXPECTED_WORD: &str =
-    "is unexpected; only --no-subfolders may follow the pattern, and a pattern with spaces needs quotes";
+const UNEXPECTED_WORD: &str = "is unexpected; only --no-subfolders may follow the pattern, and a pattern with spaces needs quotes";
 
 /// Parses one rule per line. Ignores empty lines and lines that start with `#`.
 impl FromStr for Rules {
@@ -98,7 +124,11 @@ pub(super) fn rules(text: &str, parse: fn(&str) -> Result<Rule>) -> Result<Vec<R
         let line = line.trim();
         if !line.is_empty() && !line.starts_with('#') {
             let rule = parse(line);
-            rules.push(rule.map_err(|error: Error| Error::invalid(format!("line {}: {error}", index + 1)))?);
+            rules.push(
+                rule.map_err(|error: Error| {
+                    Error::invalid(format!("line {}: {error}", index + 1))
+                })?,
+            );
         }
     }
     Ok(rules)
@@ -107,7 +137,9 @@ pub(super) fn rules(text: &str, parse: fn(&str) -> Result<Rule>) -> Result<Vec<R
 /// Formats the rules in the syntax that [`Rules::from_str`] parses.
 impl fmt::Display for Rules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.rules().iter().try_for_each(|rule| writeln!(f, "{rule}"))
+        self.rules()
+            .iter()
+            .try_for_each(|rule| writeln!(f, "{rule}"))
     }
 }
 
@@ -127,10 +159,19 @@ fn words(line: &str) -> Result<Vec<(usize, &str)>, usize> {
         }
         let is_quoted = line[at..].starts_with('"');
         let start = at + usize::from(is_quoted);
-        let is_delimiter =
-            |character: char| if is_quoted { character == '"' } else { character.is_whitespace() };
+        let is_delimiter = |character: char| {
+            if is_quoted {
+                character == '"'
+            } else {
+                character.is_whitespace()
+            }
+        };
         let end = find_unescaped(&line[start..], is_delimiter).map(|length| start + length);
-        let end = if is_quoted { end.ok_or(at)? } else { end.unwrap_or(line.len()) };
+        let end = if is_quoted {
+            end.ok_or(at)?
+        } else {
+            end.unwrap_or(line.len())
+        };
         words.push((start, &line[start..end]));
         let next = end + usize::from(is_quoted);
         if is_quoted && line[next..].starts_with(|character: char| !character.is_whitespace()) {

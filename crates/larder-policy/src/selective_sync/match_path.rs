@@ -10,7 +10,9 @@ pub const MAX_PATTERN_BYTES: usize = 4096;
 /// other systems composed ones, and a rule has to match both.
 pub(super) fn normalized(name: &[u8]) -> Cow<'_, [u8]> {
     match std::str::from_utf8(name) {
-        Ok(text) if !text.is_ascii() && !is_nfc(text) => Cow::Owned(text.nfc().collect::<String>().into()),
+        Ok(text) if !text.is_ascii() && !is_nfc(text) => {
+            Cow::Owned(text.nfc().collect::<String>().into())
+        }
         _ => Cow::Borrowed(name),
     }
 }
@@ -53,7 +55,11 @@ impl MatchPath {
 
     /// Returns the whole path, or `None` if it is too long.
     pub(super) fn full_path(&self) -> Option<&[u8]> {
-        if self.is_truncated { None } else { Some(&self.bytes) }
+        if self.is_truncated {
+            None
+        } else {
+            Some(&self.bytes)
+        }
     }
 
     /// Returns the last name.

@@ -66,7 +66,11 @@ impl Rule {
     /// `Invalid` if the path is too long for a rule.
     pub fn pin(path: &DrivePath) -> Result<Self> {
         let pattern = Pattern::from_path(path)?;
-        Ok(Self { pattern, include_subfolders: true, placement: Placement::Pinned })
+        Ok(Self {
+            pattern,
+            include_subfolders: true,
+            placement: Placement::Pinned,
+        })
     }
 
     /// Returns the rule's path if its pattern is a plain path, and `None` otherwise.
@@ -138,8 +142,15 @@ impl Rules {
             )));
         }
         let overridden = rules.iter().map(|_| OnceLock::new()).collect();
-        let cost = rules.iter().map(|rule| rule.pattern.cost()).fold(0, usize::saturating_add);
-        Ok(Self { rules: rules.into(), overridden, cost })
+        let cost = rules
+            .iter()
+            .map(|rule| rule.pattern.cost())
+            .fold(0, usize::saturating_add);
+        Ok(Self {
+            rules: rules.into(),
+            overridden,
+            cost,
+        })
     }
 
     /// Returns the rules in order.
@@ -200,8 +211,12 @@ impl Rules {
     }
 
     fn for_folder_names(&self, names: &[Name]) -> FolderRules {
-        let mut matcher =
-            FolderRules { rules: self.clone(), path: MatchPath::default(), inherited: None, direct: None };
+        let mut matcher = FolderRules {
+            rules: self.clone(),
+            path: MatchPath::default(),
+            inherited: None,
+            direct: None,
+        };
         matcher.match_folder();
         for name in names {
             matcher.path.push(name.as_bytes());
@@ -212,13 +227,21 @@ impl Rules {
 
     /// Returns true if `self` and `other` may decide differently about something below `folder`.
     pub fn may_differ_below(&self, other: &Rules, folder: &DrivePath) -> bool {
-        let common_prefix = self.rules.iter().zip(other.rules.iter()).take_while(|(a, b)| a == b).count();
-        let from_end =
-            self.rules[common_prefix..].iter().rev().zip(other.rules[common_prefix..].iter().rev());
+        let common_prefix = self
+            .rules
+            .iter()
+            .zip(other.rules.iter())
+            .take_while(|(a, b)| a == b)
+            .count();
+        let from_end = self.rules[common_prefix..]
+            .iter()
+            .rev()
+            .zip(other.rules[common_prefix..].iter().rev());
         let common_suffix = from_end.take_while(|(a, b)| a == b).count();
         [self, other].into_iter().any(|rules| {
             let matcher = rules.for_folder(folder);
-            (common_prefix..rules.rules.len() - common_suffix).any(|index| matcher.may_decide_below(index))
+            (common_prefix..rules.rules.len() - common_suffix)
+                .any(|index| matcher.may_decide_below(index))
         })
     }
 
@@ -234,20 +257,30 @@ impl Rules {
 
     /// Returns the rules after `index`, or all rules for `None`, in reverse order.
     fn rules_after(&self, index: Option<usize>) -> impl Iterator<Item = (usize, &Rule)> {
-        self.rules.iter().enumerate().skip(index.map_or(0, |index| index + 1)).rev()
+        self.rules
+            .iter()
+            .enumerate()
+            .skip(index.map_or(0, |index| index + 1))
+            .rev()
     }
 
     /// Returns true if a rule names a single path, and a later rule covers that path and everything below it.
     /// Such a rule does not keep an excluded folder visible.
     fn is_overridden(&self, index: usize) -> bool {
         *self.overridden[index].get_or_init(|| {
-            self.rules[index].path().is_some_and(|path| self.for_folder(&path).inherited > Some(index))
+            self.rules[index]
+                .path()
+                .is_some_and(|path| self.for_folder(&path).inherited > Some(index))
         })
     }
 
     fn decision(&self, rule: Option<usize>) -> Decision {
         let placement = rule.map_or(Placement::default(), |rule| self.rules[rule].placement);
-        Decision { placement, rule, is_passage: false }
+        Decision {
+            placement,
+            rule,
+            is_passage: false,
+        }
     }
 }
 
@@ -271,9 +304,12 @@ impl FolderRules {
         }
         let path = self.path.join(name.as_bytes());
         let folder_rule = self.direct.or(self.inherited);
-        let own_rule =
-            self.rules.rules_after(folder_rule).find(|(_, rule)| rule.pattern.matches(&path, false));
-        self.rules.decision(own_rule.map(|(index, _)| index).or(folder_rule))
+        let own_rule = self
+            .rules
+            .rules_after(folder_rule)
+            .find(|(_, rule)| rule.pattern.matches(&path, false));
+        self.rules
+            .decision(own_rule.map(|(index, _)| index).or(folder_rule))
     }
 
     /// Returns the matcher for the subfolder `name`. Takes as long as [`FolderRules::placement`].
@@ -307,7 +343,10 @@ impl FolderRules {
     fn folder_decision(&self) -> Decision {
         let decision = self.rules.decision(self.direct.or(self.inherited));
         let is_excluded = decision.placement == Placement::Excluded;
-        Decision { is_passage: is_excluded && (self.path.is_root() || self.may_show_below()), ..decision }
+        Decision {
+            is_passage: is_excluded && (self.path.is_root() || self.may_show_below()),
+            ..decision
+        }
     }
 
     /// Returns true if the rule at `index` may be the last one that matches something below the folder.

@@ -47,7 +47,9 @@ impl Pattern {
         Self::parse_raw(text).map_err(|(at, len, why)| {
             let character = text[..at].chars().count() + 1;
             let word = &text[at..at + len];
-            Error::invalid(format!("invalid pattern {text:?}: {word:?} at character {character} {why}"))
+            Error::invalid(format!(
+                "invalid pattern {text:?}: {word:?} at character {character} {why}"
+            ))
         })
     }
 
@@ -60,7 +62,9 @@ impl Pattern {
         for name in path.names() {
             source.extend((source.len() > 1).then_some('/'));
             match std::str::from_utf8(name.as_bytes()) {
-                Ok(text) => text.chars().for_each(|character| write_char(&mut source, character)),
+                Ok(text) => text
+                    .chars()
+                    .for_each(|character| write_char(&mut source, character)),
                 // In a name that is not valid UTF-8, keep the ASCII characters and escape the other bytes.
                 // All of them are compared as bytes.
                 Err(_) => name.as_bytes().iter().for_each(|byte| {
@@ -97,12 +101,18 @@ impl Pattern {
                 format!("starts a pattern of more than {MAX_PATTERN_BYTES} bytes"),
             ));
         }
-        Ok(Self { source: text.to_owned(), kind: kind(text)? })
+        Ok(Self {
+            source: text.to_owned(),
+            kind: kind(text)?,
+        })
     }
 
     /// Returns a pattern that keeps its text and matches nothing.
     pub(super) fn invalid(text: &str) -> Self {
-        Self { source: text.to_owned(), kind: Kind::Invalid }
+        Self {
+            source: text.to_owned(),
+            kind: Kind::Invalid,
+        }
     }
 
     /// Returns the path of a plain pattern, with normalized names.
@@ -176,17 +186,28 @@ fn kind(text: &str) -> Result<Kind, SyntaxError> {
         } else if !name.is_empty() {
             let name = Name::new(normalized(&scanned.bytes));
             path.push(
-                name.map_err(|error| syntax_error(format!("is not a valid name: {error}")))?.as_bytes(),
+                name.map_err(|error| syntax_error(format!("is not a valid name: {error}")))?
+                    .as_bytes(),
             );
         }
         at += name.len() + 1;
     }
     if !has_wildcard {
-        let too_long = || (0, text.len(), format!("is a path of more than {MAX_PATTERN_BYTES} bytes"));
+        let too_long = || {
+            (
+                0,
+                text.len(),
+                format!("is a path of more than {MAX_PATTERN_BYTES} bytes"),
+            )
+        };
         return Ok(Kind::Path(path.full_path().ok_or_else(too_long)?.into()));
     }
     match byte_escape {
-        Some(at) => Err((at, 4, "cannot be combined with wildcards; write ? for the byte".to_owned())),
+        Some(at) => Err((
+            at,
+            4,
+            "cannot be combined with wildcards; write ? for the byte".to_owned(),
+        )),
         None => Ok(Kind::Wildcard(Arc::new(Wildcard::new(text)))),
     }
 }
@@ -209,37 +230,46 @@ fn scan_name(at: usize, name: &str) -> Result<ScannedName, SyntaxError> {
         let syntax_error = |len: usize, why: &str| (at + offset, len, why.to_owned());
         match character {
             '*' if name[offset..].starts_with("**") && name != "**" => {
-                return Err(syntax_error(2, "must stand alone between slashes, as in a/**/b"));
+                return Err(syntax_error(
+                    2,
+                    "must stand alone between slashes, as in a/**/b",
+                ));
             }
             '*' | '?' | '[' => scanned.has_wildcard = true,
             '{' | '}' => {
-                let why =
-                    "is not supported; write one rule per alternative, or \\{ and \\} for the characters";
+                let why = "is not supported; write one rule per alternative, or \\{ and \\} for the characters";
                 return Err(syntax_error(1, why));
             }
             '\\' if name[offset..].starts_with("\\x") => {
-                scanned
-                    .bytes
-                    .push(parse_byte_escape(&name[offset..]).map_err(|(len, why)| syntax_error(len, why))?);
+                scanned.bytes.push(
+                    parse_byte_escape(&name[offset..])
+                        .map_err(|(len, why)| syntax_error(len, why))?,
+                );
                 scanned.byte_escape_offset = Some(at + offset);
                 // Skips the x and both digits.
                 characters.nth(2);
                 continue;
             }
             '\\' => {
-                character =
-                    characters.next().ok_or_else(|| syntax_error(1, "is not followed by a character"))?.1
+                character = characters
+                    .next()
+                    .ok_or_else(|| syntax_error(1, "is not followed by a character"))?
+                    .1
             }
             _ => {}
         }
-        scanned.bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        scanned
+            .bytes
+            .extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
     }
     Ok(scanned)
 }
 
 /// Parses the `\xHH` at the start of `text`. An error holds the length of the invalid part and the reason.
 fn parse_byte_escape(text: &str) -> Result<u8, (usize, &'static str)> {
-    let digits = text.get(2..4).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+    let digits = text
+        .get(2..4)
+        .filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
     match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
         None => Err((2, "is not followed by two hexadecimal digits")),
         Some(0 | b'/') => Err((4, "cannot occur in a name")),

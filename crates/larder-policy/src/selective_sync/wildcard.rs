@@ -54,7 +54,10 @@ impl Wildcard {
     /// Checks the syntax of one part of a pattern, and returns the reason if it is invalid.
     pub(super) fn check_name(name: &str) -> Result<(), String> {
         let line: String = "/".chars().chain(name.nfc()).collect();
-        match GitignoreBuilder::new(".").allow_unclosed_class(false).add_line(None, &line) {
+        match GitignoreBuilder::new(".")
+            .allow_unclosed_class(false)
+            .add_line(None, &line)
+        {
             Ok(_) => Ok(()),
             Err(ignore::Error::Glob { err, .. }) => Err(err),
             Err(error) => Err(error.to_string()),
@@ -66,9 +69,18 @@ impl Wildcard {
         if path.is_root() || (self.folders_only && !is_folder) {
             return false;
         }
-        let candidate = if self.is_name_only() { Some(path.name()) } else { path.full_path() };
-        let Some(candidate) = candidate else { return false };
-        is_match(self.matcher.get_or_init(|| compile(&[line(&self.names)])), candidate)
+        let candidate = if self.is_name_only() {
+            Some(path.name())
+        } else {
+            path.full_path()
+        };
+        let Some(candidate) = candidate else {
+            return false;
+        };
+        is_match(
+            self.matcher.get_or_init(|| compile(&[line(&self.names)])),
+            candidate,
+        )
     }
 
     /// Returns true if the pattern could match something below `folder`.
@@ -76,14 +88,23 @@ impl Wildcard {
         if folder.is_root() || self.names[0] == "**" {
             return true;
         }
-        let Some(folder) = folder.full_path() else { return false };
-        is_match(self.ancestors.get_or_init(|| compile(&self.ancestor_lines())), folder)
+        let Some(folder) = folder.full_path() else {
+            return false;
+        };
+        is_match(
+            self.ancestors
+                .get_or_init(|| compile(&self.ancestor_lines())),
+            folder,
+        )
     }
 
     /// Returns true if the pattern matches every entry of `folder`.
     pub(super) fn matches_children(&self, folder: &MatchPath) -> bool {
         // If the last name is a lone wildcard, any one entry stands for all of them.
-        let accepts_any_name = self.names.last().is_some_and(|name| name == "*" || name == "**");
+        let accepts_any_name = self
+            .names
+            .last()
+            .is_some_and(|name| name == "*" || name == "**");
         accepts_any_name && self.matches(&folder.join(b"x"), false)
     }
 
@@ -93,15 +114,22 @@ impl Wildcard {
     /// input is ambiguous, such as every `?` in `*a????????`. The estimate is high for such patterns, so that
     /// they cannot fill the server's memory.
     pub(super) fn cost(&self) -> usize {
-        let names = if self.is_name_only() { &self.names[self.names.len() - 1..] } else { &self.names[..] };
+        let names = if self.is_name_only() {
+            &self.names[self.names.len() - 1..]
+        } else {
+            &self.names[..]
+        };
         let text = names.join("/");
         let mut cost = NAME_COST * names.len();
-        let mut doublings = text.split_once('*').map_or(0, |(_, rest)| rest.matches(['?', '[']).count());
+        let mut doublings = text
+            .split_once('*')
+            .map_or(0, |(_, rest)| rest.matches(['?', '[']).count());
         if let Some((_, rest)) = text.split_once("**") {
             cost += ANY_DEPTH_COST;
             doublings += rest.trim_start_matches('/').matches(['*', '/']).count();
         }
-        let states = (text.len() * text.matches('*').count().max(1)).saturating_mul(1 << doublings.min(20));
+        let states =
+            (text.len() * text.matches('*').count().max(1)).saturating_mul(1 << doublings.min(20));
         cost + states / STATES_PER_COST
     }
 
@@ -114,7 +142,9 @@ impl Wildcard {
         // Below a `**`, every folder can contain a match.
         let any_depth = self.names.iter().position(|name| name == "**");
         let count = any_depth.map_or(self.names.len() - 1, |at| at + 1);
-        (1..=count).map(|length| line(&self.names[..length])).collect()
+        (1..=count)
+            .map(|length| line(&self.names[..length]))
+            .collect()
     }
 }
 
@@ -143,5 +173,7 @@ fn compile(lines: &[String]) -> Gitignore {
 }
 
 fn is_match(matcher: &Gitignore, path: &[u8]) -> bool {
-    matcher.matched(Path::new(OsStr::from_bytes(path)), false).is_ignore()
+    matcher
+        .matched(Path::new(OsStr::from_bytes(path)), false)
+        .is_ignore()
 }

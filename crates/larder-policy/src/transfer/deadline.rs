@@ -25,7 +25,12 @@ impl RetryDeadline {
     /// Creates the state for a transfer that has not started. If `retry_forever` is set, the transfer retries
     /// forever.
     pub fn new(retry_forever: bool) -> Self {
-        Self { retry: Retry::new(MAX_SYNC_DELAY), lost_at: None, has_started: false, retry_forever }
+        Self {
+            retry: Retry::new(MAX_SYNC_DELAY),
+            lost_at: None,
+            has_started: false,
+            retry_forever,
+        }
     }
 
     /// Records that the server responded or that data was transferred.
@@ -37,7 +42,12 @@ impl RetryDeadline {
 
     /// Records a failure. Returns when to retry, or `None` if the transfer should fail. See [`Retry::failed`]
     /// for `retry_after` and `jitter`.
-    pub fn record_failure(&mut self, now: Tick, retry_after: Option<Duration>, jitter: u32) -> Option<Tick> {
+    pub fn record_failure(
+        &mut self,
+        now: Tick,
+        retry_after: Option<Duration>,
+        jitter: u32,
+    ) -> Option<Tick> {
         let lost_at = *self.lost_at.get_or_insert(now);
         let may_wait = self.retry_forever || (self.has_started && now.since(lost_at) <= MAX_STALL);
         may_wait.then(|| self.retry.failed(now, retry_after, jitter))
@@ -56,7 +66,10 @@ mod tests {
         assert_eq!(deadline.record_failure(START, None, 0), None);
         deadline.record_progress();
         assert_eq!(deadline.record_failure(START, None, 0), Some(START));
-        assert_eq!(RetryDeadline::new(true).record_failure(START, None, 0), Some(START));
+        assert_eq!(
+            RetryDeadline::new(true).record_failure(START, None, 0),
+            Some(START)
+        );
     }
 
     #[test]
@@ -65,7 +78,10 @@ mod tests {
         deadline.record_progress();
         let mut now = START.after(2 * MAX_STALL);
         for has_given_up in [false, false, true] {
-            assert_eq!(deadline.record_failure(now, None, 0).is_none(), has_given_up);
+            assert_eq!(
+                deadline.record_failure(now, None, 0).is_none(),
+                has_given_up
+            );
             now = now.after(MAX_STALL * 2 / 3);
         }
         deadline.record_progress();

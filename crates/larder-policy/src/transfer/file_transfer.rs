@@ -151,7 +151,8 @@ impl FileTransfer {
     /// replaces.
     pub fn inherit_rejected(&mut self, earlier: &FileTransfer) {
         self.rejected_sources.clone_from(&earlier.rejected_sources);
-        self.sources.retain(|source| !self.rejected_sources.contains(source));
+        self.sources
+            .retain(|source| !self.rejected_sources.contains(source));
     }
 
     /// Returns the failure reason, if the transfer failed.
@@ -199,7 +200,9 @@ impl FileTransfer {
             TransferInput::Rejected(reason) => self.reject_source(reason),
             TransferInput::Aborted(reason) => self.fail(ErrorCode::TransferFailed, reason),
             TransferInput::Pause => self.state = TransferState::Paused,
-            TransferInput::Resume if before == TransferState::Paused => self.state = TransferState::Pending,
+            TransferInput::Resume if before == TransferState::Paused => {
+                self.state = TransferState::Pending
+            }
             TransferInput::Resume => {}
             TransferInput::Cancel => self.state = TransferState::Cancelled,
             TransferInput::Online(source) => self.add_source(source),
@@ -208,9 +211,10 @@ impl FileTransfer {
                 let reason = "no device that has the file could be reached in time";
                 self.fail(ErrorCode::SourceUnreachable, reason.to_owned());
             }
-            TransferInput::Expired => {
-                self.fail(ErrorCode::TransferExpired, "the file did not arrive in time".to_owned())
-            }
+            TransferInput::Expired => self.fail(
+                ErrorCode::TransferExpired,
+                "the file did not arrive in time".to_owned(),
+            ),
         }
         let event = match self.state {
             state if state == before => None,

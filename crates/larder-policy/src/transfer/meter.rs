@@ -23,7 +23,12 @@ pub struct TransferMeter {
 impl TransferMeter {
     /// Starts measuring a transfer whose progress of `done_bytes` has just been persisted.
     pub fn new(now: Tick, done_bytes: u64) -> Self {
-        Self { speed: Speed::default(), done_bytes, reported_at: None, persisted_at: now }
+        Self {
+            speed: Speed::default(),
+            done_bytes,
+            reported_at: None,
+            persisted_at: now,
+        }
     }
 
     /// Returns the number of bytes received.
@@ -47,7 +52,9 @@ impl TransferMeter {
     /// Returns true if the caller should report the progress now, and if so, restarts the interval. Returns
     /// true at most four times a second.
     pub fn claim_report(&mut self, now: Tick) -> bool {
-        let is_due = self.reported_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL);
+        let is_due = self
+            .reported_at
+            .is_none_or(|at| now.since(at) >= REPORT_INTERVAL);
         if is_due {
             self.reported_at = Some(now);
         }
@@ -67,7 +74,11 @@ impl TransferMeter {
 
 /// Returns `part` as a percentage of `whole`, rounded down so that only a complete file shows 100.
 pub fn percent_of(part: u64, whole: u64) -> u64 {
-    if whole == 0 { 100 } else { u64::try_from(u128::from(part) * 100 / u128::from(whole)).unwrap_or(100) }
+    if whole == 0 {
+        100
+    } else {
+        u64::try_from(u128::from(part) * 100 / u128::from(whole)).unwrap_or(100)
+    }
 }
 
 /// Returns `part` as a percentage of `whole`, rounded to two decimals. Only a complete file shows 100.
@@ -112,7 +123,11 @@ mod tests {
         // Reports are 300 ms apart rather than 250 ms, because the meter is polled every 100 ms.
         assert_eq!((reports, stores), (67, 3));
         meter.record_progress(at(20_000), 7);
-        assert_eq!(meter.done_bytes(), 100 + 199 * 50, "progress never decreases");
+        assert_eq!(
+            meter.done_bytes(),
+            100 + 199 * 50,
+            "progress never decreases"
+        );
         assert!((450..=550).contains(&meter.speed_bytes_per_s(at(20_000))));
     }
 }

@@ -21,7 +21,10 @@ pub enum TransferScope<T> {
 
 impl<T> TransferScope<T> {
     /// Converts the selector, for example from a path to its node.
-    pub fn try_map<U, E>(self, convert: impl FnOnce(T) -> Result<U, E>) -> Result<TransferScope<U>, E> {
+    pub fn try_map<U, E>(
+        self,
+        convert: impl FnOnce(T) -> Result<U, E>,
+    ) -> Result<TransferScope<U>, E> {
         Ok(match self {
             Self::Only(selected) => TransferScope::Only(convert(selected)?),
             Self::All => TransferScope::All,
@@ -32,7 +35,9 @@ impl<T> TransferScope<T> {
 }
 
 /// The state of a transfer. Servers persist the variant index, so new states must be added at the end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferState {
     /// Data is being transferred.
@@ -75,7 +80,10 @@ impl TransferState {
 
     /// Returns true for a final state.
     pub fn is_finished(self) -> bool {
-        matches!(self, TransferState::Failed | TransferState::Cancelled | TransferState::Completed)
+        matches!(
+            self,
+            TransferState::Failed | TransferState::Cancelled | TransferState::Completed
+        )
     }
 }
 

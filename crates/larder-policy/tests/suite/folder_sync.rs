@@ -7,48 +7,92 @@ mod history;
 use larder_core::{ErrorKind, ManifestRoot, Result, Timestamp};
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::folder_sync::{
-    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemCounts, ItemId, LocalAliases, MaxDelete,
-    Options, Row, Rows, SideState, SyncAction, TreePath, detect_renames, files_to_read, plan,
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemCounts, ItemId, LocalAliases,
+    MaxDelete, Options, Row, Rows, SideState, SyncAction, TreePath, detect_renames, files_to_read,
+    plan,
 };
 
 /// Returns an item with this number and content.
 fn item(number: u64, content: ItemContent) -> Item {
-    let id = ItemId { number, birth_time: Timestamp::default() };
-    Item { id, content, attributes: Attributes::default(), has_hard_links: false }
+    let id = ItemId {
+        number,
+        birth_time: Timestamp::default(),
+    };
+    Item {
+        id,
+        content,
+        attributes: Attributes::default(),
+        has_hard_links: false,
+    }
 }
 
 /// Returns file content that is identified by its size.
 fn file_content(size_bytes: u64) -> ItemContent {
-    ItemContent::File(ManifestRoot { size_bytes, allocated_bytes: size_bytes, ..ManifestRoot::default() })
+    ItemContent::File(ManifestRoot {
+        size_bytes,
+        allocated_bytes: size_bytes,
+        ..ManifestRoot::default()
+    })
 }
 
 /// Returns the change token of a local item. A file's ctime changes whenever any of its attributes does.
 fn change_token_of(item: &Item) -> ChangeToken {
-    let Attributes { mode, mtime, ref xattrs } = item.attributes;
+    let Attributes {
+        mode,
+        mtime,
+        ref xattrs,
+    } = item.attributes;
     let value = xattrs.first().map_or(0, |(_, value)| value.len() as i64);
-    let ctime =
-        if item.content.is_folder() { 0 } else { 1 + mtime.0 + (value << 32) + (i64::from(mode) << 48) };
-    ChangeToken { id: item.id, size_bytes: item.content.size_bytes(), mode, mtime, ctime: Timestamp(ctime) }
+    let ctime = if item.content.is_folder() {
+        0
+    } else {
+        1 + mtime.0 + (value << 32) + (i64::from(mode) << 48)
+    };
+    ChangeToken {
+        id: item.id,
+        size_bytes: item.content.size_bytes(),
+        mode,
+        mtime,
+        ctime: Timestamp(ctime),
+    }
 }
 
 /// Returns the row for a path that has changed since both sides had `base`.
 fn changed_row(base: &Item, local: SideState, remote: SideState) -> Row {
-    let change_token =
-        if let SideState::Present(item) = &local { change_token_of(item) } else { ChangeToken::default() };
-    Row { base: Some(synced(base)), local, remote, change_token }
+    let change_token = if let SideState::Present(item) = &local {
+        change_token_of(item)
+    } else {
+        ChangeToken::default()
+    };
+    Row {
+        base: Some(synced(base)),
+        local,
+        remote,
+        change_token,
+    }
 }
 
 fn synced(item: &Item) -> CommonState {
-    CommonState { local: change_token_of(item), remote: item.clone() }
+    CommonState {
+        local: change_token_of(item),
+        remote: item.clone(),
+    }
 }
 
 /// Returns the row for a path that has no common state.
 fn new_row(local: SideState, remote: SideState) -> Row {
-    Row { base: None, local, remote, change_token: ChangeToken::default() }
+    Row {
+        base: None,
+        local,
+        remote,
+        change_token: ChangeToken::default(),
+    }
 }
 
 fn rows<const N: usize>(rows: [(&str, Row); N]) -> Rows {
-    rows.into_iter().map(|(path, row)| (path.into(), row)).collect()
+    rows.into_iter()
+        .map(|(path, row)| (path.into(), row))
+        .collect()
 }
 
 fn path(path: &str) -> TreePath {
@@ -56,7 +100,12 @@ fn path(path: &str) -> TreePath {
 }
 
 fn options(policy: ConflictPolicy, sync_deletions: bool) -> Options {
-    Options { policy, sync_deletions, device: "laptop".to_owned(), is_first_sync: false }
+    Options {
+        policy,
+        sync_deletions,
+        device: "laptop".to_owned(),
+        is_first_sync: false,
+    }
 }
 
 #[test]
@@ -69,9 +118,27 @@ fn first_run_copies_missing_items_both_ways() {
                 SideState::Present(item(2, file_content(1))),
             ),
         ),
-        ("here", new_row(SideState::Present(item(3, ItemContent::Folder)), SideState::Same)),
-        ("here/a", new_row(SideState::Present(item(4, file_content(2))), SideState::Same)),
-        ("there", new_row(SideState::Same, SideState::Present(item(5, file_content(3))))),
+        (
+            "here",
+            new_row(
+                SideState::Present(item(3, ItemContent::Folder)),
+                SideState::Same,
+            ),
+        ),
+        (
+            "here/a",
+            new_row(
+                SideState::Present(item(4, file_content(2))),
+                SideState::Same,
+            ),
+        ),
+        (
+            "there",
+            new_row(
+                SideState::Same,
+                SideState::Present(item(5, file_content(3))),
+            ),
+        ),
     ]);
     let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
     let expected = [
@@ -88,11 +155,17 @@ fn first_run_copies_missing_items_both_ways() {
 fn first_run_keeps_both_versions_of_a_differing_file() {
     let rows = rows([(
         "a",
-        new_row(SideState::Present(item(1, file_content(1))), SideState::Present(item(2, file_content(2)))),
+        new_row(
+            SideState::Present(item(1, file_content(1))),
+            SideState::Present(item(2, file_content(2))),
+        ),
     )]);
     for sync_deletions in [false, true] {
         let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, sync_deletions));
-        assert!(matches!(&plan.actions[..], [SyncAction::SetAside { .. }]), "{plan:?}");
+        assert!(
+            matches!(&plan.actions[..], [SyncAction::SetAside { .. }]),
+            "{plan:?}"
+        );
         assert!(plan.conflicts.contains(&path("a")), "{plan:?}");
     }
 }
@@ -106,32 +179,69 @@ fn both_sides_keep_their_extended_attributes() {
     };
     let [local, remote] = [tagged(&["both", "here"]), tagged(&["both", "there"])];
     let merged = tagged(&["both", "here", "there"]);
-    let current_states = || (SideState::Present(local.clone()), SideState::Present(remote.clone()));
+    let current_states = || {
+        (
+            SideState::Present(local.clone()),
+            SideState::Present(remote.clone()),
+        )
+    };
     // Once without a common state, and once after both sides have added and removed attributes.
     for base in [None, Some(synced(&tagged(&["both", "gone"])))] {
         let (local, remote) = current_states();
-        let row = Row { base, change_token: change_token_of(&tagged(&[])), local, remote };
+        let row = Row {
+            base,
+            change_token: change_token_of(&tagged(&[])),
+            local,
+            remote,
+        };
         for on in Side::BOTH {
             assert_eq!(row.wanted_attributes(on), merged.attributes);
         }
     }
     // The server receives the remaining attributes in the next round.
     let (here, there) = current_states();
-    let after = new_row(here, there).synced_after_copy(Side::Local, change_token_of(&merged), remote.clone());
-    let next = Row { base: Some(after), local: SideState::Present(merged.clone()), ..Row::default() };
-    assert_eq!(next.wanted_attributes(Side::Remote).xattrs, merged.attributes.xattrs);
-    let plan = plan(&rows([("a", next)]), &options(ConflictPolicy::KeepBoth, true));
+    let after = new_row(here, there).synced_after_copy(
+        Side::Local,
+        change_token_of(&merged),
+        remote.clone(),
+    );
+    let next = Row {
+        base: Some(after),
+        local: SideState::Present(merged.clone()),
+        ..Row::default()
+    };
+    assert_eq!(
+        next.wanted_attributes(Side::Remote).xattrs,
+        merged.attributes.xattrs
+    );
+    let plan = plan(
+        &rows([("a", next)]),
+        &options(ConflictPolicy::KeepBoth, true),
+    );
     assert_eq!(plan.actions, [SyncAction::Copy(Side::Remote, path("a"))]);
 }
 
 #[test]
 fn a_change_wins_over_the_deletion_of_its_folder() {
-    let [folder, old, other] =
-        [item(1, ItemContent::Folder), item(2, file_content(1)), item(3, file_content(2))];
+    let [folder, old, other] = [
+        item(1, ItemContent::Folder),
+        item(2, file_content(1)),
+        item(3, file_content(2)),
+    ];
     let rows = rows([
         ("a", changed_row(&folder, SideState::Same, SideState::Gone)),
-        ("a/changed", changed_row(&old, SideState::Present(item(2, file_content(3))), SideState::Gone)),
-        ("a/other", changed_row(&other, SideState::Same, SideState::Gone)),
+        (
+            "a/changed",
+            changed_row(
+                &old,
+                SideState::Present(item(2, file_content(3))),
+                SideState::Gone,
+            ),
+        ),
+        (
+            "a/other",
+            changed_row(&other, SideState::Same, SideState::Gone),
+        ),
     ]);
     let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
     let expected = [
@@ -144,11 +254,17 @@ fn a_change_wins_over_the_deletion_of_its_folder() {
 
 #[test]
 fn deleted_files_stay_on_the_other_side_by_default() {
-    let rows = rows([("a", changed_row(&item(1, file_content(1)), SideState::Gone, SideState::Same))]);
+    let rows = rows([(
+        "a",
+        changed_row(&item(1, file_content(1)), SideState::Gone, SideState::Same),
+    )]);
     let kept = plan(&rows, &options(ConflictPolicy::KeepBoth, false));
     assert_eq!((kept.actions, kept.kept_files), (Vec::new(), 1));
     let deleted = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
-    assert_eq!((deleted.actions, deleted.kept_files), (vec![SyncAction::Delete(Side::Remote, path("a"))], 0));
+    assert_eq!(
+        (deleted.actions, deleted.kept_files),
+        (vec![SyncAction::Delete(Side::Remote, path("a"))], 0)
+    );
 }
 
 #[test]
@@ -161,7 +277,10 @@ fn file_restored_after_an_interrupted_deletion_is_kept() {
             std::mem::swap(&mut row.local, &mut row.remote);
         }
         row.base = row.base.map(|base| base.mark_gone(on));
-        let plan = plan(&rows([("a", row)]), &options(ConflictPolicy::KeepBoth, true));
+        let plan = plan(
+            &rows([("a", row)]),
+            &options(ConflictPolicy::KeepBoth, true),
+        );
         assert_eq!(plan.actions, [SyncAction::Copy(on.other(), path("a"))]);
     }
 }
@@ -169,20 +288,54 @@ fn file_restored_after_an_interrupted_deletion_is_kept() {
 #[test]
 fn unreadable_item_and_its_folder_are_kept() {
     let rows = rows([
-        ("a", changed_row(&item(1, ItemContent::Folder), SideState::Same, SideState::Gone)),
-        ("a/secret", changed_row(&item(2, file_content(1)), SideState::Unknown, SideState::Gone)),
+        (
+            "a",
+            changed_row(
+                &item(1, ItemContent::Folder),
+                SideState::Same,
+                SideState::Gone,
+            ),
+        ),
+        (
+            "a/secret",
+            changed_row(
+                &item(2, file_content(1)),
+                SideState::Unknown,
+                SideState::Gone,
+            ),
+        ),
     ]);
-    assert!(plan(&rows, &options(ConflictPolicy::KeepServer, true)).actions.is_empty());
+    assert!(
+        plan(&rows, &options(ConflictPolicy::KeepServer, true))
+            .actions
+            .is_empty()
+    );
 }
 
 #[test]
 fn skipped_item_does_not_recreate_its_folder() {
     let mut rows = rows([
-        ("a", changed_row(&item(1, ItemContent::Folder), SideState::Gone, SideState::Same)),
-        ("a/locked", changed_row(&item(2, file_content(1)), SideState::Gone, SideState::Same)),
+        (
+            "a",
+            changed_row(
+                &item(1, ItemContent::Folder),
+                SideState::Gone,
+                SideState::Same,
+            ),
+        ),
+        (
+            "a/locked",
+            changed_row(&item(2, file_content(1)), SideState::Gone, SideState::Same),
+        ),
     ]);
-    rows.get_mut(&path("a/locked")).expect("there is a row").skip();
-    assert!(plan(&rows, &options(ConflictPolicy::KeepBoth, true)).actions.is_empty());
+    rows.get_mut(&path("a/locked"))
+        .expect("there is a row")
+        .skip();
+    assert!(
+        plan(&rows, &options(ConflictPolicy::KeepBoth, true))
+            .actions
+            .is_empty()
+    );
 }
 
 #[test]
@@ -192,7 +345,11 @@ fn each_policy_resolves_concurrent_edits() {
     let older = item(1, file_content(3));
     let rows = rows([(
         "a.txt",
-        changed_row(&item(1, file_content(1)), SideState::Present(newer), SideState::Present(older)),
+        changed_row(
+            &item(1, file_content(1)),
+            SideState::Present(newer),
+            SideState::Present(older),
+        ),
     )]);
     let decided = |policy| {
         let mut plan = plan(&rows, &options(policy, false));
@@ -200,39 +357,82 @@ fn each_policy_resolves_concurrent_edits() {
         assert_eq!(plan.actions.len(), 1, "{policy:?}");
         plan.actions.remove(0)
     };
-    assert_eq!(decided(ConflictPolicy::KeepNewest), SyncAction::Copy(Side::Remote, path("a.txt")));
-    assert_eq!(decided(ConflictPolicy::KeepLocal), SyncAction::Copy(Side::Remote, path("a.txt")));
-    assert_eq!(decided(ConflictPolicy::KeepServer), SyncAction::Copy(Side::Local, path("a.txt")));
+    assert_eq!(
+        decided(ConflictPolicy::KeepNewest),
+        SyncAction::Copy(Side::Remote, path("a.txt"))
+    );
+    assert_eq!(
+        decided(ConflictPolicy::KeepLocal),
+        SyncAction::Copy(Side::Remote, path("a.txt"))
+    );
+    assert_eq!(
+        decided(ConflictPolicy::KeepServer),
+        SyncAction::Copy(Side::Local, path("a.txt"))
+    );
     let SyncAction::SetAside { to, .. } = decided(ConflictPolicy::KeepBoth) else {
         panic!("one content was dropped")
     };
     let to = String::from_utf8(to).expect("the text is UTF-8");
-    assert!(to.starts_with("a (conflict from laptop, ") && to.ends_with(").txt"), "{to}");
+    assert!(
+        to.starts_with("a (conflict from laptop, ") && to.ends_with(").txt"),
+        "{to}"
+    );
 }
 
 #[test]
 fn a_moved_folder_is_one_rename() {
     let [folder, file] = [item(1, ItemContent::Folder), item(2, file_content(1))];
     let rows = rows([
-        ("new", new_row(SideState::Present(item(3, ItemContent::Folder)), SideState::Same)),
-        ("new/b", new_row(SideState::Present(folder.clone()), SideState::Same)),
-        ("new/b/file", new_row(SideState::Present(file.clone()), SideState::Same)),
-        ("old", changed_row(&folder, SideState::Gone, SideState::Same)),
-        ("old/file", changed_row(&file, SideState::Gone, SideState::Same)),
+        (
+            "new",
+            new_row(
+                SideState::Present(item(3, ItemContent::Folder)),
+                SideState::Same,
+            ),
+        ),
+        (
+            "new/b",
+            new_row(SideState::Present(folder.clone()), SideState::Same),
+        ),
+        (
+            "new/b/file",
+            new_row(SideState::Present(file.clone()), SideState::Same),
+        ),
+        (
+            "old",
+            changed_row(&folder, SideState::Gone, SideState::Same),
+        ),
+        (
+            "old/file",
+            changed_row(&file, SideState::Gone, SideState::Same),
+        ),
     ]);
     let [base_path, from, to] = ["old", "old", "new/b"].map(path);
     let expected = [
         SyncAction::MakeFolder(Side::Remote, path("new")),
-        SyncAction::Rename { on: Side::Remote, base_path, from, to },
+        SyncAction::Rename {
+            on: Side::Remote,
+            base_path,
+            from,
+            to,
+        },
     ];
     assert_eq!(detect_renames(&rows), expected);
 }
 
 #[test]
 fn reads_only_files_that_affect_the_plan() {
-    let unread_file = |number, size_bytes| SideState::Present(item(number, ItemContent::Unread(size_bytes)));
+    let unread_file =
+        |number, size_bytes| SideState::Present(item(number, ItemContent::Unread(size_bytes)));
     let rows = rows([
-        ("changed", changed_row(&item(1, file_content(1)), unread_file(1, 2), SideState::Same)),
+        (
+            "changed",
+            changed_row(
+                &item(1, file_content(1)),
+                unread_file(1, 2),
+                SideState::Same,
+            ),
+        ),
         (
             "changed on both",
             changed_row(
@@ -241,12 +441,21 @@ fn reads_only_files_that_affect_the_plan() {
                 SideState::Present(item(2, file_content(3))),
             ),
         ),
-        ("deleted", changed_row(&item(3, file_content(4)), SideState::Gone, SideState::Same)),
+        (
+            "deleted",
+            changed_row(&item(3, file_content(4)), SideState::Gone, SideState::Same),
+        ),
         ("moved", new_row(unread_file(3, 4), SideState::Same)),
-        ("moved to another disk and back", new_row(unread_file(4, 4), SideState::Same)),
+        (
+            "moved to another disk and back",
+            new_row(unread_file(4, 4), SideState::Same),
+        ),
         ("new", new_row(unread_file(5, 5), SideState::Same)),
     ]);
-    assert_eq!(files_to_read(&rows), ["changed on both", "moved to another disk and back"].map(path));
+    assert_eq!(
+        files_to_read(&rows),
+        ["changed on both", "moved to another disk and back"].map(path)
+    );
 }
 
 #[test]
@@ -255,15 +464,28 @@ fn alias_is_dropped_when_the_real_name_reappears() {
     aliases.set(path("in/A"), Some(path("A (name conflict)")));
     assert_eq!(&*aliases.disk_path(b"in/A/x"), b"in/A (name conflict)/x");
     let both = aliases.resolve_listing(b"in", &["a", "A (name conflict)"].map(path));
-    assert_eq!((both.by_alias.get(&path("A (name conflict)")), both.freed.len()), (Some(&path("A")), 0));
+    assert_eq!(
+        (
+            both.by_alias.get(&path("A (name conflict)")),
+            both.freed.len()
+        ),
+        (Some(&path("A")), 0)
+    );
     // The user has renamed the other item to the real name of the aliased item.
     let renamed = aliases.resolve_listing(b"in", &["A", "A (name conflict)"].map(path));
-    assert_eq!((renamed.by_alias.len(), renamed.freed), (0, vec![path("in/A")]));
+    assert_eq!(
+        (renamed.by_alias.len(), renamed.freed),
+        (0, vec![path("in/A")])
+    );
 }
 
 /// Returns true if the plan's deletions are held back under the limit `percent`. The first `deleted` of
 /// `files` files were deleted locally, and the rest were modified if `is_rest_changed` is set.
-fn holds_back([deleted, files]: [u64; 2], is_rest_changed: bool, percent: Option<u8>) -> Result<bool> {
+fn holds_back(
+    [deleted, files]: [u64; 2],
+    is_rest_changed: bool,
+    percent: Option<u8>,
+) -> Result<bool> {
     let row = |number| {
         let base = item(number, file_content(number));
         let other = if is_rest_changed {
@@ -271,21 +493,36 @@ fn holds_back([deleted, files]: [u64; 2], is_rest_changed: bool, percent: Option
         } else {
             SideState::Same
         };
-        let local = if number <= deleted { SideState::Gone } else { other };
-        (format!("{number}").into_bytes(), changed_row(&base, local, SideState::Same))
+        let local = if number <= deleted {
+            SideState::Gone
+        } else {
+            other
+        };
+        (
+            format!("{number}").into_bytes(),
+            changed_row(&base, local, SideState::Same),
+        )
     };
     let mut rows: Rows = (1..=files).map(row).collect();
     rows.retain(|_, row| row.local != SideState::Same);
     let mut plan = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
     let planned = plan.actions.len();
-    let reasons = MaxDelete { percent }.hold_back(&rows, &mut plan, &ItemCounts { items: files, files })?;
+    let reasons = MaxDelete { percent }.hold_back(
+        &rows,
+        &mut plan,
+        &ItemCounts {
+            items: files,
+            files,
+        },
+    )?;
     assert_eq!(reasons.is_empty(), plan.actions.len() == planned);
     Ok(!reasons.is_empty())
 }
 
 #[test]
 fn too_many_deletions_are_held_back() {
-    let holds_back = |counts, percent| holds_back(counts, false, percent).expect("few files were changed");
+    let holds_back =
+        |counts, percent| holds_back(counts, false, percent).expect("few files were changed");
     assert!(!holds_back([100, 200], None));
     assert!(holds_back([101, 200], None));
     assert!(holds_back([21, 200], Some(10)));
@@ -312,11 +549,17 @@ fn run_aborts_if_every_file_changed() {
 #[test]
 fn empty_folder_needs_confirmation_only_if_deletions_sync() {
     let base = item(1, file_content(1));
-    let rows = Rows::from([(path("a"), changed_row(&base, SideState::Same, SideState::Gone))]);
+    let rows = Rows::from([(
+        path("a"),
+        changed_row(&base, SideState::Same, SideState::Gone),
+    )]);
     let base_counts = ItemCounts { items: 1, files: 1 };
     for sync_deletions in [true, false] {
         let mut plan = plan(&rows, &options(ConflictPolicy::KeepBoth, sync_deletions));
         let reasons = MaxDelete::default().hold_back(&rows, &mut plan, &base_counts);
-        assert_eq!(reasons.expect("few files were changed").len(), usize::from(sync_deletions));
+        assert_eq!(
+            reasons.expect("few files were changed").len(),
+            usize::from(sync_deletions)
+        );
     }
 }

@@ -16,10 +16,18 @@ fn rules_never_panic_and_round_trip() {
         "on-demand Work/old --no-subfolders\npin a\\x2Ab/\u{e9}\\ c\nexclude [!\u{e4}-\u{fc}]?*\n",
     ];
     fuzz_text(&texts, |text| {
-        let Ok(rules) = text.parse::<Rules>() else { return };
+        let Ok(rules) = text.parse::<Rules>() else {
+            return;
+        };
         rules.placement(&at, NodeKind::File);
         let printed = rules.to_string();
-        assert_eq!(printed.parse::<Rules>().expect("its own output is valid").to_string(), printed);
+        assert_eq!(
+            printed
+                .parse::<Rules>()
+                .expect("its own output is valid")
+                .to_string(),
+            printed
+        );
     });
 }
 
@@ -31,7 +39,9 @@ fn timetables_never_panic_and_round_trip() {
         "0 mon-fri 08:00-18:00",
     ];
     fuzz_text(&texts, |text| {
-        let Ok(timetable) = Timetable::parse(text, Direction::Up) else { return };
+        let Ok(timetable) = Timetable::parse(text, Direction::Up) else {
+            return;
+        };
         let again = Timetable::parse(&timetable.to_string(), Direction::Up);
         assert_eq!(again.expect("its own output is valid"), timetable);
         let left = timetable.pause_minutes_left(WeekMinute::new(0, 12, 0));
@@ -41,12 +51,22 @@ fn timetables_never_panic_and_round_trip() {
 
 #[test]
 fn amounts_never_panic_and_stay_in_bounds() {
-    fuzz_text(&["1.5 GiB", "500KiB/s", "8Mbit/s", "1h30m", "250ms"], |text| {
-        drop(parse_size(text));
-        assert!(parse_duration(text).unwrap_or_default() <= MAX_DURATION);
-        let Ok(rate) = text.parse::<Rate>() else { return };
-        assert_eq!(rate.to_string().parse::<Rate>().expect("its own output is valid"), rate);
-    });
+    fuzz_text(
+        &["1.5 GiB", "500KiB/s", "8Mbit/s", "1h30m", "250ms"],
+        |text| {
+            drop(parse_size(text));
+            assert!(parse_duration(text).unwrap_or_default() <= MAX_DURATION);
+            let Ok(rate) = text.parse::<Rate>() else {
+                return;
+            };
+            assert_eq!(
+                rate.to_string()
+                    .parse::<Rate>()
+                    .expect("its own output is valid"),
+                rate
+            );
+        },
+    );
 }
 
 #[test]
@@ -55,7 +75,14 @@ fn schedules_never_panic() {
     fuzz_text(&["02:05", "monday", "mon-fri 20:00-06:00"], |text| {
         drop(Days::weekly(text));
         drop(Timing::new(Days::Daily, noon, Some(text.to_owned())));
-        let Ok(at) = text.parse::<TimeOfDay>() else { return };
-        assert_eq!(at.to_string().parse::<TimeOfDay>().expect("its own output is valid"), at);
+        let Ok(at) = text.parse::<TimeOfDay>() else {
+            return;
+        };
+        assert_eq!(
+            at.to_string()
+                .parse::<TimeOfDay>()
+                .expect("its own output is valid"),
+            at
+        );
     });
 }

@@ -21,7 +21,11 @@ struct Device {
 
 impl Device {
     fn new() -> Self {
-        let mut device = Self { schedule: PushSchedule::default(), now: Tick(0), last_entry_number: 0 };
+        let mut device = Self {
+            schedule: PushSchedule::default(),
+            now: Tick(0),
+            last_entry_number: 0,
+        };
         assert!(device.send_if_due(), "entries present at startup are due");
         device
     }
@@ -36,7 +40,10 @@ impl Device {
 
     fn change(&mut self, folder: NodeId, step: OutboxStep) {
         self.last_entry_number += 1;
-        self.report(PushEvent::Queued(&entry_with(self.last_entry_number, step), &[folder]));
+        self.report(PushEvent::Queued(
+            &entry_with(self.last_entry_number, step),
+            &[folder],
+        ));
     }
 
     /// Sends a cut if one is due.
@@ -64,40 +71,73 @@ impl Device {
     }
 
     fn defer(&mut self, number: u64) {
-        self.report(PushEvent::Deferred(&entry(number), Error::unavailable("locked")));
+        self.report(PushEvent::Deferred(
+            &entry(number),
+            Error::unavailable("locked"),
+        ));
     }
 
     fn reject_for_space(&mut self, entry: &QueuedEntry, wasted_bytes: u64) {
-        self.report(PushEvent::NoSpace(entry, Error::new(ErrorKind::NoSpace, "full"), wasted_bytes));
+        self.report(PushEvent::NoSpace(
+            entry,
+            Error::new(ErrorKind::NoSpace, "full"),
+            wasted_bytes,
+        ));
     }
 
     /// Releases the entries that are due, and returns the entries below `end` that are still deferred.
     fn deferred(&mut self, end: u64) -> Vec<u64> {
         self.send_if_due();
-        (0..end).filter(|number| self.schedule.is_deferred(&entry(*number))).collect()
+        (0..end)
+            .filter(|number| self.schedule.is_deferred(&entry(*number)))
+            .collect()
     }
 }
 
 fn entry(number: u64) -> QueuedEntry {
-    QueuedEntry { number, op_id: OpId(number.into()), steps: Vec::new() }
+    QueuedEntry {
+        number,
+        op_id: OpId(number.into()),
+        steps: Vec::new(),
+    }
 }
 
 fn entry_with(number: u64, step: OutboxStep) -> QueuedEntry {
-    QueuedEntry { steps: vec![step], ..entry(number) }
+    QueuedEntry {
+        steps: vec![step],
+        ..entry(number)
+    }
 }
 
 fn write(before_bytes: u64, bytes: u64) -> OutboxStep {
-    let head = |bytes| ManifestRoot { size_bytes: bytes, allocated_bytes: bytes, ..ManifestRoot::default() };
-    OutboxStep::Content { node: FILE, was: Some(head(before_bytes)), head: head(bytes), mtime: Timestamp(1) }
+    let head = |bytes| ManifestRoot {
+        size_bytes: bytes,
+        allocated_bytes: bytes,
+        ..ManifestRoot::default()
+    };
+    OutboxStep::Content {
+        node: FILE,
+        was: Some(head(before_bytes)),
+        head: head(bytes),
+        mtime: Timestamp(1),
+    }
 }
 
 fn attrs() -> OutboxStep {
-    OutboxStep::Attrs { node: FILE, attrs: Default::default() }
+    OutboxStep::Attrs {
+        node: FILE,
+        attrs: Default::default(),
+    }
 }
 
 fn removal(was: Option<ManifestRoot>) -> OutboxStep {
     let at = (NodeId::ROOT, Name::new("old").expect("a name"));
-    OutboxStep::Unlink { at, node: FILE, was, what: Removal::File }
+    OutboxStep::Unlink {
+        at,
+        node: FILE,
+        was,
+        what: Removal::File,
+    }
 }
 
 #[test]
@@ -123,13 +163,22 @@ fn quiet_period_matches_the_burst_up_to_ten_seconds() {
 
 #[test]
 fn a_busy_folder_waits_longer_each_time() {
-    assert_eq!(Device::new().keep_changing(&write(0, 1), 120), [0, 6, 14, 30, 61, 92]);
+    assert_eq!(
+        Device::new().keep_changing(&write(0, 1), 120),
+        [0, 6, 14, 30, 61, 92]
+    );
 }
 
 #[test]
 fn busy_file_delay_grows_with_size_up_to_five_minutes() {
-    assert_eq!(Device::new().keep_changing(&write(0, 200 << 10), 250), [0, 101, 202]);
-    assert_eq!(Device::new().keep_changing(&write(0, 1 << 30), 700), [0, 301, 602]);
+    assert_eq!(
+        Device::new().keep_changing(&write(0, 200 << 10), 250),
+        [0, 101, 202]
+    );
+    assert_eq!(
+        Device::new().keep_changing(&write(0, 1 << 30), 700),
+        [0, 301, 602]
+    );
 }
 
 #[test]
@@ -146,7 +195,10 @@ fn busy_folder_is_held_back_unless_referenced() {
     let mut device = Device::new();
     device.keep_changing(&write(0, 1 << 20), 5);
     device.change(LETTERS, write(0, 1));
-    assert!(device.send_if_due() && device.schedule.cut().held_back.is_empty(), "all its changes are older");
+    assert!(
+        device.send_if_due() && device.schedule.cut().held_back.is_empty(),
+        "all its changes are older"
+    );
     device.change(NodeId(4), write(0, 1));
     device.change(DATABASE, write(0, 1 << 20));
     assert_eq!(device.schedule.next(device.now), PushAction::Send);
@@ -154,7 +206,10 @@ fn busy_folder_is_held_back_unless_referenced() {
     device.report(PushEvent::Claimed(9));
     device.report(PushEvent::Referenced(&BTreeSet::from([DATABASE])));
     let cut = device.schedule.cut();
-    assert!(cut.held_back.is_empty() && cut.end.is_none(), "its entries have to be claimed, too");
+    assert!(
+        cut.held_back.is_empty() && cut.end.is_none(),
+        "its entries have to be claimed, too"
+    );
 }
 
 #[test]
@@ -205,10 +260,17 @@ fn deferred_entries_are_retried_round_robin() {
     let mut device = Device::new();
     let count = 3 * 64;
     (0..count).for_each(|number| device.defer(number));
-    assert_eq!(device.schedule.deferral_reason().map(Error::message), Some("locked"));
+    assert_eq!(
+        device.schedule.deferral_reason().map(Error::message),
+        Some("locked")
+    );
     let mut retried = BTreeMap::new();
     for _ in 0..3 {
-        assert_eq!(device.deferred(count).len() as u64, count, "no retry is due yet");
+        assert_eq!(
+            device.deferred(count).len() as u64,
+            count,
+            "no retry is due yet"
+        );
         device.report(PushEvent::RetryNow);
         let waiting = device.deferred(count);
         assert_eq!(waiting.len(), 2 * 64);
@@ -217,7 +279,10 @@ fn deferred_entries_are_retried_round_robin() {
             device.defer(number);
         }
     }
-    assert!((0..count).all(|number| retried.get(&number) == Some(&1)), "{retried:?}");
+    assert!(
+        (0..count).all(|number| retried.get(&number) == Some(&1)),
+        "{retried:?}"
+    );
 }
 
 #[test]
@@ -229,7 +294,10 @@ fn successful_retry_resets_the_delay() {
         assert!(device.send_if_due());
         pause
     };
-    assert_eq!([1, 1, 1].map(|number| pause(&mut device, number)), [250, 500, 1000]);
+    assert_eq!(
+        [1, 1, 1].map(|number| pause(&mut device, number)),
+        [250, 500, 1000]
+    );
     device.report(PushEvent::Acknowledged(&[entry(1)]));
     assert_eq!([2, 2].map(|number| pause(&mut device, number)), [250, 500]);
 }
@@ -246,7 +314,10 @@ fn delay_grows_with_wasted_bytes() {
     // `RetryNow` cuts even long pauses short.
     (0..16).for_each(|number| device.reject_for_space(&entry(number), 200 << 20));
     device.report(PushEvent::RetryNow);
-    assert!(device.deferred(16).is_empty() && !device.schedule.lacks_space_for(&entry_with(100, attrs())));
+    assert!(
+        device.deferred(16).is_empty()
+            && !device.schedule.lacks_space_for(&entry_with(100, attrs()))
+    );
 }
 
 #[test]
@@ -265,7 +336,11 @@ fn full_server_is_offered_only_smaller_entries() {
     // exhausted.
     (16..32).for_each(|number| device.reject_for_space(&entry_with(number, attrs()), 0));
     assert_eq!(waiting(&device), [true; 4]);
-    assert!(!device.schedule.lacks_space_for(&entry_with(100, removal(None))));
+    assert!(
+        !device
+            .schedule
+            .lacks_space_for(&entry_with(100, removal(None)))
+    );
 }
 
 #[test]
@@ -273,23 +348,39 @@ fn deletion_triggers_an_immediate_retry() {
     let mut device = Device::new();
     device.reject_for_space(&entry(0), 0);
     assert_eq!(device.deferred(1), [0], "no retry is due yet");
-    device.report(PushEvent::Acknowledged(&[entry_with(1, removal(Some(ManifestRoot::default())))]));
+    device.report(PushEvent::Acknowledged(&[entry_with(
+        1,
+        removal(Some(ManifestRoot::default())),
+    )]));
     assert!(device.deferred(1).is_empty());
 }
 
 #[test]
 fn entries_that_left_the_outbox_are_no_longer_deferred() {
     let mut device = Device::new();
-    [2, 4, 6, 8].into_iter().for_each(|number| device.defer(number));
-    device.report(PushEvent::Listed { from: 3, page: &[entry(4), entry(7)], is_last_page: false });
+    [2, 4, 6, 8]
+        .into_iter()
+        .for_each(|number| device.defer(number));
+    device.report(PushEvent::Listed {
+        from: 3,
+        page: &[entry(4), entry(7)],
+        is_last_page: false,
+    });
     assert_eq!(device.deferred(10), [2, 4, 8]);
     // A write has moved entry 8 to position 9.
     device.report(PushEvent::Listed {
         from: 5,
-        page: &[QueuedEntry { number: 9, ..entry(8) }],
+        page: &[QueuedEntry {
+            number: 9,
+            ..entry(8)
+        }],
         is_last_page: true,
     });
     assert_eq!(device.deferred(10), [2, 4, 9]);
-    device.report(PushEvent::Listed { from: 5, page: &[], is_last_page: true });
+    device.report(PushEvent::Listed {
+        from: 5,
+        page: &[],
+        is_last_page: true,
+    });
     assert_eq!(device.deferred(10), [2, 4]);
 }

@@ -16,7 +16,10 @@ fn path(text: &str) -> DrivePath {
 }
 
 fn file(rules: &Rules, text: impl AsRef<[u8]>) -> Decision {
-    rules.placement(&DrivePath::parse(text).expect("the path is valid"), NodeKind::File)
+    rules.placement(
+        &DrivePath::parse(text).expect("the path is valid"),
+        NodeKind::File,
+    )
 }
 
 fn folder(rules: &Rules, text: &str) -> Decision {
@@ -34,23 +37,51 @@ fn last_matching_rule_wins_and_is_reported() {
         ("Videos/family/raw/2024/a.mkv", Placement::OnDemand, Some(2)),
     ] {
         let decision = file(&rules, at);
-        assert_eq!((decision.placement, decision.rule), (placement, rule), "{at}");
+        assert_eq!(
+            (decision.placement, decision.rule),
+            (placement, rule),
+            "{at}"
+        );
     }
 }
 
 #[test]
 fn patterns_match_as_in_gitignore() {
     for (pattern, matched, others) in [
-        ("*.iso", &["a.iso", "deep/er/b.iso", "x.iso/in"][..], &["a.iso2", "iso"][..]),
+        (
+            "*.iso",
+            &["a.iso", "deep/er/b.iso", "x.iso/in"][..],
+            &["a.iso2", "iso"][..],
+        ),
         ("/*.iso", &["a.iso"], &["deep/b.iso"]),
-        ("Work/*.iso", &["Work/a.iso"], &["a.iso", "Work/x/a.iso", "My/Work/a.iso"]),
-        ("Work/**/old", &["Work/old", "Work/a/b/old", "Work/a/old/file"], &["Work/older", "old"]),
-        ("**/cache", &["cache", "a/cache", "a/b/cache/x"], &["a/caches"]),
-        ("Videos/**", &["Videos/a", "Videos/a/b"], &["Videos", "a/Videos/b"]),
+        (
+            "Work/*.iso",
+            &["Work/a.iso"],
+            &["a.iso", "Work/x/a.iso", "My/Work/a.iso"],
+        ),
+        (
+            "Work/**/old",
+            &["Work/old", "Work/a/b/old", "Work/a/old/file"],
+            &["Work/older", "old"],
+        ),
+        (
+            "**/cache",
+            &["cache", "a/cache", "a/b/cache/x"],
+            &["a/caches"],
+        ),
+        (
+            "Videos/**",
+            &["Videos/a", "Videos/a/b"],
+            &["Videos", "a/Videos/b"],
+        ),
         ("**", &["a", "a/b"], &[]),
         ("/", &["a", "a/b"], &[]),
         ("Photos/", &["Photos", "Photos/a"], &["a/Photos"]),
-        ("IMG_?[0-9].[!r]*", &["IMG_x1.jpg", "a/IMG_e9.jpg"], &["IMG_1.jpg", "IMG_11.raw", "IMG_11."]),
+        (
+            "IMG_?[0-9].[!r]*",
+            &["IMG_x1.jpg", "a/IMG_e9.jpg"],
+            &["IMG_1.jpg", "IMG_11.raw", "IMG_11."],
+        ),
         ("[]x]", &["]", "a/x"], &["[", "y"]),
         ("[a-c]*", &["al", "cd"], &["ol"]),
         ("*.d/", &["x.d/in", "a/x.d/b/in"], &["x.d"]),
@@ -75,12 +106,22 @@ fn patterns_match_as_in_gitignore() {
 }
 
 fn rule(pattern: &str, placement: Placement) -> Rule {
-    Rule { pattern: Pattern::parse(pattern).expect(pattern), include_subfolders: true, placement }
+    Rule {
+        pattern: Pattern::parse(pattern).expect(pattern),
+        include_subfolders: true,
+        placement,
+    }
 }
 
 #[test]
 fn names_match_in_either_unicode_form_and_as_raw_bytes() {
-    for pattern in ["Été", "E\u{301}te\u{301}", "É*é", "E\u{301}*e\u{301}", "/*te\u{301}/a"] {
+    for pattern in [
+        "Été",
+        "E\u{301}te\u{301}",
+        "É*é",
+        "E\u{301}*e\u{301}",
+        "/*te\u{301}/a",
+    ] {
         let rules = rules(&format!("pin {pattern}"));
         assert_eq!(file(&rules, "Été/a").rule, Some(0));
         assert_eq!(file(&rules, "E\u{301}te\u{301}/a").rule, Some(0));
@@ -105,8 +146,9 @@ fn without_subfolders_only_direct_files_are_covered() {
 
 #[test]
 fn excluded_folder_stays_visible_if_a_descendant_is() {
-    let archive =
-        rules("exclude Archive\npin Archive/2024/taxes\non-demand Archive/**/*.pdf\nexclude Archive/2019\n");
+    let archive = rules(
+        "exclude Archive\npin Archive/2024/taxes\non-demand Archive/**/*.pdf\nexclude Archive/2019\n",
+    );
     for at in ["Archive", "Archive/2024", "Archive/2023"] {
         let decision = folder(&archive, at);
         assert!(decision.is_passage && decision.is_shown(), "{at}");
@@ -115,45 +157,88 @@ fn excluded_folder_stays_visible_if_a_descendant_is() {
     assert!(!file(&archive, "Archive/2024/letter.txt").is_shown());
     assert!(!folder(&archive, "Archive/2019").is_shown());
     assert!(!folder(&archive, "Archive/2019/sub").is_shown());
-    assert!(!folder(&rules("exclude A\npin A/b/c\nexclude A/b"), "A").is_shown(), "nothing is left below");
-    assert!(folder(&rules("exclude /\npin Photos"), "").is_shown(), "the root is always shown");
+    assert!(
+        !folder(&rules("exclude A\npin A/b/c\nexclude A/b"), "A").is_shown(),
+        "nothing is left below"
+    );
+    assert!(
+        folder(&rules("exclude /\npin Photos"), "").is_shown(),
+        "the root is always shown"
+    );
     assert!(!folder(&rules("exclude /\npin Photos"), "Music").is_shown());
     let best = rules("exclude /\npin 20*/best/*.jpg");
-    for (at, is_shown) in
-        [("2024", true), ("2024/best", true), ("2024/best/a", false), ("2024/a", false), ("Music", false)]
-    {
+    for (at, is_shown) in [
+        ("2024", true),
+        ("2024/best", true),
+        ("2024/best/a", false),
+        ("2024/a", false),
+        ("Music", false),
+    ] {
         assert_eq!(folder(&best, at).is_shown(), is_shown, "{at}");
     }
-    assert!(!folder(&rules("exclude A\npin A/b.x\nexclude *.x"), "A").is_shown(), "the pin is overruled");
-    assert!(folder(&rules("exclude Work --no-subfolders"), "Work").is_shown(), "its subfolders are shown");
+    assert!(
+        !folder(&rules("exclude A\npin A/b.x\nexclude *.x"), "A").is_shown(),
+        "the pin is overruled"
+    );
+    assert!(
+        folder(&rules("exclude Work --no-subfolders"), "Work").is_shown(),
+        "its subfolders are shown"
+    );
     let hidden = "pin A/b\nexclude A --no-subfolders\nexclude A/*";
-    assert!(!folder(&rules(hidden), "A").is_shown(), "the glob covers everything below");
+    assert!(
+        !folder(&rules(hidden), "A").is_shown(),
+        "the glob covers everything below"
+    );
     let below = "exclude A\npin A/b\nexclude A/b/c --no-subfolders\nexclude A/b --no-subfolders";
     for at in ["A", "A/b", "A/b/c"] {
-        assert!(folder(&rules(below), at).is_shown(), "{at} leads to A/b/c/d, which is pinned");
+        assert!(
+            folder(&rules(below), at).is_shown(),
+            "{at} leads to A/b/c/d, which is pinned"
+        );
     }
 }
 
 #[test]
 fn errors_point_at_the_invalid_word() {
     for (line, expected) in [
-        ("exlude Videos", "\"exlude\" at character 1 is not a placement"),
+        (
+            "exlude Videos",
+            "\"exlude\" at character 1 is not a placement",
+        ),
         ("", "\"\" at character 1 is not a placement"),
         ("pin", "\"\" at character 4 is not a pattern"),
         ("pin Été/../x", "\"..\" at character 9 is not a valid name"),
         ("pin \"\"", "at character 6 is empty"),
         ("pin a b", "\"b\" at character 7 is unexpected"),
-        ("pin a --no-subfolders x", "\"x\" at character 23 is unexpected"),
-        ("pin  \"a b", "\"\\\"a b\" at character 6 has no closing quote"),
+        (
+            "pin a --no-subfolders x",
+            "\"x\" at character 23 is unexpected",
+        ),
+        (
+            "pin  \"a b",
+            "\"\\\"a b\" at character 6 has no closing quote",
+        ),
         ("pin \"a\"b", "at character 5 has no closing quote"),
         ("pin x/*.{jpg,png}", "\"{\" at character 9 is not supported"),
         ("pin a/b**", "\"**\" at character 8 must stand alone"),
-        ("pin a/[b", "\"[b\" at character 7 is not a valid pattern: unclosed character class"),
+        (
+            "pin a/[b",
+            "\"[b\" at character 7 is not a valid pattern: unclosed character class",
+        ),
         ("pin [a/b]", "\"[a\" at character 5 is not a valid pattern"),
         ("pin [z-a]", "is not a valid pattern: invalid range"),
-        ("pin *\\xE9", "at character 6 cannot be combined with wildcards"),
-        ("pin a\\", "\"\\\\\" at character 6 is not followed by a character"),
-        ("pin a\\xZZ", "\"\\\\x\" at character 6 is not followed by two hexadecimal"),
+        (
+            "pin *\\xE9",
+            "at character 6 cannot be combined with wildcards",
+        ),
+        (
+            "pin a\\",
+            "\"\\\\\" at character 6 is not followed by a character",
+        ),
+        (
+            "pin a\\xZZ",
+            "\"\\\\x\" at character 6 is not followed by two hexadecimal",
+        ),
         ("pin a\\x2f", "at character 6 cannot occur in a name"),
     ] {
         let error = line.parse::<Rule>().expect_err(line).to_string();
@@ -161,7 +246,10 @@ fn errors_point_at_the_invalid_word() {
     }
     let text = "# what stays here\n\n  pin Photos\nexclude [\n";
     let error = text.parse::<Rules>().expect_err(text).to_string();
-    assert!(error.starts_with("line 4: invalid rule \"exclude [\": \"[\" at character 9"), "{error}");
+    assert!(
+        error.starts_with("line 4: invalid rule \"exclude [\": \"[\" at character 9"),
+        "{error}"
+    );
     assert!(
         Pattern::parse(&"x/".repeat(3000))
             .expect_err("the pattern is too long")
@@ -169,21 +257,51 @@ fn errors_point_at_the_invalid_word() {
             .contains("more than 4096 bytes")
     );
     let many = vec![rule("a", Placement::Pinned); MAX_RULES + 1];
-    assert!(Rules::new(many).expect_err("there are too many").to_string().contains("at most 1000 rules"));
+    assert!(
+        Rules::new(many)
+            .expect_err("there are too many")
+            .to_string()
+            .contains("at most 1000 rules")
+    );
 }
 
 #[test]
 fn rule_for_any_path_round_trips() {
-    for at in ["", "a\" b", "--no-subfolders", "# a", "tab\there", "\\", "*", "a/{b}", "new\nline", "été"] {
+    for at in [
+        "",
+        "a\" b",
+        "--no-subfolders",
+        "# a",
+        "tab\there",
+        "\\",
+        "*",
+        "a/{b}",
+        "new\nline",
+        "été",
+    ] {
         let pattern = Pattern::from_path(&path(at)).expect(at);
-        let rule = Rule { pattern, include_subfolders: true, placement: Placement::Excluded };
+        let rule = Rule {
+            pattern,
+            include_subfolders: true,
+            placement: Placement::Excluded,
+        };
         assert_eq!(rule.to_string().parse::<Rule>().expect(at), rule);
     }
     // U+0340 has a composed form, but a name that is not valid UTF-8 must stay unchanged.
     let non_utf8_path = DrivePath::parse(b"\x80\xCD\x80").expect("the path is valid");
     let pattern = Pattern::from_path(&non_utf8_path).expect("the path is short");
-    let rules = Rules::new(vec![Rule { pattern, include_subfolders: false, placement: Placement::Pinned }]);
-    assert_eq!(rules.expect("the rule is valid").placement(&non_utf8_path, NodeKind::File).rule, Some(0));
+    let rules = Rules::new(vec![Rule {
+        pattern,
+        include_subfolders: false,
+        placement: Placement::Pinned,
+    }]);
+    assert_eq!(
+        rules
+            .expect("the rule is valid")
+            .placement(&non_utf8_path, NodeKind::File)
+            .rule,
+        Some(0)
+    );
 }
 
 #[test]
@@ -195,7 +313,12 @@ fn byte_escapes_survive_a_combining_character() {
         include_subfolders: false,
         placement: Placement::Pinned,
     };
-    assert_eq!(rule.to_string().parse::<Rule>().expect("its own output is valid"), rule);
+    assert_eq!(
+        rule.to_string()
+            .parse::<Rule>()
+            .expect("its own output is valid"),
+        rule
+    );
     let rules = Rules::new(vec![rule]).expect("the rule is valid");
     assert_eq!(rules.placement(&at, NodeKind::File).rule, Some(0));
 }
@@ -204,8 +327,14 @@ fn byte_escapes_survive_a_combining_character() {
 fn names_that_are_too_long_once_composed_are_rejected() {
     // In Unicode NFC, this character takes six bytes instead of three.
     let rule = format!("pin {}", "\u{958}".repeat(84));
-    let error = rule.parse::<Rule>().expect_err("the pattern is too long").to_string();
-    assert!(error.contains("at character 5 is not a valid name"), "{error}");
+    let error = rule
+        .parse::<Rule>()
+        .expect_err("the pattern is too long")
+        .to_string();
+    assert!(
+        error.contains("at character 5 is not a valid name"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -221,8 +350,12 @@ fn stored_rule_with_an_invalid_pattern_matches_nothing_and_keeps_its_number() {
 #[test]
 fn overlong_paths_match_only_names_and_inherited_rules() {
     let rules = rules("pin /top\nexclude top/**/old\nexclude *.iso");
-    let at =
-        |depth: usize, name: &str| format!("top/{}{name}", format!("{}/", "d".repeat(255)).repeat(depth));
+    let at = |depth: usize, name: &str| {
+        format!(
+            "top/{}{name}",
+            format!("{}/", "d".repeat(255)).repeat(depth)
+        )
+    };
     assert_eq!(file(&rules, at(15, "old")).rule, Some(1));
     assert_eq!(file(&rules, at(16, "old")).rule, Some(0));
     assert_eq!(file(&rules, at(2040, "a.iso")).rule, Some(2));
@@ -244,7 +377,10 @@ fn thousand_rules_decide_in_less_than_a_millisecond() {
     let rules: Vec<Rule> = (0..MAX_RULES)
         .map(|number| match number % 20 {
             0 => rule(&format!("*-{number}.bak"), Placement::Excluded),
-            _ => rule(&format!("Projects/customer-{number}/old"), Placement::Excluded),
+            _ => rule(
+                &format!("Projects/customer-{number}/old"),
+                Placement::Excluded,
+            ),
         })
         .collect();
     let start = Instant::now();
@@ -252,7 +388,9 @@ fn thousand_rules_decide_in_less_than_a_millisecond() {
     let compiled_us = start.elapsed().as_micros();
     let at = path("Projects/customer-77/reports/2024/march/numbers.ods");
     let decided_us = fastest_us(|| assert_eq!(rules.placement(&at, NodeKind::File).rule, None));
-    println!("{MAX_RULES} rules compiled in {compiled_us} us; a path of 6 names decided in {decided_us} us");
+    println!(
+        "{MAX_RULES} rules compiled in {compiled_us} us; a path of 6 names decided in {decided_us} us"
+    );
     assert!(decided_us < 1000.0, "{decided_us} us");
 }
 
@@ -272,16 +410,26 @@ fn patterns_that_nearly_match_cost_no_more_than_others() {
     let near = format!("{}b", "a".repeat(40));
     for (written, name) in [
         (format!("exclude **/*{near}\n"), "a".repeat(244)),
-        (format!("exclude **/*{near}*\n"), format!("b{}", "a".repeat(243))),
-        (format!("exclude **/{}*b\n", "*a".repeat(20)), format!("b{}", "a".repeat(243))),
+        (
+            format!("exclude **/*{near}*\n"),
+            format!("b{}", "a".repeat(243)),
+        ),
+        (
+            format!("exclude **/{}*b\n", "*a".repeat(20)),
+            format!("b{}", "a".repeat(243)),
+        ),
     ] {
         let count = copies_within_cost(&written);
         let rules = Rules::parse_checked(&written.repeat(count)).expect("the rules are admitted");
         let folder = path("Photos/2024");
         let name = Name::new(&name).expect("the name is valid");
         let matcher = rules.for_folder(&folder);
-        let decided_us = fastest_us(|| assert_eq!(matcher.placement(&name, NodeKind::File).rule, None));
-        println!("{count} rules {}: a name decided in {decided_us} us", written.trim());
+        let decided_us =
+            fastest_us(|| assert_eq!(matcher.placement(&name, NodeKind::File).rule, None));
+        println!(
+            "{count} rules {}: a name decided in {decided_us} us",
+            written.trim()
+        );
         // This took 26,000 µs with an earlier matcher that tried every position of a name for every rule.
         assert!(decided_us < 8000.0, "{decided_us} us");
     }
@@ -297,10 +445,18 @@ fn rules_that_cost_too_much_are_rejected_with_their_number() {
     let line = "exclude *[ab][ab][ab][ab][ab][ab][ab][ab]*\n";
     let count = copies_within_cost(line);
     assert!(Rules::parse_checked(&line.repeat(count)).is_ok());
-    let error = Rules::parse_checked(&line.repeat(count + 1)).expect_err("there are too many").to_string();
-    assert!(error.starts_with(&format!("rule {}: exclude *[ab]", count + 1)), "{error}");
+    let error = Rules::parse_checked(&line.repeat(count + 1))
+        .expect_err("there are too many")
+        .to_string();
+    assert!(
+        error.starts_with(&format!("rule {}: exclude *[ab]", count + 1)),
+        "{error}"
+    );
     assert!(error.contains("use fewer rules"), "{error}");
-    assert!(Rules::parse_stored(&line.repeat(count + 1)).is_ok(), "existing rules stay valid");
+    assert!(
+        Rules::parse_stored(&line.repeat(count + 1)).is_ok(),
+        "existing rules stay valid"
+    );
     for (usual, count) in [
         ("pin Photos/2024/trip\n", MAX_RULES),
         ("exclude *part*\n", 90),
@@ -309,11 +465,20 @@ fn rules_that_cost_too_much_are_rejected_with_their_number() {
         ("exclude Work/**/*.o\n", 15),
         ("exclude *-????-??-??.log\n", 5),
     ] {
-        assert!(Rules::parse_checked(&usual.repeat(count)).is_ok(), "{usual}");
+        assert!(
+            Rules::parse_checked(&usual.repeat(count)).is_ok(),
+            "{usual}"
+        );
     }
     // The automaton of each of these has tens of thousands of states.
-    for exponential in [format!("*a{}", "?".repeat(16)), format!("**/a*{}", "/*".repeat(16))] {
-        assert!(Rules::parse_checked(&format!("exclude {exponential}")).is_err(), "{exponential}");
+    for exponential in [
+        format!("*a{}", "?".repeat(16)),
+        format!("**/a*{}", "/*".repeat(16)),
+    ] {
+        assert!(
+            Rules::parse_checked(&format!("exclude {exponential}")).is_err(),
+            "{exponential}"
+        );
     }
 }
 
@@ -337,7 +502,9 @@ fn name_matches_naively(pattern: &[u8], name: &[u8]) -> bool {
         [] => name.is_empty(),
         [b'*', rest @ ..] => (0..=name.len()).any(|from| name_matches_naively(rest, &name[from..])),
         [b'?', rest @ ..] => !name.is_empty() && name_matches_naively(rest, &name[1..]),
-        [character, rest @ ..] => name.first() == Some(character) && name_matches_naively(rest, &name[1..]),
+        [character, rest @ ..] => {
+            name.first() == Some(character) && name_matches_naively(rest, &name[1..])
+        }
     }
 }
 
@@ -349,8 +516,9 @@ fn rule_matches_naively(written: &str, subfolders: bool, names: &[&str], is_fold
     }
     let depth = names.len();
     let skips_file = has_wildcard && written.ends_with('/') && !is_folder;
-    let is_match =
-        |length: usize| matches_naively(&pattern, &names[..length]) && !(skips_file && length == depth);
+    let is_match = |length: usize| {
+        matches_naively(&pattern, &names[..length]) && !(skips_file && length == depth)
+    };
     if subfolders {
         (0..=depth).any(is_match)
     } else {
@@ -359,9 +527,19 @@ fn rule_matches_naively(written: &str, subfolders: bool, names: &[&str], is_fold
 }
 
 fn written_rule() -> impl Strategy<Value = (String, bool, Placement)> {
-    let part = prop::sample::select(vec!["a", "b", "ab", "*", "**", "a*", "*b", "?", "?b", "a*b", "*a*"]);
-    let placement = prop::sample::select(vec![Placement::Pinned, Placement::OnDemand, Placement::Excluded]);
-    let pattern = (prop::collection::vec(part, 1..5), any::<bool>(), prop::bool::weighted(0.2));
+    let part = prop::sample::select(vec![
+        "a", "b", "ab", "*", "**", "a*", "*b", "?", "?b", "a*b", "*a*",
+    ]);
+    let placement = prop::sample::select(vec![
+        Placement::Pinned,
+        Placement::OnDemand,
+        Placement::Excluded,
+    ]);
+    let pattern = (
+        prop::collection::vec(part, 1..5),
+        any::<bool>(),
+        prop::bool::weighted(0.2),
+    );
     let slash = |is_there: bool| if is_there { "/" } else { "" };
     let written = pattern.prop_map(move |(parts, is_anchored, end)| {
         format!("{}{}{}", slash(is_anchored), parts.join("/"), slash(end))
@@ -370,7 +548,10 @@ fn written_rule() -> impl Strategy<Value = (String, bool, Placement)> {
 }
 
 fn arbitrary_path() -> impl Strategy<Value = Vec<&'static str>> {
-    prop::collection::vec(prop::sample::select(vec!["a", "b", "ab", "aab", "ba"]), 0..6)
+    prop::collection::vec(
+        prop::sample::select(vec!["a", "b", "ab", "aab", "ba"]),
+        0..6,
+    )
 }
 
 proptest! {

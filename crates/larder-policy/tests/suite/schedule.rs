@@ -51,7 +51,9 @@ impl Rule {
         match self {
             Rule::Daily => Days::Daily,
             Rule::Weekly(day) => Days::weekly(&(day + 1).to_string()).expect("the day is valid"),
-            Rule::Monthly(day, short_month) => Days::monthly(day, short_month).expect("the day is valid"),
+            Rule::Monthly(day, short_month) => {
+                Days::monthly(day, short_month).expect("the day is valid")
+            }
         }
     }
 
@@ -62,7 +64,8 @@ impl Rule {
             Rule::Monthly(wanted, _) if wanted == day.day() => true,
             Rule::Monthly(wanted, short_month) => {
                 let is_last = day.tomorrow().expect("there is a next day").month() != day.month();
-                is_last && (wanted == -1 || wanted > day.day() && short_month == ShortMonth::LastDay)
+                is_last
+                    && (wanted == -1 || wanted > day.day() && short_month == ShortMonth::LastDay)
             }
         }
     }
@@ -74,8 +77,10 @@ fn timestamp_at(at: i64) -> jiff::Timestamp {
 
 /// Steps through time until the local clock shows `wanted` or later.
 fn search(wanted: DateTime, zone: &TimeZone) -> i64 {
-    let noon =
-        TimeZone::UTC.to_timestamp(wanted.date().at(12, 0, 0, 0)).expect("the time is valid").as_second();
+    let noon = TimeZone::UTC
+        .to_timestamp(wanted.date().at(12, 0, 0, 0))
+        .expect("the time is valid")
+        .as_second();
     // No zone is more than 14 hours ahead of UTC.
     let mut at = noon - 12 * 3600 - 14 * 3600;
     while zone.to_datetime(timestamp_at(at)) < wanted {
@@ -108,15 +113,23 @@ fn expected(rule: Rule, quarter: i8, zone: &TimeZone, [first, last]: [Date; 2]) 
 /// day in quarter hours.
 fn check(name: &str, rule: Rule, quarter: i8, days: [Date; 2]) {
     let zone = TimeZone::get(name).expect(name);
-    let at: TimeOfDay =
-        format!("{}:{:02}", quarter / 4, quarter % 4 * 15).parse().expect("the time is valid");
+    let at: TimeOfDay = format!("{}:{:02}", quarter / 4, quarter % 4 * 15)
+        .parse()
+        .expect("the time is valid");
     let timing = Timing::new(rule.days(), at, None).expect("the timing is valid");
     let expected = expected(rule, quarter, &zone, days);
-    let Some(first) = expected.first() else { return };
+    let Some(first) = expected.first() else {
+        return;
+    };
     let mut last = Timestamp::new(first - 1, 999_999_999);
     for run in &expected {
         last = timing.next_after(last, &zone).expect("another run");
-        assert_eq!(last, Timestamp::new(*run, 0), "{name}, {rule:?} at {at}: {}", timestamp_at(*run));
+        assert_eq!(
+            last,
+            Timestamp::new(*run, 0),
+            "{name}, {rule:?} at {at}: {}",
+            timestamp_at(*run)
+        );
     }
 }
 
@@ -127,13 +140,28 @@ fn years(first: i16, count: i16) -> [Date; 2] {
 #[test]
 fn runs_match_brute_force_over_many_years() {
     let monthly = |day| Rule::Monthly(day, ShortMonth::LastDay);
-    let rules = [Rule::Daily, Rule::Weekly(6), monthly(31), Rule::Monthly(29, ShortMonth::Skip), monthly(-1)];
+    let rules = [
+        Rule::Daily,
+        Rule::Weekly(6),
+        monthly(31),
+        Rule::Monthly(29, ShortMonth::Skip),
+        monthly(-1),
+    ];
     for (number, zone) in (0..).zip(ZONES) {
         for (rule, kind) in rules.into_iter().zip(0..) {
             // Use 02:00 for the daily rule. The other rules cycle through the quarter hours from midnight to
             // 04:00, when clocks usually change.
-            let quarter = if kind == 0 { 8 } else { (number + 3 * kind) % 16 };
-            check(zone, rule, quarter, years(FIRST_YEAR, scaled(2).min(YEARS as u64) as i16));
+            let quarter = if kind == 0 {
+                8
+            } else {
+                (number + 3 * kind) % 16
+            };
+            check(
+                zone,
+                rule,
+                quarter,
+                years(FIRST_YEAR, scaled(2).min(YEARS as u64) as i16),
+            );
         }
     }
 }
@@ -165,24 +193,46 @@ proptest! {
 /// Returns the local times of the first `count` runs after the local time `after`.
 fn runs(timing: &Timing, zone: &str, after: DateTime, count: usize) -> Vec<String> {
     let zone = TimeZone::get(zone).expect(zone);
-    let after = zone.to_timestamp(after).expect("the time is valid").as_second();
+    let after = zone
+        .to_timestamp(after)
+        .expect("the time is valid")
+        .as_second();
     let first = timing.next_after(Timestamp::new(after, 0), &zone);
     let all = std::iter::successors(first, |last| timing.next_after(*last, &zone));
-    all.take(count).map(|run| timestamp_at(run.secs()).to_zoned_datetime(zone.clone()).to_string()).collect()
+    all.take(count)
+        .map(|run| {
+            timestamp_at(run.secs())
+                .to_zoned_datetime(zone.clone())
+                .to_string()
+        })
+        .collect()
 }
 
 #[test]
 fn daylight_saving_neither_skips_nor_repeats_a_run() {
     let at = "02:30".parse().expect("the time is valid");
     let daily = Timing::new(Days::Daily, at, None).expect("the timing is valid");
-    let berlin = |month, day| runs(&daily, "Europe/Berlin", date(2027, month, day).at(3, 0, 0, 0), 3);
+    let berlin = |month, day| {
+        runs(
+            &daily,
+            "Europe/Berlin",
+            date(2027, month, day).at(3, 0, 0, 0),
+            3,
+        )
+    };
     let gap = berlin(3, 26);
     assert_eq!(gap[0], "2027-03-27T02:30:00+01:00[Europe/Berlin]");
-    assert_eq!(gap[1], "2027-03-28T03:00:00+02:00[Europe/Berlin]", "right after the gap");
+    assert_eq!(
+        gap[1], "2027-03-28T03:00:00+02:00[Europe/Berlin]",
+        "right after the gap"
+    );
     assert_eq!(gap[2], "2027-03-29T02:30:00+02:00[Europe/Berlin]");
     let overlap = berlin(10, 29);
     assert_eq!(overlap[0], "2027-10-30T02:30:00+02:00[Europe/Berlin]");
-    assert_eq!(overlap[1], "2027-10-31T02:30:00+02:00[Europe/Berlin]", "the first of two");
+    assert_eq!(
+        overlap[1], "2027-10-31T02:30:00+02:00[Europe/Berlin]",
+        "the first of two"
+    );
     assert_eq!(overlap[2], "2027-11-01T02:30:00+01:00[Europe/Berlin]");
 }
 
@@ -199,7 +249,10 @@ fn a_run_waits_until_its_window_opens() {
     for (run, expected) in runs.iter().zip(expected) {
         assert!(run.starts_with(expected), "{run}, expected {expected}");
     }
-    for wrong in ["at night".to_owned(), format!("{}sun 10:00-14:00", "mon,".repeat(1000))] {
+    for wrong in [
+        "at night".to_owned(),
+        format!("{}sun 10:00-14:00", "mon,".repeat(1000)),
+    ] {
         assert!(Timing::new(Days::Daily, at, Some(wrong)).is_err());
     }
 }

@@ -88,17 +88,46 @@ proptest! {
 #[test]
 fn a_transfer_waits_for_a_source_until_it_expires() {
     let mut transfer = FileTransfer::new(10, Vec::new());
-    assert_eq!(transfer.handle(TransferInput::Online(device(1))).expect("the input is accepted"), []);
-    assert_eq!((transfer.state(), transfer.source()), (TransferState::Pending, Some(&device(1))));
-    transfer.handle(TransferInput::Arrived(4)).expect("the input is accepted");
+    assert_eq!(
+        transfer
+            .handle(TransferInput::Online(device(1)))
+            .expect("the input is accepted"),
+        []
+    );
+    assert_eq!(
+        (transfer.state(), transfer.source()),
+        (TransferState::Pending, Some(&device(1)))
+    );
+    transfer
+        .handle(TransferInput::Arrived(4))
+        .expect("the input is accepted");
     assert_eq!(transfer.state(), TransferState::InProgress);
-    transfer.handle(TransferInput::Online(device(2))).expect("the input is accepted");
-    transfer.handle(TransferInput::Offline(device(1))).expect("the input is accepted");
-    assert_eq!((transfer.state(), transfer.source()), (TransferState::Pending, Some(&device(2))));
-    transfer.handle(TransferInput::Offline(device(2))).expect("the input is accepted");
-    assert_eq!((transfer.state(), transfer.source()), (TransferState::Pending, None));
-    assert_eq!(transfer.handle(TransferInput::Expired).expect("an input"), [TransferEvent::Failed]);
-    assert!(transfer.reason().is_some_and(|reason| reason.contains("no device")));
+    transfer
+        .handle(TransferInput::Online(device(2)))
+        .expect("the input is accepted");
+    transfer
+        .handle(TransferInput::Offline(device(1)))
+        .expect("the input is accepted");
+    assert_eq!(
+        (transfer.state(), transfer.source()),
+        (TransferState::Pending, Some(&device(2)))
+    );
+    transfer
+        .handle(TransferInput::Offline(device(2)))
+        .expect("the input is accepted");
+    assert_eq!(
+        (transfer.state(), transfer.source()),
+        (TransferState::Pending, None)
+    );
+    assert_eq!(
+        transfer.handle(TransferInput::Expired).expect("an input"),
+        [TransferEvent::Failed]
+    );
+    assert!(
+        transfer
+            .reason()
+            .is_some_and(|reason| reason.contains("no device"))
+    );
 }
 
 #[test]
@@ -106,56 +135,114 @@ fn completed_is_always_preceded_by_started() {
     let completed = [TransferEvent::Started, TransferEvent::Completed];
     // The file arrived from an unknown source.
     let mut transfer = FileTransfer::new(10, Vec::new());
-    assert_eq!(transfer.handle(TransferInput::Arrived(4)).expect("the input is accepted"), []);
-    assert_eq!(transfer.handle(TransferInput::Arrived(10)).expect("the input is accepted"), completed);
+    assert_eq!(
+        transfer
+            .handle(TransferInput::Arrived(4))
+            .expect("the input is accepted"),
+        []
+    );
+    assert_eq!(
+        transfer
+            .handle(TransferInput::Arrived(10))
+            .expect("the input is accepted"),
+        completed
+    );
     // The rest of the file was in transit when the user paused the transfer.
     let mut transfer = FileTransfer::new(10, vec![device(1)]);
-    transfer.handle(TransferInput::Arrived(4)).expect("the input is accepted");
-    transfer.handle(TransferInput::Pause).expect("the input is accepted");
-    assert_eq!(transfer.handle(TransferInput::Arrived(10)).expect("the input is accepted"), completed);
+    transfer
+        .handle(TransferInput::Arrived(4))
+        .expect("the input is accepted");
+    transfer
+        .handle(TransferInput::Pause)
+        .expect("the input is accepted");
+    assert_eq!(
+        transfer
+            .handle(TransferInput::Arrived(10))
+            .expect("the input is accepted"),
+        completed
+    );
 }
 
 #[test]
 fn corrupt_content_switches_source_then_fails() {
     let mut transfer = FileTransfer::new(10, vec![device(1), TransferSource::Server]);
-    transfer.handle(TransferInput::Arrived(4)).expect("the input is accepted");
+    transfer
+        .handle(TransferInput::Arrived(4))
+        .expect("the input is accepted");
     let wrong = || TransferInput::Rejected("another hash".to_owned());
     assert_eq!(transfer.handle(wrong()).expect("the input is accepted"), []);
-    transfer.handle(TransferInput::Online(device(1))).expect("the input is accepted");
+    transfer
+        .handle(TransferInput::Online(device(1)))
+        .expect("the input is accepted");
     assert_eq!(transfer.state(), TransferState::Pending);
     assert_eq!(transfer.source(), Some(&TransferSource::Server));
-    assert_eq!(transfer.handle(wrong()).expect("the input is accepted"), [TransferEvent::Failed]);
-    assert_eq!((transfer.reason(), transfer.done_bytes()), (Some("another hash"), 4));
-    let rejected = transfer.handle(TransferInput::Resume).expect_err("it has exited");
+    assert_eq!(
+        transfer.handle(wrong()).expect("the input is accepted"),
+        [TransferEvent::Failed]
+    );
+    assert_eq!(
+        (transfer.reason(), transfer.done_bytes()),
+        (Some("another hash"), 4)
+    );
+    let rejected = transfer
+        .handle(TransferInput::Resume)
+        .expect_err("it has exited");
     assert_eq!(rejected.kind(), ErrorKind::Conflict);
 }
 
 #[test]
 fn receiver_abort_rejects_no_source() {
     let mut transfer = FileTransfer::new(10, vec![device(1), device(2)]);
-    transfer.handle(TransferInput::Arrived(4)).expect("the input is accepted");
+    transfer
+        .handle(TransferInput::Arrived(4))
+        .expect("the input is accepted");
     let full = || TransferInput::Aborted("the disk is full".to_owned());
-    assert_eq!(transfer.handle(full()).expect("the input is accepted"), [TransferEvent::Failed]);
-    assert_eq!((transfer.reason(), transfer.rejected_sources().len()), (Some("the disk is full"), 0));
-    assert_eq!(transfer.handle(full()).expect("a late report is ignored"), []);
+    assert_eq!(
+        transfer.handle(full()).expect("the input is accepted"),
+        [TransferEvent::Failed]
+    );
+    assert_eq!(
+        (transfer.reason(), transfer.rejected_sources().len()),
+        (Some("the disk is full"), 0)
+    );
+    assert_eq!(
+        transfer.handle(full()).expect("a late report is ignored"),
+        []
+    );
 }
 
 #[test]
 fn repeated_request_skips_rejected_sources() {
     let mut earlier = FileTransfer::new(10, vec![device(1), device(2)]);
-    earlier.handle(TransferInput::Rejected("another hash".to_owned())).expect("the input is accepted");
+    earlier
+        .handle(TransferInput::Rejected("another hash".to_owned()))
+        .expect("the input is accepted");
     let mut replacement = FileTransfer::new(10, vec![device(1), device(3)]);
     replacement.inherit_rejected(&earlier);
-    replacement.handle(TransferInput::Online(device(1))).expect("the input is accepted");
-    assert_eq!((replacement.source(), replacement.rejected_sources()), (Some(&device(3)), &[device(1)][..]));
+    replacement
+        .handle(TransferInput::Online(device(1)))
+        .expect("the input is accepted");
+    assert_eq!(
+        (replacement.source(), replacement.rejected_sources()),
+        (Some(&device(3)), &[device(1)][..])
+    );
 }
 
 #[test]
 fn requester_owner_and_source_have_different_rights() {
     let [pause, report] = [TransferInput::Pause, TransferInput::Arrived(1)];
-    let requester = TransferRoles { is_requester: true, ..TransferRoles::default() };
-    let owner = TransferRoles { is_owner: true, ..TransferRoles::default() };
-    let source = TransferRoles { is_source: true, ..TransferRoles::default() };
+    let requester = TransferRoles {
+        is_requester: true,
+        ..TransferRoles::default()
+    };
+    let owner = TransferRoles {
+        is_owner: true,
+        ..TransferRoles::default()
+    };
+    let source = TransferRoles {
+        is_source: true,
+        ..TransferRoles::default()
+    };
     for (roles, expected) in [
         (requester, [true, true, true]),
         (owner, [true, true, true]),
@@ -163,7 +250,11 @@ fn requester_owner_and_source_have_different_rights() {
         (TransferRoles::default(), [false; 3]),
     ] {
         assert_eq!(
-            [roles.may_see(), roles.may_submit(&pause), roles.may_submit(&report)],
+            [
+                roles.may_see(),
+                roles.may_submit(&pause),
+                roles.may_submit(&report)
+            ],
             expected,
             "{roles:?}"
         );
@@ -174,11 +265,31 @@ fn requester_owner_and_source_have_different_rights() {
 #[test]
 fn each_unsuccessful_outcome_has_an_error_code() {
     for (sources, input, code) in [
-        (vec![device(1)], TransferInput::Cancel, Some("transfer-cancelled")),
-        (vec![device(1)], TransferInput::Aborted("full".to_owned()), Some("transfer-failed")),
-        (vec![device(1)], TransferInput::Rejected("wrong".to_owned()), Some("source-failed")),
-        (vec![device(1)], TransferInput::Expired, Some("transfer-expired")),
-        (Vec::new(), TransferInput::Expired, Some("source-unreachable")),
+        (
+            vec![device(1)],
+            TransferInput::Cancel,
+            Some("transfer-cancelled"),
+        ),
+        (
+            vec![device(1)],
+            TransferInput::Aborted("full".to_owned()),
+            Some("transfer-failed"),
+        ),
+        (
+            vec![device(1)],
+            TransferInput::Rejected("wrong".to_owned()),
+            Some("source-failed"),
+        ),
+        (
+            vec![device(1)],
+            TransferInput::Expired,
+            Some("transfer-expired"),
+        ),
+        (
+            Vec::new(),
+            TransferInput::Expired,
+            Some("source-unreachable"),
+        ),
         (vec![device(1)], TransferInput::Arrived(10), None),
     ] {
         let mut transfer = FileTransfer::new(10, sources);

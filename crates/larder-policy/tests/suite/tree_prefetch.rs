@@ -32,7 +32,11 @@ struct RemoteTree {
 impl Tree for RemoteTree {
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry> {
         let entries = self.folders[&folder].values();
-        entries.filter(|entry| Some(&entry.name) > after).take(50).cloned().collect()
+        entries
+            .filter(|entry| Some(&entry.name) > after)
+            .take(50)
+            .cloned()
+            .collect()
     }
 
     fn is_missing(&self, file: NodeId) -> bool {
@@ -55,11 +59,18 @@ impl Device {
                     node,
                     size_bytes: names.peek().is_none().then_some(size_bytes),
                 };
-                parent =
-                    self.tree.folders.entry(parent).or_default().entry(name.clone()).or_insert(entry).node;
+                parent = self
+                    .tree
+                    .folders
+                    .entry(parent)
+                    .or_default()
+                    .entry(name.clone())
+                    .or_insert(entry)
+                    .node;
                 path.push((parent, name));
             }
-            self.files.insert(text.clone(), FileRead { path, size_bytes });
+            self.files
+                .insert(text.clone(), FileRead { path, size_bytes });
         }
     }
 
@@ -89,13 +100,18 @@ impl Device {
     }
 
     fn read_all<'a>(&mut self, paths: impl IntoIterator<Item = &'a String>) {
-        paths.into_iter().for_each(|path| self.read("program", path));
+        paths
+            .into_iter()
+            .for_each(|path| self.read("program", path));
     }
 
     #[track_caller]
     fn assert_at_most(&self, misses: usize, batches: usize, wasted_files: usize) {
         let counts = (self.misses, self.batches, self.unread.len());
-        assert!(counts.0 <= misses && counts.1 <= batches && counts.2 <= wasted_files, "{counts:?}");
+        assert!(
+            counts.0 <= misses && counts.1 <= batches && counts.2 <= wasted_files,
+            "{counts:?}"
+        );
     }
 }
 
@@ -165,7 +181,9 @@ fn files_opened_now_and_then_in_different_folders_fetch_nothing_else() {
 #[test]
 fn the_next_songs_of_an_album_are_prefetched() {
     let mut device = Device::default();
-    let songs: Vec<String> = (0..24).map(|n| format!("album {}/{n:02}.mp3", n / 12)).collect();
+    let songs: Vec<String> = (0..24)
+        .map(|n| format!("album {}/{n:02}.mp3", n / 12))
+        .collect();
     device.add(&songs, 6 << 20);
     for song in &songs[..12] {
         device.read("player", song);
@@ -198,7 +216,10 @@ fn evicted_files_are_prefetched_again() {
 #[test]
 fn a_file_counts_once_and_only_if_it_is_remote_and_mostly_read() {
     let mut song = ReadProgress::default();
-    assert!(!song.record(128 << 10, 4 << 20, true) && !song.record(4096, 4 << 20, true), "only the tags");
+    assert!(
+        !song.record(128 << 10, 4 << 20, true) && !song.record(4096, 4 << 20, true),
+        "only the tags"
+    );
     assert!(song.record(2 << 20, 4 << 20, false));
     assert!(!song.record(1 << 20, 4 << 20, true));
     assert!(ReadProgress::default().record(10, 5000, true));

@@ -7,8 +7,8 @@ use super::feed::{EventFeed, EventReader};
 use crate::Rest;
 use http::{Response, request};
 use larder_api_common::notifications::{
-    CloseReason, Listener, MAX_CONTROL_BYTES, ResumePoint, Socket, StreamAction, StreamSlot, Upgrade,
-    upgrade_required,
+    CloseReason, Listener, MAX_CONTROL_BYTES, ResumePoint, Socket, StreamAction, StreamSlot,
+    Upgrade, upgrade_required,
 };
 use larder_api_common::{Body, Failure};
 use larder_core::{Error, ProjectNumber, Role};
@@ -53,7 +53,9 @@ pub(crate) async fn follow_all(
     };
     // Subscribe before responding, so that the client misses nothing that happens after the response.
     stream.update().await?;
-    Ok(upgrade.open(api, MAX_CONTROL_BYTES, move |socket| stream.run(socket, messages)))
+    Ok(upgrade.open(api, MAX_CONTROL_BYTES, move |socket| {
+        stream.run(socket, messages)
+    }))
 }
 
 /// A WebSocket, and the projects whose events it sends.
@@ -83,7 +85,8 @@ impl AllProjectsStream {
         while self.tasks.try_join_next().is_some() {}
         let projects = self.rest.0.api.enter_all(&self.caller).await?;
         let is_same = |project: &ProjectHandle, followed: &FollowedProject| {
-            (project.number, project.role) == (followed.number, followed.role) && !followed.task.is_finished()
+            (project.number, project.role) == (followed.number, followed.role)
+                && !followed.task.is_finished()
         };
         let before = self.followed.len();
         self.followed.retain(|followed| {
@@ -95,14 +98,19 @@ impl AllProjectsStream {
         });
         let mut has_changed = self.followed.len() < before;
         for project in projects {
-            if self.followed.iter().any(|followed| is_same(&project, followed)) {
+            if self
+                .followed
+                .iter()
+                .any(|followed| is_same(&project, followed))
+            {
                 continue;
             }
             has_changed = true;
             let ProjectHandle { number, role, .. } = project;
             let rest = self.rest.clone();
             let caller = self.caller.clone();
-            let open_feed = move || EventFeed::new(EventReader::new(&rest, &caller, &project)?, None);
+            let open_feed =
+                move || EventFeed::new(EventReader::new(&rest, &caller, &project)?, None);
             let feed = self.queue.call(open_feed).await.map_err(Error::from)?;
             let listener = Listener::new(
                 feed.project().clone(),
@@ -147,7 +155,11 @@ impl AllProjectsStream {
     async fn refresh_access(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
         let services = self.rest.0.api.services().clone();
         let caller = self.caller.clone();
-        let updated = match self.queue.call(move || services.callers().revalidate(&caller)).await {
+        let updated = match self
+            .queue
+            .call(move || services.callers().revalidate(&caller))
+            .await
+        {
             Ok(true) => self.update().await,
             Ok(false) => return Err(CloseReason::Close(CloseCode::Away)),
             Err(error) => Err(error),
@@ -170,7 +182,9 @@ async fn follow(mut listener: Listener, mut feed: EventFeed, sender: mpsc::Sende
         while is_behind {
             let Ok(page) = feed.next().await else { return };
             if !page.is_empty() {
-                let Ok(text) = feed.message_without_cursor(&page) else { return };
+                let Ok(text) = feed.message_without_cursor(&page) else {
+                    return;
+                };
                 if sender.send(text).await.is_err() {
                     return;
                 }

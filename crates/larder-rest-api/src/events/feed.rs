@@ -7,7 +7,9 @@ use crate::Rest;
 use crate::values::entry::FileDescriber;
 use http::StatusCode;
 use larder_api_common::Failure;
-use larder_api_common::notifications::{CloseReason, EventSource, Listener, Socket, TransferNotice};
+use larder_api_common::notifications::{
+    CloseReason, EventSource, Listener, Socket, TransferNotice,
+};
 use larder_api_common::{ProjectAccess, rules};
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::Drive;
@@ -78,7 +80,11 @@ impl EventReader {
             project: handle.id.clone(),
             context: format!("{}\n{}\nevents", caller.user, handle.number),
             // This queue name cannot collide with a user's queue, because user names contain no spaces.
-            shared_queue: rest.0.api.pool().queue(&format!("events of {}", handle.number)),
+            shared_queue: rest
+                .0
+                .api
+                .pool()
+                .queue(&format!("events of {}", handle.number)),
         })
     }
 
@@ -87,10 +93,19 @@ impl EventReader {
     /// # Errors
     /// 400 if the cursor belongs to another user or project, and 409 if it has expired.
     pub(crate) fn position(&self, since: Option<&str>) -> Result<Cursor, Failure> {
-        let Some(since) = since else { return Ok(self.access.drive.catalog().latest_cursor()?) };
-        let decrypted = self.access.services().cipher()?.decrypt(&self.context, since);
+        let Some(since) = since else {
+            return Ok(self.access.drive.catalog().latest_cursor()?);
+        };
+        let decrypted = self
+            .access
+            .services()
+            .cipher()?
+            .decrypt(&self.context, since);
         let decrypted = decrypted.ok_or_else(|| Failure::invalid_cursor("since"))?;
-        self.access.epochs().validate(&Cursor(decrypted)).map_err(feed_failure)
+        self.access
+            .epochs()
+            .validate(&Cursor(decrypted))
+            .map_err(feed_failure)
     }
 
     /// Returns the events for about `limit` feed entries after a position.
@@ -104,11 +119,24 @@ impl EventReader {
             let (changes, mut next) = catalog.changes(after, requested)?;
             let end = page_end(&changes, limit);
             let services = self.access.services();
-            let files = FileDescriber::for_all(services, &self.drive, self.access.number, self.access.role);
-            let describer = ChangeDescriber { drive: &self.drive, services, files, project: &self.project };
-            let max_path_bytes = if limit > 1 { MAX_PATH_BYTES_PER_PAGE } else { usize::MAX };
+            let files =
+                FileDescriber::for_all(services, &self.drive, self.access.number, self.access.role);
+            let describer = ChangeDescriber {
+                drive: &self.drive,
+                services,
+                files,
+                project: &self.project,
+            };
+            let max_path_bytes = if limit > 1 {
+                MAX_PATH_BYTES_PER_PAGE
+            } else {
+                usize::MAX
+            };
             let events = describer.events(&changes[..end], max_path_bytes)?;
-            let paths = events.iter().flat_map(|event| [&event.path, &event.old_path]).flatten();
+            let paths = events
+                .iter()
+                .flat_map(|event| [&event.path, &event.old_path])
+                .flatten();
             let paths_bytes: usize = paths.map(String::len).sum();
             // A single entry is returned regardless of its size, so that the reader makes progress.
             if limit > 1 && paths_bytes > MAX_PATH_BYTES_PER_PAGE {
@@ -131,12 +159,21 @@ impl EventReader {
     /// 409 if the feed no longer reaches back that far, and store errors.
     pub(crate) fn events(&self, after: &Cursor, limit: usize) -> Result<ProjectEvents, Failure> {
         let FeedPage { events, next, more } = self.page(after, limit).map_err(feed_failure)?;
-        Ok(ProjectEvents { events, cursor: self.encode_cursor(&next)?, more, resync: false })
+        Ok(ProjectEvents {
+            events,
+            cursor: self.encode_cursor(&next)?,
+            more,
+            resync: false,
+        })
     }
 
     fn encode_cursor(&self, position: &Cursor) -> Result<String> {
         let position = self.access.epochs().with_epoch(position);
-        Ok(self.access.services().cipher()?.encrypt(&self.context, &position.0))
+        Ok(self
+            .access
+            .services()
+            .cipher()?
+            .encrypt(&self.context, &position.0))
     }
 
     /// Returns the page after a position, for a WebSocket. If events were lost, returns a resync page that
@@ -151,12 +188,22 @@ impl EventReader {
             .is_err_and(|error| matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt));
         let FeedPage { events, next, more } = if resync {
             let next = self.access.drive.catalog().latest_cursor()?;
-            FeedPage { events: Vec::new(), next, more: false }
+            FeedPage {
+                events: Vec::new(),
+                next,
+                more: false,
+            }
         } else {
             page?
         };
         let events = serde_json::to_string(&events).expect("plain values serialize to JSON");
-        Ok(EventPage { events, more, resync, next, commit_count })
+        Ok(EventPage {
+            events,
+            more,
+            resync,
+            next,
+            commit_count,
+        })
     }
 }
 
@@ -195,9 +242,16 @@ impl EventFeed {
         reader.access.services().cipher()?;
         let position = match since {
             Some(_) => reader.position(since)?,
-            None => reader.access.notifications().feed_end(&reader.access.drive)?,
+            None => reader
+                .access
+                .notifications()
+                .feed_end(&reader.access.drive)?,
         };
-        Ok(Self { reader: Arc::new(reader), position, has_caught_up: since.is_none() })
+        Ok(Self {
+            reader: Arc::new(reader),
+            position,
+            has_caught_up: since.is_none(),
+        })
     }
 
     /// Returns the user's access to the project, including their thread pool queue.
@@ -232,15 +286,31 @@ impl EventFeed {
     /// Returns the page after the current position. A device with selective sync rules reads its own page.
     /// All other readers share one page per role.
     async fn page(&self) -> Result<Arc<EventPage>> {
-        let EventReader { access, pages, drive, shared_queue, .. } = &*self.reader;
+        let EventReader {
+            access,
+            pages,
+            drive,
+            shared_queue,
+            ..
+        } = &*self.reader;
         if !Arc::ptr_eq(drive, &access.drive) {
             return self.read(&access.queue).await;
         }
         // A reader that is catching up on old events uses its own queue, so that it does not delay new events
         // for other members.
-        let queue = if self.has_caught_up { shared_queue } else { &access.queue };
-        let shared = pages.get_or_insert(&access.notifications().commits, &self.position, access.role);
-        let page = match timeout(SHARED_PAGE_TIMEOUT, shared.get_or_try_init(|| self.read(queue))).await {
+        let queue = if self.has_caught_up {
+            shared_queue
+        } else {
+            &access.queue
+        };
+        let shared =
+            pages.get_or_insert(&access.notifications().commits, &self.position, access.role);
+        let page = match timeout(
+            SHARED_PAGE_TIMEOUT,
+            shared.get_or_try_init(|| self.read(queue)),
+        )
+        .await
+        {
             Ok(page) => page.cloned(),
             Err(_) => return self.read(&access.queue).await,
         };
@@ -252,7 +322,9 @@ impl EventFeed {
     async fn read(&self, queue: &UserQueue) -> Result<Arc<EventPage>> {
         let reader = self.reader.clone();
         let after = self.position.clone();
-        queue.call(move || reader.event_page(&after).map(Arc::new)).await
+        queue
+            .call(move || reader.event_page(&after).map(Arc::new))
+            .await
     }
 }
 
@@ -266,7 +338,11 @@ impl EventSource for EventFeed {
         loop {
             let page = self.next().await.map_err(stream_ended)?;
             if !page.is_empty() {
-                socket.send(Message::text(page.message(&self.cursor().map_err(stream_ended)?))).await?;
+                socket
+                    .send(Message::text(
+                        page.message(&self.cursor().map_err(stream_ended)?),
+                    ))
+                    .await?;
             }
             if !page.more {
                 listener.mark_read(page.commit_count);

@@ -39,7 +39,12 @@ impl EventPage {
     /// Builds the message for one user, with that user's base64url `cursor`. It has the same fields as
     /// `ProjectEvents`.
     pub(super) fn message(&self, cursor: &str) -> String {
-        let Self { events, more, resync, .. } = self;
+        let Self {
+            events,
+            more,
+            resync,
+            ..
+        } = self;
         format!(r#"{{"events":{events},"cursor":"{cursor}","more":{more},"resync":{resync}}}"#)
     }
 
@@ -77,7 +82,8 @@ impl PageCache {
         role: Role,
     ) -> SharedPage {
         // Only an empty page can become stale. If a page has events, later ones belong to the next page.
-        let is_outdated = |page: &Arc<EventPage>| page.is_empty() && page.commit_count != *commits.borrow();
+        let is_outdated =
+            |page: &Arc<EventPage>| page.is_empty() && page.commit_count != *commits.borrow();
         let mut pages = self.0.lock();
         let existing = pages.iter().find(|cached| {
             (&cached.after, cached.role) == (after, role)
@@ -103,8 +109,13 @@ impl PageCache {
     /// Evicts a page that turned out to be too large to cache. Members who are already waiting for it still
     /// share it.
     pub(super) fn evict_if_large(&self, page: &SharedPage) {
-        if page.get().is_some_and(|loaded| loaded.events.capacity() > MAX_PAGE_BYTES) {
-            self.0.lock().retain(|cached| !Arc::ptr_eq(&cached.page, page));
+        if page
+            .get()
+            .is_some_and(|loaded| loaded.events.capacity() > MAX_PAGE_BYTES)
+        {
+            self.0
+                .lock()
+                .retain(|cached| !Arc::ptr_eq(&cached.page, page));
         }
     }
 }
@@ -115,7 +126,13 @@ mod tests {
 
     fn set(page: &SharedPage, events: &str, commit_count: u64) {
         let next = Cursor::default();
-        let read = EventPage { events: events.to_owned(), more: false, resync: false, next, commit_count };
+        let read = EventPage {
+            events: events.to_owned(),
+            more: false,
+            resync: false,
+            next,
+            commit_count,
+        };
         assert!(page.set(Arc::new(read)).is_ok(), "it is read once");
     }
 
@@ -128,9 +145,15 @@ mod tests {
         let first = find();
         assert!(Arc::ptr_eq(&first, &find()), "before it is read");
         for (difference, other) in [
-            ("position", pages.get_or_insert(&commits, &at(2), Role::Editor)),
+            (
+                "position",
+                pages.get_or_insert(&commits, &at(2), Role::Editor),
+            ),
             ("role", pages.get_or_insert(&commits, &at(1), Role::Viewer)),
-            ("project", pages.get_or_insert(&watch::Sender::new(1), &at(1), Role::Editor)),
+            (
+                "project",
+                pages.get_or_insert(&watch::Sender::new(1), &at(1), Role::Editor),
+            ),
         ] {
             assert!(!Arc::ptr_eq(&first, &other), "another {difference}");
         }
@@ -142,7 +165,10 @@ mod tests {
         assert!(!Arc::ptr_eq(&first, &second), "something may have happened");
         set(&second, "[1]", 2);
         commits.send_replace(3);
-        assert!(Arc::ptr_eq(&second, &find()), "the third commit is in the next page");
+        assert!(
+            Arc::ptr_eq(&second, &find()),
+            "the third commit is in the next page"
+        );
     }
 
     #[test]
@@ -150,7 +176,11 @@ mod tests {
         let pages = PageCache::default();
         let commits = watch::Sender::new(0);
         for position in 0..2 * MAX_PAGES {
-            pages.get_or_insert(&commits, &Cursor(position.to_be_bytes().to_vec()), Role::Editor);
+            pages.get_or_insert(
+                &commits,
+                &Cursor(position.to_be_bytes().to_vec()),
+                Role::Editor,
+            );
         }
         assert_eq!(pages.0.lock().len(), MAX_PAGES);
     }
@@ -159,7 +189,9 @@ mod tests {
     fn large_pages_are_not_cached() {
         let pages = PageCache::default();
         let commits = watch::Sender::new(0);
-        for (position, length, is_kept) in [(0, MAX_PAGE_BYTES, true), (1, MAX_PAGE_BYTES + 1, false)] {
+        for (position, length, is_kept) in
+            [(0, MAX_PAGE_BYTES, true), (1, MAX_PAGE_BYTES + 1, false)]
+        {
             let after = Cursor(vec![position]);
             let page = pages.get_or_insert(&commits, &after, Role::Editor);
             set(&page, &"1".repeat(length), 0);

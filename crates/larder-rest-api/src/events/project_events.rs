@@ -89,14 +89,21 @@ pub(super) fn page_end(changes: &[CatalogChange], limit: usize) -> usize {
 
 /// If a rename starts at index `index`, returns the index of its second half.
 fn rename_end(changes: &[CatalogChange], index: usize) -> Option<usize> {
-    let CatalogChange::Unlinked { parent, name, node } = &changes[index] else { return None };
+    let CatalogChange::Unlinked { parent, name, node } = &changes[index] else {
+        return None;
+    };
     let is_second_half = |change: &CatalogChange| match change {
-        CatalogChange::Linked { parent: new_parent, name: new_name, node: named_node } => {
-            named_node == node && (new_parent, new_name) != (parent, name)
-        }
+        CatalogChange::Linked {
+            parent: new_parent,
+            name: new_name,
+            node: named_node,
+        } => named_node == node && (new_parent, new_name) != (parent, name),
         _ => false,
     };
-    let found = changes[index + 1..].iter().take(MAX_RENAME_SPAN).position(is_second_half);
+    let found = changes[index + 1..]
+        .iter()
+        .take(MAX_RENAME_SPAN)
+        .position(is_second_half);
     found.map(|distance| index + 1 + distance)
 }
 
@@ -182,7 +189,9 @@ impl ChangeDescriber<'_> {
                 CatalogChange::Linked { .. } if previous == Some(change) => None,
                 // These attributes were set as part of the preceding name or content change.
                 CatalogChange::Attrs(node) if previous.and_then(node_of) == Some(*node) => None,
-                CatalogChange::Unlinked { parent, name, node } => self.deleted_event(*parent, name, *node)?,
+                CatalogChange::Unlinked { parent, name, node } => {
+                    self.deleted_event(*parent, name, *node)?
+                }
                 CatalogChange::Linked { parent, name, node } => {
                     let old = renames.get(&index).map(|old| &changes[*old]);
                     self.named_event(*parent, name, *node, old)?
@@ -190,21 +199,27 @@ impl ChangeDescriber<'_> {
                 CatalogChange::Content(node) | CatalogChange::Attrs(node) => {
                     self.event_at_current_path(*node, EventType::FileUpdated)?
                 }
-                CatalogChange::Record { table: RecordTable::Uploads, key } => {
-                    match self.services.uploads().uploaded_file(key)? {
-                        Some(node) => self.event_at_current_path(node, EventType::UploadCompleted)?,
-                        None => None,
-                    }
-                }
-                CatalogChange::Record { .. } => {
-                    self.services.members().changed_member(change)?.map(|member| self.member_event(member))
-                }
+                CatalogChange::Record {
+                    table: RecordTable::Uploads,
+                    key,
+                } => match self.services.uploads().uploaded_file(key)? {
+                    Some(node) => self.event_at_current_path(node, EventType::UploadCompleted)?,
+                    None => None,
+                },
+                CatalogChange::Record { .. } => self
+                    .services
+                    .members()
+                    .changed_member(change)?
+                    .map(|member| self.member_event(member)),
                 CatalogChange::Lock(_) => None,
             };
             if let (Some(event), Some(node)) = (&mut event, node_of(change)) {
                 event.by = self.author(node)?;
             }
-            let paths = event.iter().flat_map(|event| [&event.path, &event.old_path]).flatten();
+            let paths = event
+                .iter()
+                .flat_map(|event| [&event.path, &event.old_path])
+                .flatten();
             paths_bytes += paths.map(String::len).sum::<usize>();
             events.extend(event);
             if paths_bytes > max_path_bytes {
@@ -222,40 +237,73 @@ impl ChangeDescriber<'_> {
         old: Option<&CatalogChange>,
     ) -> Result<Option<ProjectEvent>> {
         // Skip a draft. A later entry reports the node once it becomes visible.
-        let Some(node) = self.find_node(node)?.filter(|node| !node.draft) else { return Ok(None) };
-        let Some(path) = self.path(parent, name, node.kind)? else { return Ok(None) };
-        let Some(CatalogChange::Unlinked { parent, name, .. }) = old else {
-            return self.file_event(EventType::FileAdded, &path, &node).map(Some);
+        let Some(node) = self.find_node(node)?.filter(|node| !node.draft) else {
+            return Ok(None);
         };
-        let old_path = self.path(*parent, name, node.kind)?.map(|old| old.to_text());
+        let Some(path) = self.path(parent, name, node.kind)? else {
+            return Ok(None);
+        };
+        let Some(CatalogChange::Unlinked { parent, name, .. }) = old else {
+            return self
+                .file_event(EventType::FileAdded, &path, &node)
+                .map(Some);
+        };
+        let old_path = self
+            .path(*parent, name, node.kind)?
+            .map(|old| old.to_text());
         let renamed = self.file_event(EventType::FileRenamed, &path, &node)?;
-        Ok(Some(ProjectEvent { old_path, ..renamed }))
+        Ok(Some(ProjectEvent {
+            old_path,
+            ..renamed
+        }))
     }
 
-    fn deleted_event(&self, parent: NodeId, name: &Name, node: NodeId) -> Result<Option<ProjectEvent>> {
+    fn deleted_event(
+        &self,
+        parent: NodeId,
+        name: &Name,
+        node: NodeId,
+    ) -> Result<Option<ProjectEvent>> {
         let node = self.find_node(node)?;
         let kind = node.as_ref().map_or(NodeKind::File, |node| node.kind);
-        let Some(path) = self.path(parent, name, kind)? else { return Ok(None) };
+        let Some(path) = self.path(parent, name, kind)? else {
+            return Ok(None);
+        };
         let path = Some(path.to_text());
         let is_folder = node.map(|node| node.is_folder());
-        Ok(Some(ProjectEvent { path, is_folder, ..self.event(EventType::FileDeleted) }))
+        Ok(Some(ProjectEvent {
+            path,
+            is_folder,
+            ..self.event(EventType::FileDeleted)
+        }))
     }
 
     /// Returns an event about a node at its current path.
     fn event_at_current_path(&self, node: NodeId, kind: EventType) -> Result<Option<ProjectEvent>> {
-        let Some(node) = self.find_node(node)?.filter(|node| !node.draft && node.nlink > 0) else {
+        let Some(node) = self
+            .find_node(node)?
+            .filter(|node| !node.draft && node.nlink > 0)
+        else {
             return Ok(None);
         };
         // The root has no name, and no path that could be shown.
-        let Some(name) = &node.name else { return Ok(None) };
+        let Some(name) = &node.name else {
+            return Ok(None);
+        };
         let path = self.path(node.parent, name, node.kind)?;
-        path.map(|path| self.file_event(kind, &path, &node)).transpose()
+        path.map(|path| self.file_event(kind, &path, &node))
+            .transpose()
     }
 
     /// Returns who last changed a node.
     fn author(&self, node: NodeId) -> Result<Option<ChangeAuthor>> {
-        let Some(node) = self.find_node(node)? else { return Ok(None) };
-        self.drive.history().last_author(&node).map(|author| Some(change_author(author)))
+        let Some(node) = self.find_node(node)? else {
+            return Ok(None);
+        };
+        self.drive
+            .history()
+            .last_author(&node)
+            .map(|author| Some(change_author(author)))
     }
 
     /// Returns a node, or `None` if it has been purged from the history.
@@ -273,8 +321,12 @@ impl ChangeDescriber<'_> {
         let mut names = vec![name.clone()];
         let mut ancestor = folder;
         while ancestor != NodeId::ROOT {
-            let Some(node) = self.find_node(ancestor)?.filter(|node| !node.draft) else { return Ok(None) };
-            let Some(name) = node.name.filter(|_| names.len() < MAX_PATH_DEPTH) else { return Ok(None) };
+            let Some(node) = self.find_node(ancestor)?.filter(|node| !node.draft) else {
+                return Ok(None);
+            };
+            let Some(name) = node.name.filter(|_| names.len() < MAX_PATH_DEPTH) else {
+                return Ok(None);
+            };
             names.push(name);
             ancestor = node.parent;
         }
@@ -311,11 +363,19 @@ mod tests {
     #[test]
     fn no_page_ends_within_a_rename() {
         // Node 7 replaces node 8, and node 9 is deleted and restored.
-        let changes =
-            [unnamed("a", 7), unnamed("b", 8), named("b", 7), unnamed("c", 9), named("c", 9), named("d", 5)];
+        let changes = [
+            unnamed("a", 7),
+            unnamed("b", 8),
+            named("b", 7),
+            unnamed("c", 9),
+            named("c", 9),
+            named("d", 5),
+        ];
         let page_ends: Vec<usize> = (0..=7).map(|limit| page_end(&changes, limit)).collect();
         assert_eq!(page_ends, [0, 3, 3, 3, 4, 5, 6, 6]);
-        let renames: Vec<Option<usize>> = (0..changes.len()).map(|at| rename_end(&changes, at)).collect();
+        let renames: Vec<Option<usize>> = (0..changes.len())
+            .map(|at| rename_end(&changes, at))
+            .collect();
         assert_eq!(renames, [Some(2), None, None, None, None, None]);
     }
 }

@@ -54,7 +54,11 @@ pub(crate) struct Archives(Mutex<VecDeque<(String, ArchiveSelection)>>);
 impl Archives {
     /// Returns the files of an archive.
     pub(crate) fn find(&self, id: &str) -> Option<ArchiveSelection> {
-        self.0.lock().iter().find(|(archive_id, _)| archive_id == id).map(|(_, selection)| selection.clone())
+        self.0
+            .lock()
+            .iter()
+            .find(|(archive_id, _)| archive_id == id)
+            .map(|(_, selection)| selection.clone())
     }
 
     fn add(&self, id: String, selection: ArchiveSelection) {
@@ -69,22 +73,30 @@ impl Archives {
 /// Registers a selection of files, and returns its download URL.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let NewArchive { paths } = call.json()?;
-    let paths = paths.iter().map(|path| super::parse_path("paths", path)).collect::<Result<_, _>>()?;
-    let selection =
-        normalize_selection(paths).ok_or_else(|| Failure::invalid("paths", "expected files and folders"))?;
+    let paths = paths
+        .iter()
+        .map(|path| super::parse_path("paths", path))
+        .collect::<Result<_, _>>()?;
+    let selection = normalize_selection(paths)
+        .ok_or_else(|| Failure::invalid("paths", "expected files and folders"))?;
     let api = call.api.as_ref();
     let api = api.ok_or_else(|| Error::unsupported("archives are available over HTTP only"))?;
     let mut id = [0; ID_BYTES];
     (api.0.api.settings().random)(&mut id);
     let id = hex::encode(&id);
-    let address = format!("/api/projects/{}/archives/{id}", percent::encoded(call.param("project")));
+    let address = format!(
+        "/api/projects/{}/archives/{id}",
+        percent::encoded(call.param("project"))
+    );
     api.0.archives.add(id, selection);
     Ok(Reply::ok(&ArchiveLink { address }))
 }
 
 /// Responds to a request for an unknown archive. The server routes requests for known archives to WebDAV.
 pub(crate) fn not_found(_: &ApiCall) -> HandlerResult {
-    Err(Error::not_found("this archive").with_hint("request a new one").into())
+    Err(Error::not_found("this archive")
+        .with_hint("request a new one")
+        .into())
 }
 
 /// Sorts the paths and drops those inside a folder that is also selected. Returns `None` if there are no
@@ -97,7 +109,10 @@ fn normalize_selection(mut paths: Vec<DrivePath>) -> Option<ArchiveSelection> {
         (folder, _) = folder.split()?;
     }
     let depth = folder.names().len();
-    let paths = paths.iter().map(|path| path.names()[depth..].to_vec().into()).collect();
+    let paths = paths
+        .iter()
+        .map(|path| path.names()[depth..].to_vec().into())
+        .collect();
     Some(ArchiveSelection { folder, paths })
 }
 
@@ -106,28 +121,57 @@ mod tests {
     use super::*;
 
     fn normalized(paths: &[&str]) -> Option<(String, Vec<String>)> {
-        let paths = paths.iter().map(|path| DrivePath::parse(path).expect("the path is valid"));
+        let paths = paths
+            .iter()
+            .map(|path| DrivePath::parse(path).expect("the path is valid"));
         let ArchiveSelection { folder, paths } = normalize_selection(paths.collect())?;
-        Some((folder.to_string(), paths.iter().map(ToString::to_string).collect()))
+        Some((
+            folder.to_string(),
+            paths.iter().map(ToString::to_string).collect(),
+        ))
     }
 
     #[test]
     fn archive_is_rooted_at_the_common_ancestor() {
         let expected = |folder: &str, paths: &[&str]| {
-            Some((folder.to_owned(), paths.iter().map(|path| (*path).to_owned()).collect::<Vec<_>>()))
+            Some((
+                folder.to_owned(),
+                paths
+                    .iter()
+                    .map(|path| (*path).to_owned())
+                    .collect::<Vec<_>>(),
+            ))
         };
-        assert_eq!(normalized(&["a/b/2", "a/b/1"]), expected("/a/b", &["/1", "/2"]));
-        assert_eq!(normalized(&["a/b/1", "a/c", "a/b/1"]), expected("/a", &["/b/1", "/c"]));
-        assert_eq!(normalized(&["a b", "a", "a/b/1"]), expected("/", &["/a", "/a b"]));
+        assert_eq!(
+            normalized(&["a/b/2", "a/b/1"]),
+            expected("/a/b", &["/1", "/2"])
+        );
+        assert_eq!(
+            normalized(&["a/b/1", "a/c", "a/b/1"]),
+            expected("/a", &["/b/1", "/c"])
+        );
+        assert_eq!(
+            normalized(&["a b", "a", "a/b/1"]),
+            expected("/", &["/a", "/a b"])
+        );
         assert_eq!(normalized(&["a/b"]), expected("/a", &["/b"]));
-        assert_eq!((normalized(&[]), normalized(&[""]), normalized(&["a", "/"])), (None, None, None));
+        assert_eq!(
+            (normalized(&[]), normalized(&[""]), normalized(&["a", "/"])),
+            (None, None, None)
+        );
     }
 
     #[test]
     fn only_the_latest_archives_are_kept() {
         let archives = Archives::default();
-        let files = || ArchiveSelection { folder: DrivePath::default(), paths: Arc::default() };
+        let files = || ArchiveSelection {
+            folder: DrivePath::default(),
+            paths: Arc::default(),
+        };
         (0..=MAX_ARCHIVES).for_each(|id| archives.add(id.to_string(), files()));
-        assert_eq!((archives.find("0"), archives.find("1")), (None, Some(files())));
+        assert_eq!(
+            (archives.find("0"), archives.find("1")),
+            (None, Some(files()))
+        );
     }
 }

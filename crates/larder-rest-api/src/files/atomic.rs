@@ -11,14 +11,30 @@ use larder_store::Durability;
 /// # Errors
 /// The error of the first change that is rejected. `Invalid` if one change's path is inside another's, and
 /// `Conflict` if the same files are changed concurrently.
-pub(super) fn apply(drive: &Drive, actor: &Actor, changes: &[Change<'_>]) -> Result<Vec<AppliedChange>> {
-    let planned =
-        changes.iter().map(|change| stop::step().and_then(|()| change.plan())).collect::<Result<Vec<_>>>()?;
+pub(super) fn apply(
+    drive: &Drive,
+    actor: &Actor,
+    changes: &[Change<'_>],
+) -> Result<Vec<AppliedChange>> {
+    let planned = changes
+        .iter()
+        .map(|change| stop::step().and_then(|()| change.plan()))
+        .collect::<Result<Vec<_>>>()?;
     check_disjoint(&planned)?;
-    let expect = planned.iter().flat_map(|change| change.expect.clone()).collect();
-    let ops = planned.iter().flat_map(|change| change.ops.clone()).collect();
+    let expect = planned
+        .iter()
+        .flat_map(|change| change.expect.clone())
+        .collect();
+    let ops = planned
+        .iter()
+        .flat_map(|change| change.ops.clone())
+        .collect();
     drive.commit(actor, expect, ops, Durability::Process)?;
-    changes.iter().zip(&planned).map(|(change, planned)| change.outcome(planned)).collect()
+    changes
+        .iter()
+        .zip(&planned)
+        .map(|(change, planned)| change.outcome(planned))
+        .collect()
 }
 
 /// Checks that the changes are independent, because they were all planned against the tree as it was before
@@ -31,8 +47,10 @@ fn check_disjoint(planned: &[PlannedChange]) -> Result<()> {
     }
     paths.sort_unstable();
     match paths.windows(2).find(|pair| pair[0].contains(pair[1])) {
-        Some(pair) => Err(Error::invalid(format!("atomic: two changes affect {}", pair[0]))
-            .with_hint("send them one after the other")),
+        Some(pair) => Err(
+            Error::invalid(format!("atomic: two changes affect {}", pair[0]))
+                .with_hint("send them one after the other"),
+        ),
         None => Ok(()),
     }
 }

@@ -24,10 +24,26 @@ const MAX_LISTED_PATHS: usize = 1000;
 /// The parameters of a list of deleted files.
 pub(crate) const PARAMETERS: [Parameter; 7] = [
     ("path", Text, "The folder. Defaults to the project root."),
-    ("recursive", Flag, "Include files deleted from subfolders, newest first."),
-    ("sort", OneOf(&["deleted_at"]), "The sort key of a recursive list."),
-    ("by", Text, "Only files deleted by this user. This and the next three parameters require `recursive`."),
-    ("device", Text, "Only files deleted on the device with this name."),
+    (
+        "recursive",
+        Flag,
+        "Include files deleted from subfolders, newest first.",
+    ),
+    (
+        "sort",
+        OneOf(&["deleted_at"]),
+        "The sort key of a recursive list.",
+    ),
+    (
+        "by",
+        Text,
+        "Only files deleted by this user. This and the next three parameters require `recursive`.",
+    ),
+    (
+        "device",
+        Text,
+        "Only files deleted on the device with this name.",
+    ),
     ("since", Time, "Only files deleted since this time."),
     ("until", Time, "Only files deleted until this time."),
 ];
@@ -50,7 +66,10 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     }
     match query.names().find(|name| RECURSIVE_ONLY.contains(name)) {
         Some(name) => Err(Failure::invalid(name, "requires `recursive`")),
-        None => trash::list(&DriveCall::in_project(call, &open_project(call, ProjectAction::Read)?)?),
+        None => trash::list(&DriveCall::in_project(
+            call,
+            &open_project(call, ProjectAction::Read)?,
+        )?),
     }
 }
 
@@ -70,10 +89,22 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Read)?;
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletionMatch>> {
         let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
-        let items = handle.drive.history().newest_deleted(&filter, before, limit)?;
-        let last = items.last().filter(|_| items.len() == limit).map(|last| &last.entry.deletion);
+        let items = handle
+            .drive
+            .history()
+            .newest_deleted(&filter, before, limit)?;
+        let last = items
+            .last()
+            .filter(|_| items.len() == limit)
+            .map(|last| &last.entry.deletion);
         let next = last.map(|deletion| {
-            RecordCursor([(deletion.at.0 as u64).to_be_bytes(), deletion.node.0.to_be_bytes()].concat())
+            RecordCursor(
+                [
+                    (deletion.at.0 as u64).to_be_bytes(),
+                    deletion.node.0.to_be_bytes(),
+                ]
+                .concat(),
+            )
         });
         Ok(RecordPage { items, next })
     };
@@ -93,17 +124,30 @@ pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Write)?;
     let actor = actor(&handle, call.require_caller()?);
     let deletions = ids.iter().map(|id| trash::find_deleted(call, &handle, id));
-    let restored = handle.drive.history().undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?;
+    let restored = handle
+        .drive
+        .history()
+        .undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?;
     Ok(Reply::ok(&RestoredFiles {
         restored: restored.paths.len() as u64,
         members: restored.descendants,
-        paths: restored.paths.iter().take(MAX_LISTED_PATHS).map(DrivePath::to_text).collect(),
+        paths: restored
+            .paths
+            .iter()
+            .take(MAX_LISTED_PATHS)
+            .map(DrivePath::to_text)
+            .collect(),
         problems: describe_problems(&restored.problems, MAX_PAGE_TEXT_BYTES),
     }))
 }
 
 /// Decodes a cursor to the position of the previous page's last entry.
 fn decode_cursor(cursor: &[u8]) -> Result<(Timestamp, NodeId)> {
-    let ([at, node], []) = cursor.as_chunks::<8>() else { return Err(invalid_cursor()) };
-    Ok((Timestamp(i64::from_be_bytes(*at)), NodeId(u64::from_be_bytes(*node))))
+    let ([at, node], []) = cursor.as_chunks::<8>() else {
+        return Err(invalid_cursor());
+    };
+    Ok((
+        Timestamp(i64::from_be_bytes(*at)),
+        NodeId(u64::from_be_bytes(*node)),
+    ))
 }

@@ -6,7 +6,9 @@ use super::{actor, trash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_api_common::rules;
-use larder_core::{DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing};
+use larder_core::{
+    DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
+};
 use larder_drive::{
     Actor, CopyDepth, Destination, Drive, NodeSnapshot, WriteTarget, is_within, retry_on_conflict,
 };
@@ -36,9 +38,16 @@ impl Writer<'_> {
     /// # Errors
     /// `Denied` if the user has lost that access.
     pub(super) fn check_access(&self, dest_project: &ProjectHandle) -> Result<()> {
-        let is_permitted =
-            self.services.access().still_permits(self.caller, dest_project.number, ProjectAction::Write);
-        if is_permitted { Ok(()) } else { Err(Error::denied("this user may no longer change files")) }
+        let is_permitted = self.services.access().still_permits(
+            self.caller,
+            dest_project.number,
+            ProjectAction::Write,
+        );
+        if is_permitted {
+            Ok(())
+        } else {
+            Err(Error::denied("this user may no longer change files"))
+        }
     }
 }
 
@@ -53,7 +62,13 @@ pub(super) struct AppliedChange {
 
 impl AppliedChange {
     fn new(status: u16, path: &DrivePath, id: NodeId) -> Self {
-        Self { status, version: None, path: Some(path.to_text()), id: Some(id), deleted_id: None }
+        Self {
+            status,
+            version: None,
+            path: Some(path.to_text()),
+            id: Some(id),
+            deleted_id: None,
+        }
     }
 
     /// Returns the result for a change that an earlier attempt of the request already made. Only the status
@@ -64,14 +79,26 @@ impl AppliedChange {
             Operation::Update | Operation::Rename => 200,
             Operation::Delete => 204,
         };
-        Self { status, version: None, path: None, id: None, deleted_id: None }
+        Self {
+            status,
+            version: None,
+            path: None,
+            id: None,
+            deleted_id: None,
+        }
     }
 
     /// Adds the version of the node that was just changed, if `is_unchanged` confirms that the node still
     /// reflects this change. Errors are ignored, because the change has already been made.
     fn with_version(self, drive: &Drive, is_unchanged: impl Fn(&Node) -> bool) -> Self {
-        let current = self.id.and_then(|id| drive.node(id).ok()).filter(is_unchanged);
-        Self { version: current.map(|current| current.version), ..self }
+        let current = self
+            .id
+            .and_then(|id| drive.node(id).ok())
+            .filter(is_unchanged);
+        Self {
+            version: current.map(|current| current.version),
+            ..self
+        }
     }
 }
 
@@ -97,12 +124,22 @@ impl NewLocation {
     /// Returns the precondition that the location is unchanged.
     fn precondition(&self) -> Expect {
         let (parent, name) = self.location.clone();
-        Expect::Name(parent, name, self.existing_node.as_ref().map(|existing_node| existing_node.id))
+        Expect::Name(
+            parent,
+            name,
+            self.existing_node
+                .as_ref()
+                .map(|existing_node| existing_node.id),
+        )
     }
 
     /// Returns the status of a change that creates something here.
     fn status(&self) -> u16 {
-        if self.existing_node.is_some() { 200 } else { 201 }
+        if self.existing_node.is_some() {
+            200
+        } else {
+            201
+        }
     }
 }
 
@@ -111,16 +148,26 @@ impl<'a> Change<'a> {
     ///
     /// # Errors
     /// `Invalid` if the change is malformed.
-    pub(super) fn new(writer: Writer<'a>, actor: &'a Actor, request: &'a FileChange) -> Result<Self> {
+    pub(super) fn new(
+        writer: Writer<'a>,
+        actor: &'a Actor,
+        request: &'a FileChange,
+    ) -> Result<Self> {
         if matches!(request.op, Operation::Add | Operation::Mkdir) && request.if_version.is_some() {
-            return Err(Error::invalid("if_version: not allowed for a new file or folder"));
+            return Err(Error::invalid(
+                "if_version: not allowed for a new file or folder",
+            ));
         }
-        if !matches!(request.op, Operation::Rename | Operation::Copy) && request.to_project.is_some() {
+        if !matches!(request.op, Operation::Rename | Operation::Copy)
+            && request.to_project.is_some()
+        {
             return Err(Error::invalid("to_project: only for rename and copy"));
         }
         let needs_content = matches!(request.op, Operation::Add | Operation::Update);
         let content = match (&request.content, &request.upload_id) {
-            (Some(_), Some(_)) => return Err(Error::invalid("upload_id: cannot be combined with content")),
+            (Some(_), Some(_)) => {
+                return Err(Error::invalid("upload_id: cannot be combined with content"));
+            }
             (None, None) if needs_content => return Err(Error::invalid("content: missing")),
             (None, _) => Vec::new(),
             (Some(text), None) => {
@@ -130,10 +177,19 @@ impl<'a> Change<'a> {
         };
         let mtime = match &request.modified_at {
             None => None,
-            Some(_) if !needs_content => return Err(Error::invalid("modified_at: only for add and update")),
+            Some(_) if !needs_content => {
+                return Err(Error::invalid("modified_at: only for add and update"));
+            }
             Some(text) => Some(time::parse("modified_at", text)?),
         };
-        Ok(Self { writer, drive: &writer.handle.drive, actor, request, content, mtime })
+        Ok(Self {
+            writer,
+            drive: &writer.handle.drive,
+            actor,
+            request,
+            content,
+            mtime,
+        })
     }
 
     /// Applies the change.
@@ -158,7 +214,12 @@ impl<'a> Change<'a> {
         match self.request.op {
             Operation::Add => {
                 let dest = self.new_location(self.writer.handle, &path)?;
-                self.write(dest.status(), &dest.path, dest.location.clone(), vec![dest.precondition()])
+                self.write(
+                    dest.status(),
+                    &dest.path,
+                    dest.location.clone(),
+                    vec![dest.precondition()],
+                )
             }
             Operation::Update => {
                 let (location, node) = self.resolve_existing(&path)?;
@@ -175,7 +236,9 @@ impl<'a> Change<'a> {
                     Some(project) => Some(self.open_destination_project(project)?),
                 };
                 match dest_project.filter(|dest_project| dest_project.number != handle.number) {
-                    None if self.request.op == Operation::Rename => self.commit(self.plan_rename(path, &to)?),
+                    None if self.request.op == Operation::Rename => {
+                        self.commit(self.plan_rename(path, &to)?)
+                    }
                     dest_project => self.copy(&path, dest_project.as_ref().unwrap_or(handle), &to),
                 }
             }
@@ -192,27 +255,43 @@ impl<'a> Change<'a> {
         match self.request.op {
             Operation::Delete => self.plan_deletion(path),
             Operation::Rename if is_plain => self.plan_rename(path, &self.new_path()?),
-            _ => {
-                Err(Error::invalid("atomic: only for delete, and for rename without to_project and parents"))
-            }
+            _ => Err(Error::invalid(
+                "atomic: only for delete, and for rename without to_project and parents",
+            )),
         }
     }
 
     /// Returns the result of a planned change once it has been committed.
     pub(super) fn outcome(&self, planned: &PlannedChange) -> Result<AppliedChange> {
-        let PlannedChange { ops, path, to, from, node, .. } = planned;
+        let PlannedChange {
+            ops,
+            path,
+            to,
+            from,
+            node,
+            ..
+        } = planned;
         if let Some(to) = to {
             let version = node.version + u64::from(!ops.is_empty());
             return Ok(AppliedChange::new(200, to, node.id)
                 .with_version(self.drive, |current| current.version == version));
         }
-        let Writer { services, handle, .. } = self.writer;
+        let Writer {
+            services, handle, ..
+        } = self.writer;
         // There is no deletion record in a project that keeps no history.
         let deletion = self.drive.catalog().deleted(from.0, Some(&from.1))?;
-        let deletion = deletion.into_iter().rev().find(|deletion| deletion.node == node.id);
-        let deleted_id =
-            deletion.map(|deletion| trash::encrypted_id(services, handle, &deletion)).transpose()?;
-        Ok(AppliedChange { deleted_id, ..AppliedChange::new(204, path, node.id) })
+        let deletion = deletion
+            .into_iter()
+            .rev()
+            .find(|deletion| deletion.node == node.id);
+        let deleted_id = deletion
+            .map(|deletion| trash::encrypted_id(services, handle, &deletion))
+            .transpose()?;
+        Ok(AppliedChange {
+            deleted_id,
+            ..AppliedChange::new(204, path, node.id)
+        })
     }
 
     fn commit(&self, planned: PlannedChange) -> Result<AppliedChange> {
@@ -228,14 +307,30 @@ impl<'a> Change<'a> {
     }
 
     fn new_path(&self) -> Result<DrivePath> {
-        DrivePath::from_text(self.request.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?)
+        DrivePath::from_text(
+            self.request
+                .to
+                .as_ref()
+                .ok_or_else(|| Error::invalid("to: missing"))?,
+        )
     }
 
     fn plan_deletion(&self, path: DrivePath) -> Result<PlannedChange> {
         let (from, node) = self.resolve_existing(&path)?;
         let expect = self.preconditions(&from, &node);
-        let op = Op::Unlink { parent: from.0, name: from.1.clone(), mode: Unlink::Tree };
-        Ok(PlannedChange { expect, ops: vec![op], path, to: None, from, node })
+        let op = Op::Unlink {
+            parent: from.0,
+            name: from.1.clone(),
+            mode: Unlink::Tree,
+        };
+        Ok(PlannedChange {
+            expect,
+            ops: vec![op],
+            path,
+            to: None,
+            from,
+            node,
+        })
     }
 
     fn make_folder(&self, path: &DrivePath) -> Result<AppliedChange> {
@@ -250,8 +345,16 @@ impl<'a> Change<'a> {
             });
         }
         let (parent, name) = dest.location;
-        let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: FOLDER_MODE };
-        let id = self.drive.make_folder_at(&with_root_owner(self.drive, self.actor)?, target)?;
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime: None,
+            mode: FOLDER_MODE,
+        };
+        let id = self
+            .drive
+            .make_folder_at(&with_root_owner(self.drive, self.actor)?, target)?;
         Ok(AppliedChange::new(201, &dest.path, id).with_version(self.drive, |_| true))
     }
 
@@ -259,7 +362,14 @@ impl<'a> Change<'a> {
         let (from, node) = self.resolve_existing(&path)?;
         let mut expect = self.preconditions(&from, &node);
         if path == *to {
-            return Ok(PlannedChange { expect, ops: Vec::new(), path, to: Some(to.clone()), from, node });
+            return Ok(PlannedChange {
+                expect,
+                ops: Vec::new(),
+                path,
+                to: Some(to.clone()),
+                from,
+                node,
+            });
         }
         let dest = self.new_location(self.writer.handle, to)?;
         expect.push(dest.precondition());
@@ -281,12 +391,28 @@ impl<'a> Change<'a> {
             }
             Some(_) => Replace::Tree,
         };
-        ops.push(Op::Rename { from: from.clone(), to: dest.location, replace });
-        Ok(PlannedChange { expect, ops, path, to: Some(dest.path), from, node })
+        ops.push(Op::Rename {
+            from: from.clone(),
+            to: dest.location,
+            replace,
+        });
+        Ok(PlannedChange {
+            expect,
+            ops,
+            path,
+            to: Some(dest.path),
+            from,
+            node,
+        })
     }
 
     /// Copies to a path in the project `dest_project`. For a `rename`, the source is then deleted.
-    fn copy(&self, path: &DrivePath, dest_project: &ProjectHandle, to: &DrivePath) -> Result<AppliedChange> {
+    fn copy(
+        &self,
+        path: &DrivePath,
+        dest_project: &ProjectHandle,
+        to: &DrivePath,
+    ) -> Result<AppliedChange> {
         let (from, node) = self.resolve_existing(path)?;
         let is_move = self.request.op == Operation::Rename;
         if is_move {
@@ -296,17 +422,29 @@ impl<'a> Change<'a> {
         }
         let source = NodeSnapshot::new(self.drive, node.clone(), from)?;
         let dest = self.new_location(dest_project, to)?;
-        let replace = if dest.existing_node.is_some() { Replace::Tree } else { Replace::Nothing };
-        let destination =
-            Destination { to: dest.location.clone(), replace, expect: vec![dest.precondition()] };
+        let replace = if dest.existing_node.is_some() {
+            Replace::Tree
+        } else {
+            Replace::Nothing
+        };
+        let destination = Destination {
+            to: dest.location.clone(),
+            replace,
+            expect: vec![dest.precondition()],
+        };
         // The operation ID (the idempotency key) goes on a change's last commit. For a move, that is the
         // commit that deletes the source, not the copy.
         let op_id = self.actor.op_id.filter(|_| !is_move);
-        let dest_actor = Actor { op_id, ..actor(dest_project, self.writer.caller) };
+        let dest_actor = Actor {
+            op_id,
+            ..actor(dest_project, self.writer.caller)
+        };
         let dest_actor = with_root_owner(&dest_project.drive, &dest_actor)?;
         let permission = || self.writer.check_access(dest_project);
-        let mut copier =
-            dest_project.drive.copier_from(self.drive, &dest_actor).with_permission_check(&permission);
+        let mut copier = dest_project
+            .drive
+            .copier_from(self.drive, &dest_actor)
+            .with_permission_check(&permission);
         let copy = copier.copy(node.id, CopyDepth::Infinity, destination)?;
         let applied = AppliedChange::new(if is_move { 200 } else { 201 }, &dest.path, copy.id);
         if is_move {
@@ -325,9 +463,16 @@ impl<'a> Change<'a> {
 
     /// Opens the destination project.
     fn open_destination_project(&self, project: &str) -> Result<ProjectHandle> {
-        let Writer { services, caller, .. } = self.writer;
-        let dest_project = services.access().open_project(caller, project, ProjectAction::Write)?;
-        Ok(ProjectHandle { drive: rules::filtered_drive(&dest_project.drive, caller)?, ..dest_project })
+        let Writer {
+            services, caller, ..
+        } = self.writer;
+        let dest_project = services
+            .access()
+            .open_project(caller, project, ProjectAction::Write)?;
+        Ok(ProjectHandle {
+            drive: rules::filtered_drive(&dest_project.drive, caller)?,
+            ..dest_project
+        })
     }
 
     /// Resolves the location for a new path in a project, creating parent folders if the client requested
@@ -341,7 +486,10 @@ impl<'a> Change<'a> {
         if self.request.parents == Some(true) {
             // Create the folders without the operation ID (the idempotency key), which is reserved for the
             // change's last commit.
-            let actor = Actor { op_id: None, ..actor(dest_project, self.writer.caller) };
+            let actor = Actor {
+                op_id: None,
+                ..actor(dest_project, self.writer.caller)
+            };
             dest_project.drive.make_folders(
                 &with_root_owner(&dest_project.drive, &actor)?,
                 &folder,
@@ -387,7 +535,10 @@ impl<'a> Change<'a> {
 
     /// Returns the preconditions for a commit that changes `node`.
     fn preconditions(&self, location: &Location, node: &Node) -> Vec<Expect> {
-        let version = self.request.if_version.map(|version| Expect::Version(node.id, version));
+        let version = self
+            .request
+            .if_version
+            .map(|version| Expect::Version(node.id, version));
         let name = Expect::Name(location.0, location.1.clone(), Some(node.id));
         [name].into_iter().chain(version).collect()
     }
@@ -402,26 +553,55 @@ impl<'a> Change<'a> {
         expect: Vec<Expect>,
     ) -> Result<AppliedChange> {
         let (parent, name) = location.clone();
-        let target = WriteTarget { parent, name, expect, mtime: self.mtime, mode: FILE_MODE };
+        let target = WriteTarget {
+            parent,
+            name,
+            expect,
+            mtime: self.mtime,
+            mode: FILE_MODE,
+        };
         let actor = with_root_owner(self.drive, self.actor)?;
         if let Some(id) = &self.request.upload_id {
-            let Writer { services, handle, caller, .. } = self.writer;
-            let to = UploadDestination { project: handle.number, drive: self.drive.clone(), actor, target };
+            let Writer {
+                services,
+                handle,
+                caller,
+                ..
+            } = self.writer;
+            let to = UploadDestination {
+                project: handle.number,
+                drive: self.drive.clone(),
+                actor,
+                target,
+            };
             let version = Some(services.uploads().publish_partial(caller, id, &to)?.version);
-            let id = self.drive.lookup(location.0, &location.1).ok().map(|current| current.id);
-            return Ok(AppliedChange { status, version, path: Some(path.to_text()), id, deleted_id: None });
+            let id = self
+                .drive
+                .lookup(location.0, &location.1)
+                .ok()
+                .map(|current| current.id);
+            return Ok(AppliedChange {
+                status,
+                version,
+                path: Some(path.to_text()),
+                id,
+                deleted_id: None,
+            });
         }
         let mut upload = self.drive.upload();
         upload.write(&self.content)?;
         let published = upload.finish(&actor, target)?;
         let applied = AppliedChange::new(status, path, published.id);
-        Ok(applied.with_version(self.drive, |current| current.manifest_root() == Some(&published.root)))
+        Ok(applied.with_version(self.drive, |current| {
+            current.manifest_root() == Some(&published.root)
+        }))
     }
 }
 
 /// Splits a path into its parent folder and final name.
 fn split(path: &DrivePath) -> Result<(DrivePath, &Name)> {
-    path.split().ok_or_else(|| Error::invalid("the root of a project cannot be changed"))
+    path.split()
+        .ok_or_else(|| Error::invalid("the root of a project cannot be changed"))
 }
 
 fn already_exists(path: &DrivePath) -> Error {
@@ -432,5 +612,9 @@ fn already_exists(path: &DrivePath) -> Error {
 /// has no account on this machine.
 fn with_root_owner(drive: &Drive, actor: &Actor) -> Result<Actor> {
     let Node { uid, gid, .. } = drive.node(NodeId::ROOT)?;
-    Ok(Actor { uid, gid, ..actor.clone() })
+    Ok(Actor {
+        uid,
+        gid,
+        ..actor.clone()
+    })
 }

@@ -33,11 +33,23 @@ const KINDS: [&str; 5] = ["folder", "image", "video", "audio", "document"];
 
 /// The parameters of a search.
 pub(crate) const PARAMETERS: [Parameter; 5] = [
-    ("q", RequiredText, "The words to search for in names, in any order."),
+    (
+        "q",
+        RequiredText,
+        "The words to search for in names, in any order.",
+    ),
     ("project", Text, "Only search this project."),
     ("kind", OneOf(&KINDS), "Only return entries of this kind."),
-    ("changed_since", Time, "Only return entries that changed since this time."),
-    ("limit", Count(MAX_LIMIT), "The maximum number of entries, up to 1,000. Defaults to 50."),
+    (
+        "changed_since",
+        Time,
+        "Only return entries that changed since this time.",
+    ),
+    (
+        "limit",
+        Count(MAX_LIMIT),
+        "The maximum number of entries, up to 1,000. Defaults to 50.",
+    ),
 ];
 
 /// A file or folder, with its project.
@@ -74,16 +86,29 @@ impl Filter {
     fn from_call(call: &ApiCall) -> Result<Self, Failure> {
         let query = call.query()?;
         let kind = query.text("kind")?;
-        if kind.as_ref().is_some_and(|kind| !KINDS.contains(&kind.as_str())) {
-            return Err(Failure::invalid("kind", format_args!("expected one of {}", KINDS.join(", "))));
+        if kind
+            .as_ref()
+            .is_some_and(|kind| !KINDS.contains(&kind.as_str()))
+        {
+            return Err(Failure::invalid(
+                "kind",
+                format_args!("expected one of {}", KINDS.join(", ")),
+            ));
         }
-        let since = query.text("changed_since")?.map(|text| time::parse("changed_since", &text));
-        Ok(Self { kind, since: since.transpose()? })
+        let since = query
+            .text("changed_since")?
+            .map(|text| time::parse("changed_since", &text));
+        Ok(Self {
+            kind,
+            since: since.transpose()?,
+        })
     }
 
     fn accepts(&self, hit: &SearchHit) -> bool {
-        let is_kind = |kind: &String| file_kind(&hit.node, hit.path.names().last()) == Some(kind.as_str());
-        self.since.is_none_or(|since| hit.node.mtime >= since) && self.kind.as_ref().is_none_or(is_kind)
+        let is_kind =
+            |kind: &String| file_kind(&hit.node, hit.path.names().last()) == Some(kind.as_str());
+        self.since.is_none_or(|since| hit.node.mtime >= since)
+            && self.kind.as_ref().is_none_or(is_kind)
     }
 }
 
@@ -99,9 +124,19 @@ fn file_kind(node: &Node, name: Option<&Name>) -> Option<&'static str> {
         return Some(*kind);
     }
     let is_document = group == "text"
-        || ["pdf", "document", "msword", "excel", "sheet", "powerpoint", "presentation", "rtf", "epub"]
-            .iter()
-            .any(|part| media.contains(part));
+        || [
+            "pdf",
+            "document",
+            "msword",
+            "excel",
+            "sheet",
+            "powerpoint",
+            "presentation",
+            "rtf",
+            "epub",
+        ]
+        .iter()
+        .any(|part| media.contains(part));
     is_document.then_some("document")
 }
 
@@ -134,11 +169,21 @@ pub(crate) fn search(call: &ApiCall) -> HandlerResult {
     let total = (found.len() <= MAX_MATCHES).then_some(found.len());
     let lowercase_text = text.to_lowercase();
     found.sort_by_cached_key(|(_, found)| {
-        let name = found.path.names().last().map(|name| name.to_string_lossy().to_lowercase());
-        (!name.is_some_and(|name| name.starts_with(&lowercase_text)), Reverse(found.node.mtime))
+        let name = found
+            .path
+            .names()
+            .last()
+            .map(|name| name.to_string_lossy().to_lowercase());
+        (
+            !name.is_some_and(|name| name.starts_with(&lowercase_text)),
+            Reverse(found.node.mtime),
+        )
     });
     found.truncate(limit);
-    Ok(Reply::ok(&FoundFiles { items: describe(call, &handles, &found)?, total }))
+    Ok(Reply::ok(&FoundFiles {
+        items: describe(call, &handles, &found)?,
+        total,
+    }))
 }
 
 /// Appends the matches in the project with index `project_index`, stopping once there are more than
@@ -152,7 +197,10 @@ fn add_matches(
 ) -> Result<()> {
     let mut after = None;
     while found.len() <= MAX_MATCHES {
-        let page = project.drive.search().by_name(text, after.as_ref(), MATCH_BATCH_SIZE)?;
+        let page = project
+            .drive
+            .search()
+            .by_name(text, after.as_ref(), MATCH_BATCH_SIZE)?;
         found.extend(
             page.entries
                 .into_iter()
@@ -175,7 +223,14 @@ pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
     let mut found = Vec::new();
     for project in call.services.access().visible_projects(caller)?.iter() {
         let project = open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
-        found.extend(project.drive.search().recent(limit)?.into_iter().map(|found| (handles.len(), found)));
+        found.extend(
+            project
+                .drive
+                .search()
+                .recent(limit)?
+                .into_iter()
+                .map(|found| (handles.len(), found)),
+        );
         handles.push(project);
         // Truncate after each project, because keeping all results for many projects would take too much
         // memory.
@@ -186,7 +241,10 @@ pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
     for (item, (_, hit)) in items.iter_mut().zip(&found) {
         item.arrived_at = Some(time::rfc3339(hit.node.ctime));
     }
-    Ok(Reply::ok(&FoundFiles { total: Some(items.len()), items }))
+    Ok(Reply::ok(&FoundFiles {
+        total: Some(items.len()),
+        items,
+    }))
 }
 
 /// Builds the response entries for `found`, where each match is paired with the index of its project in
@@ -197,11 +255,17 @@ fn describe(
     found: &[(usize, SearchHit)],
 ) -> Result<Vec<PlacedEntry>, Failure> {
     let caller = call.require_caller()?;
-    let describers: Vec<FileDescriber<'_>> =
-        handles.iter().map(|project| FileDescriber::new(&call.services, project, caller)).collect();
+    let describers: Vec<FileDescriber<'_>> = handles
+        .iter()
+        .map(|project| FileDescriber::new(&call.services, project, caller))
+        .collect();
     let to_entry = |(project_index, found): &(usize, SearchHit)| -> Result<PlacedEntry> {
         let entry = describers[*project_index].entry(&found.path, &found.node)?;
-        Ok(PlacedEntry { project: handles[*project_index].id.clone(), arrived_at: None, entry })
+        Ok(PlacedEntry {
+            project: handles[*project_index].id.clone(),
+            arrived_at: None,
+            entry,
+        })
     };
     Ok(found.iter().map(to_entry).collect::<Result<_>>()?)
 }
@@ -210,30 +274,43 @@ fn describe(
 pub(crate) fn starred(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let read = |after: Option<&RecordCursor>, limit| {
-        call.services.access().list_across_projects(caller, after, limit, |project, after, limit| {
-            let handle = open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
-            let after = after.and_then(|cursor| cursor.0.first_chunk());
-            let after = after.map(|id| NodeId(u64::from_be_bytes(*id)));
-            let starred_ids = handle.drive.favorites().list(&caller.user)?;
-            let mut rest = starred_ids.into_iter().filter(|id| after.is_none_or(|after| *id > after));
-            let ids: Vec<NodeId> = rest.by_ref().take(limit).collect();
-            let next = ids.last().filter(|_| rest.next().is_some());
-            let next = next.map(|last| RecordCursor(last.0.to_be_bytes().to_vec()));
-            let describer = FileDescriber::new(&call.services, &handle, caller);
-            let mut items = Vec::with_capacity(ids.len());
-            for id in ids {
-                // A node without a path has been deleted, or is hidden by the device's rules.
-                if let Some(node) = existing(handle.drive.node(id))?
-                    && let Some(path) = existing(handle.drive.path_of(id))?
-                {
-                    items.push(describer.entry(&path, &node)?);
+        call.services.access().list_across_projects(
+            caller,
+            after,
+            limit,
+            |project, after, limit| {
+                let handle =
+                    open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
+                let after = after.and_then(|cursor| cursor.0.first_chunk());
+                let after = after.map(|id| NodeId(u64::from_be_bytes(*id)));
+                let starred_ids = handle.drive.favorites().list(&caller.user)?;
+                let mut rest = starred_ids
+                    .into_iter()
+                    .filter(|id| after.is_none_or(|after| *id > after));
+                let ids: Vec<NodeId> = rest.by_ref().take(limit).collect();
+                let next = ids.last().filter(|_| rest.next().is_some());
+                let next = next.map(|last| RecordCursor(last.0.to_be_bytes().to_vec()));
+                let describer = FileDescriber::new(&call.services, &handle, caller);
+                let mut items = Vec::with_capacity(ids.len());
+                for id in ids {
+                    // A node without a path has been deleted, or is hidden by the device's rules.
+                    if let Some(node) = existing(handle.drive.node(id))?
+                        && let Some(path) = existing(handle.drive.path_of(id))?
+                    {
+                        items.push(describer.entry(&path, &node)?);
+                    }
                 }
-            }
-            Ok(RecordPage { items, next })
-        })
+                Ok(RecordPage { items, next })
+            },
+        )
     };
-    PageRequest::from_call(call, "")?
-        .fill(read, |(project, entry)| Ok(PlacedEntry { project: project.id, arrived_at: None, entry }))
+    PageRequest::from_call(call, "")?.fill(read, |(project, entry)| {
+        Ok(PlacedEntry {
+            project: project.id,
+            arrived_at: None,
+            entry,
+        })
+    })
 }
 
 /// Stars or unstars a file or folder.
@@ -241,11 +318,18 @@ fn set_starred(call: &ApiCall, is_starred: bool) -> HandlerResult {
     let caller = call.require_caller()?;
     let handle = open_project(call, ProjectAction::Star)?;
     let id = call.param("id");
-    let node = id.parse().map_err(|_| Error::not_found(format!("there is no file with the ID {id}")))?;
+    let node = id
+        .parse()
+        .map_err(|_| Error::not_found(format!("there is no file with the ID {id}")))?;
     let node = handle.drive.node(NodeId(node))?.id;
-    let ops = handle.drive.favorites().set_ops(&caller.user, node, is_starred)?;
+    let ops = handle
+        .drive
+        .favorites()
+        .set_ops(&caller.user, node, is_starred)?;
     if !ops.is_empty() {
-        handle.drive.commit(&actor(&handle, caller), Vec::new(), ops, Durability::Power)?;
+        handle
+            .drive
+            .commit(&actor(&handle, caller), Vec::new(), ops, Durability::Power)?;
     }
     Ok(Reply::empty())
 }

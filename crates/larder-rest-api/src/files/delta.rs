@@ -88,7 +88,13 @@ mod tests {
     #[test]
     fn wire_names_match_the_serialized_values() {
         use Operation::{Add, Copy, Delete, Mkdir, Rename, Update};
-        assert_eq!(json!([Add, Update, Delete, Rename, Mkdir, Copy]), json!(OPERATIONS));
-        assert_eq!(json!([OnConflict::Fail, OnConflict::Replace, OnConflict::KeepBoth]), json!(ON_CONFLICT));
+        assert_eq!(
+            json!([Add, Update, Delete, Rename, Mkdir, Copy]),
+            json!(OPERATIONS)
+        );
+        assert_eq!(
+            json!([OnConflict::Fail, OnConflict::Replace, OnConflict::KeepBoth]),
+            json!(ON_CONFLICT)
+        );
     }
 }

@@ -34,7 +34,10 @@ pub(crate) struct DriveCall<'a> {
 
 impl<'a> DriveCall<'a> {
     /// Converts an API call to a call on the drive of the project `handle`.
-    pub(super) fn in_project(call: &'a ApiCall, handle: &'a ProjectHandle) -> Result<Self, Failure> {
+    pub(super) fn in_project(
+        call: &'a ApiCall,
+        handle: &'a ProjectHandle,
+    ) -> Result<Self, Failure> {
         let caller = call.require_caller()?;
         Ok(Self {
             uri: &call.uri,
@@ -48,12 +51,21 @@ impl<'a> DriveCall<'a> {
 
     /// Returns the requested page of a list, like [`PageRequest::from_call`].
     pub(super) fn page_request(&self, filter: &str) -> Result<PageRequest<'a>, Failure> {
-        PageRequest::new(self.member.map(|(services, ..)| services), &self.actor.user, self.uri, filter)
+        PageRequest::new(
+            self.member.map(|(services, ..)| services),
+            &self.actor.user,
+            self.uri,
+            filter,
+        )
     }
 
     /// Returns the maximum total length of the strings in one page of results, in bytes.
     pub(super) fn page_bytes(&self) -> usize {
-        if self.mount_user.is_some() { MOUNT_PAGE_BYTES } else { MAX_PAGE_TEXT_BYTES }
+        if self.mount_user.is_some() {
+            MOUNT_PAGE_BYTES
+        } else {
+            MAX_PAGE_TEXT_BYTES
+        }
     }
 
     pub(super) fn describer(&self) -> FileDescriber<'a> {
@@ -81,14 +93,19 @@ impl MountUser<'_> {
     pub(super) fn check_location(&self, drive: &Drive, path: &DrivePath) -> Result<Option<Node>> {
         let mut current = path.clone();
         let found = loop {
-            match (drive.resolve(&current), current.split().map(|(parent, _)| parent)) {
+            match (
+                drive.resolve(&current),
+                current.split().map(|(parent, _)| parent),
+            ) {
                 (Ok(found), _) => break found,
                 (Err(_), Some(parent)) => current = parent,
                 (Err(error), None) => return Err(error),
             }
         };
         if found.id != self.node {
-            return Err(requires_root_error("the command was run on a different file or folder"));
+            return Err(requires_root_error(
+                "the command was run on a different file or folder",
+            ));
         }
         Ok((current == *path).then_some(found))
     }
@@ -96,8 +113,16 @@ impl MountUser<'_> {
     /// Checks that the user may list what was deleted from the folder that is, or was, at `path`.
     pub(super) fn check_deleted(&self, drive: &Drive, path: &DrivePath) -> Result<()> {
         let is_allowed = self.check_location(drive, path)?.is_some()
-            || drive.history().versions(path)?.iter().all(|state| (self.may_read)(&state.node));
-        if is_allowed { Ok(()) } else { Err(private_content_error()) }
+            || drive
+                .history()
+                .versions(path)?
+                .iter()
+                .all(|state| (self.may_read)(&state.node));
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(private_content_error())
+        }
     }
 
     /// Checks that the user may restore an earlier state of `path` in place.
@@ -118,7 +143,9 @@ impl MountUser<'_> {
             ));
         }
         let state = drive.history().state_to_restore(path, point)?;
-        if current.is_some_and(|node| node.id != state.node.id && (node.nlink > 1 || !node.is_file())) {
+        if current
+            .is_some_and(|node| node.id != state.node.id && (node.nlink > 1 || !node.is_file()))
+        {
             // The user may only be allowed to write to the file, but this restore would change its folder.
             return Err(requires_root_error("only root may replace a link"));
         }
@@ -136,10 +163,11 @@ impl MountUser<'_> {
         }
         // A state that was looked up by time has no number.
         let versions = drive.history().versions_near(path, point)?;
-        let version = versions
-            .iter()
-            .find(|version| version.node.id == state.node.id && version.node.content == state.node.content);
-        let version = version.ok_or_else(|| requires_root_error("only root may restore an empty state"))?;
+        let version = versions.iter().find(|version| {
+            version.node.id == state.node.id && version.node.content == state.node.content
+        });
+        let version =
+            version.ok_or_else(|| requires_root_error("only root may restore an empty state"))?;
         Ok(RestorePoint::Version(version.number))
     }
 }

@@ -52,7 +52,10 @@ pub(crate) async fn follow(
 /// Returns an event reader for the project named in the path.
 fn reader(call: &ApiCall) -> Result<EventReader, Failure> {
     let caller = call.require_caller()?;
-    let handle = call.services.access().open_project(caller, call.param("project"), ProjectAction::Read)?;
+    let handle =
+        call.services
+            .access()
+            .open_project(caller, call.param("project"), ProjectAction::Read)?;
     Ok(EventReader::new(api(call)?, caller, &handle)?)
 }
 

@@ -26,10 +26,22 @@ pub(super) const ENTRY_BYTES: usize = 512;
 
 pub(crate) const PARAMETERS: [Parameter; 9] = [
     ("path", Text, "The folder. Defaults to the project root."),
-    ("sort", OneOf(&["name", "size", "modified_at", "taken_at"]), "The sort key. Folders always come first."),
+    (
+        "sort",
+        OneOf(&["name", "size", "modified_at", "taken_at"]),
+        "The sort key. Folders always come first.",
+    ),
     ("order", OneOf(&["asc", "desc"]), "Ascending or descending."),
-    ("offset", Index, "Start at the entry with this zero-based index."),
-    ("from", Text, "Start at this name or name prefix, or at the next file. Only when sorting by name."),
+    (
+        "offset",
+        Index,
+        "Start at the entry with this zero-based index.",
+    ),
+    (
+        "from",
+        Text,
+        "Start at this name or name prefix, or at the next file. Only when sorting by name.",
+    ),
     ("type", OneOf(&["folder"]), "Only list folders."),
     ("at", Time, "The folder as it was at this time."),
     page::PARAMETERS[0],
@@ -79,21 +91,32 @@ pub(crate) struct EntriesFound {
 pub(crate) fn find(call: &ApiCall) -> HandlerResult {
     let PathsToFind { paths } = call.json()?;
     if paths.len() > MAX_PATHS {
-        return Err(Failure::invalid("paths", format_args!("expected at most {MAX_PATHS}")));
+        return Err(Failure::invalid(
+            "paths",
+            format_args!("expected at most {MAX_PATHS}"),
+        ));
     }
     let handle = open_project(call, ProjectAction::Read)?;
     let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
     let find = |text: &String| -> Result<Option<FileEntry>> {
         stop::check()?;
         // An invalid path cannot exist.
-        let Ok(path) = DrivePath::from_text(text) else { return Ok(None) };
+        let Ok(path) = DrivePath::from_text(text) else {
+            return Ok(None);
+        };
         match handle.drive.resolve(&path) {
             Ok(node) => describer.entry(&path, &node).map(Some),
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     };
-    Ok(Reply::ok(&EntriesFound { items: paths.iter().map(find).collect::<Result<_>>()? }))
+    Ok(Reply::ok(&EntriesFound {
+        items: paths.iter().map(find).collect::<Result<_>>()?,
+    }))
 }
 
 /// Returns one page of the folder named in the query, which defaults to the project root.
@@ -120,7 +143,12 @@ pub(crate) fn list_below(
         Some("size") => SortBy::Size,
         Some("modified_at") => SortBy::ModifiedAt,
         Some("taken_at") => SortBy::TakenAt,
-        Some(_) => return Err(Failure::invalid("sort", "expected name, size, modified_at or taken_at")),
+        Some(_) => {
+            return Err(Failure::invalid(
+                "sort",
+                "expected name, size, modified_at or taken_at",
+            ));
+        }
     };
     let is_descending = match query.text("order")?.as_deref() {
         None | Some("asc") => false,
@@ -128,12 +156,18 @@ pub(crate) fn list_below(
         Some(_) => return Err(Failure::invalid("order", "expected asc or desc")),
     };
     let offset = query.number("offset")?;
-    let from = query.non_empty("from")?.map(|from| Name::new(name_text::decode(&from))).transpose();
+    let from = query
+        .non_empty("from")?
+        .map(|from| Name::new(name_text::decode(&from)))
+        .transpose();
     let from = from.map_err(|error| Failure::invalid("from", error))?;
     if from.is_some() && sort_by != SortBy::Name {
         return Err(Failure::invalid("from", "requires sorting by name"));
     }
-    let order = SortOrder { by: sort_by, is_descending };
+    let order = SortOrder {
+        by: sort_by,
+        is_descending,
+    };
     let at = past::parse_time(&query, "at")?;
     let only_folders = match query.text("type")?.as_deref() {
         None => false,
@@ -141,27 +175,42 @@ pub(crate) fn list_below(
         Some(_) => return Err(Failure::invalid("type", "expected folder")),
     };
     let folder = find_folder(drive, root, &path, at)?;
-    let page_request = PageRequest::from_call(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?;
+    let page_request =
+        PageRequest::from_call(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?;
     let page_request = page_request.at_most(max_entries);
     let start = match (page_request.after(), offset, &from) {
         (None, None, None) => ListStart::First,
         (Some(after), None, None) => ListStart::After(after),
         (None, Some(index), None) => ListStart::Offset(index),
         (None, None, Some(name)) => ListStart::Name(name),
-        _ => return Err(Failure::invalid("offset", "expected only one of offset, from and cursor")),
+        _ => {
+            return Err(Failure::invalid(
+                "offset",
+                "expected only one of offset, from and cursor",
+            ));
+        }
     };
     let page = if at.is_some() || only_folders {
         let mut entries = read_all(drive, folder, at)?;
         entries.retain(|entry| !only_folders || entry.node.is_folder());
-        drive.listing().page_of(&entries, order, start, page_request.limit())?
+        drive
+            .listing()
+            .page_of(&entries, order, start, page_request.limit())?
     } else {
-        drive.listing().page(folder, order, start, page_request.limit())?
+        drive
+            .listing()
+            .page(folder, order, start, page_request.limit())?
     };
     let describer = describer.at(at);
-    let folder_lock = if at.is_some() { None } else { describer.folder_lock(folder)? };
+    let folder_lock = if at.is_some() {
+        None
+    } else {
+        describer.folder_lock(folder)?
+    };
     let entries = page.items.into_iter();
-    let entries =
-        entries.map(|entry| describer.child_entry(&path.join(entry.name), &entry.node, folder_lock.as_ref()));
+    let entries = entries.map(|entry| {
+        describer.child_entry(&path.join(entry.name), &entry.node, folder_lock.as_ref())
+    });
     Ok(page_reply(
         call,
         FolderPage {
@@ -176,20 +225,30 @@ pub(crate) fn list_below(
 /// Responds with a page. Clients of `files-paginated` expect paths with a leading slash.
 fn page_reply(call: &ApiCall, mut page: FolderPage) -> Reply {
     if call.uri.path().ends_with("/files-paginated") {
-        page.items.iter_mut().for_each(|entry| entry.path.insert(0, '/'));
+        page.items
+            .iter_mut()
+            .for_each(|entry| entry.path.insert(0, '/'));
     }
     // Convert to a JSON value first, so that the entries' fields are serialized in sorted order.
     Reply::ok(&json!(page))
 }
 
 /// Returns the folder that is at `path`, or that was there at the time `at`.
-fn find_folder(drive: &Drive, root: NodeId, path: &DrivePath, at: Option<Timestamp>) -> Result<NodeId> {
+fn find_folder(
+    drive: &Drive,
+    root: NodeId,
+    path: &DrivePath,
+    at: Option<Timestamp>,
+) -> Result<NodeId> {
     if let Some(time) = at {
         return drive.history().folder_at(path, time);
     }
     let folder = drive.tree().resolve_below(root, path)?;
     if !folder.is_folder() {
-        return Err(Error::new(ErrorKind::NotADirectory, format!("{path} is not a folder")));
+        return Err(Error::new(
+            ErrorKind::NotADirectory,
+            format!("{path} is not a folder"),
+        ));
     }
     Ok(folder.id)
 }
@@ -198,7 +257,11 @@ fn find_folder(drive: &Drive, root: NodeId, path: &DrivePath, at: Option<Timesta
 fn read_all(drive: &Drive, folder: NodeId, at: Option<Timestamp>) -> Result<Vec<DirEntry>> {
     let mut entries = Vec::new();
     if let Some(time) = at {
-        for entry in drive.history().entries_at(folder, time).take(MAX_FULL_SCAN_ENTRIES + 1) {
+        for entry in drive
+            .history()
+            .entries_at(folder, time)
+            .take(MAX_FULL_SCAN_ENTRIES + 1)
+        {
             let mut entry = entry?;
             // A folder's time has no history, but it cannot have been later than `time`.
             if entry.node.is_folder() {

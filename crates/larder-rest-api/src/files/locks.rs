@@ -32,18 +32,27 @@ pub(crate) fn acquire(call: &ApiCall) -> HandlerResult {
     }
     let actor = actor(&handle, caller);
     let is_held = match find_user_lock(drive, file.id, &caller.user) {
-        Some(lock) if lock.timeout_s == LOCK_TIMEOUT_SECS => {
-            existing(drive.locks().refresh(&actor, &lock.token, LOCK_TIMEOUT_SECS))?.is_some()
-        }
+        Some(lock) if lock.timeout_s == LOCK_TIMEOUT_SECS => existing(drive.locks().refresh(
+            &actor,
+            &lock.token,
+            LOCK_TIMEOUT_SECS,
+        ))?
+        .is_some(),
         lock => lock.is_some(),
     };
-    if !is_held && let Err(error) = drive.locks().acquire_for_user(&actor, file.id, LOCK_TIMEOUT_SECS) {
+    if !is_held
+        && let Err(error) = drive
+            .locks()
+            .acquire_for_user(&actor, file.id, LOCK_TIMEOUT_SECS)
+    {
         // Another of this user's tabs may have taken the lock first.
         find_user_lock(drive, file.id, &caller.user).ok_or(error)?;
     }
     // Resolve the file again, because others may have changed it before it was locked.
     let file = drive.resolve(&path)?;
-    Ok(Reply::ok(&FileDescriber::new(&call.services, &handle, caller).entry(&path, &file)?))
+    Ok(Reply::ok(
+        &FileDescriber::new(&call.services, &handle, caller).entry(&path, &file)?,
+    ))
 }
 
 /// Releases the editor lock on a file, if the calling user holds it.
@@ -52,8 +61,8 @@ pub(crate) fn release(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Write)?;
     let drive = &handle.drive;
     let file = drive.resolve(&parse_url_path(call.param("path"))?)?;
-    if let Some(lock) =
-        find_user_lock(drive, file.id, &caller.user).filter(|lock| lock.timeout_s == LOCK_TIMEOUT_SECS)
+    if let Some(lock) = find_user_lock(drive, file.id, &caller.user)
+        .filter(|lock| lock.timeout_s == LOCK_TIMEOUT_SECS)
     {
         existing(drive.locks().release(&actor(&handle, caller), &lock.token))?;
     }
@@ -64,7 +73,10 @@ pub(crate) fn release(call: &ApiCall) -> HandlerResult {
 pub(crate) fn break_all(call: &ApiCall) -> HandlerResult {
     // Require read access, because the response contains file paths, which admins may not see unless they are
     // members.
-    break_all_on_drive(&DriveCall::in_project(call, &open_project(call, ProjectAction::Read)?)?)
+    break_all_on_drive(&DriveCall::in_project(
+        call,
+        &open_project(call, ProjectAction::Read)?,
+    )?)
 }
 
 /// The drive-level part of `break_all`.
@@ -72,22 +84,41 @@ pub(crate) fn break_all_on_drive(call: &DriveCall<'_>) -> HandlerResult {
     let text = Query::from_uri(call.uri)?.text("path")?.unwrap_or_default();
     let path = parse_path("path", &text)?;
     let node = call.drive.resolve(&path)?.id;
-    let broken = call.drive.locks().break_locks(node)?.into_iter().map(|lock| {
-        // The file may have several names, so prefer the requested path.
-        let lock_path = if lock.root == node { None } else { call.drive.path_of(lock.root).ok() };
-        let path = lock_path.as_ref().unwrap_or(&path).to_text();
-        ReleasedLock { user: lock.user, expires: time::rfc3339(lock.expires), path }
-    });
+    let broken = call
+        .drive
+        .locks()
+        .break_locks(node)?
+        .into_iter()
+        .map(|lock| {
+            // The file may have several names, so prefer the requested path.
+            let lock_path = if lock.root == node {
+                None
+            } else {
+                call.drive.path_of(lock.root).ok()
+            };
+            let path = lock_path.as_ref().unwrap_or(&path).to_text();
+            ReleasedLock {
+                user: lock.user,
+                expires: time::rfc3339(lock.expires),
+                path,
+            }
+        });
     let mut text_bytes = 0;
     let locks = broken.take_while(|lock| {
         text_bytes += ENTRY_BYTES + lock.path.len();
         text_bytes <= call.page_bytes()
     });
-    Ok(Reply::ok(&ReleasedLocks { locks: locks.collect() }))
+    Ok(Reply::ok(&ReleasedLocks {
+        locks: locks.collect(),
+    }))
 }
 
 /// Returns the lock that `user` holds on a file, if it is of the kind that lets all of that user's clients
 /// keep writing.
 fn find_user_lock(drive: &Drive, file: NodeId, user: &str) -> Option<Lock> {
-    drive.locks().on_node(file, user, 1).pop().filter(|lock| lock.exempts_holder && lock.user == user)
+    drive
+        .locks()
+        .on_node(file, user, 1)
+        .pop()
+        .filter(|lock| lock.exempts_holder && lock.user == user)
 }

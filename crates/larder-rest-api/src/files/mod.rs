@@ -46,12 +46,28 @@ use larder_services::{Caller, ProjectAction, ProjectHandle, Services};
 
 /// The parameters of a request for a file.
 pub(super) const PARAMETERS: [Parameter; 6] = [
-    ("meta", Flag, "Return the file's metadata instead of its content."),
+    (
+        "meta",
+        Flag,
+        "Return the file's metadata instead of its content.",
+    ),
     ("zip", Flag, "Return a folder as a zip archive."),
     ("at", Time, "Return the file as it was at this time."),
-    ("version", Count(u32::MAX as usize), "Return the version with this number from the version list."),
-    ("thumb", OneOf(&["64", "256", "1024"]), "Return a thumbnail whose sides are at most this many pixels."),
-    ("v", Text, "Identifies the content, so that browsers can cache its thumbnail."),
+    (
+        "version",
+        Count(u32::MAX as usize),
+        "Return the version with this number from the version list.",
+    ),
+    (
+        "thumb",
+        OneOf(&["64", "256", "1024"]),
+        "Return a thumbnail whose sides are at most this many pixels.",
+    ),
+    (
+        "v",
+        Text,
+        "Identifies the content, so that browsers can cache its thumbnail.",
+    ),
 ];
 
 /// Returns the metadata of a file or folder.
@@ -68,16 +84,25 @@ pub(crate) fn metadata(call: &ApiCall) -> HandlerResult {
     let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
     Ok(Reply::ok(&match state {
         None => describer.with_total_size(&path, &handle.drive.resolve(&path)?)?,
-        Some(state) => {
-            describer.entry(&path, &handle.drive.history().state_to_restore(&path, state)?.node)?
-        }
+        Some(state) => describer.entry(
+            &path,
+            &handle.drive.history().state_to_restore(&path, state)?.node,
+        )?,
     }))
 }
 
 /// Opens the project named in the path, or a view of its past. For a device with selective sync, the drive is
 /// filtered by the device's rules, as it is over WebDAV.
-pub(super) fn open_project(call: &ApiCall, action: ProjectAction) -> Result<ProjectHandle, Failure> {
-    Ok(open_named_project(&call.services, call.require_caller()?, call.param("project"), action)?)
+pub(super) fn open_project(
+    call: &ApiCall,
+    action: ProjectAction,
+) -> Result<ProjectHandle, Failure> {
+    Ok(open_named_project(
+        &call.services,
+        call.require_caller()?,
+        call.param("project"),
+        action,
+    )?)
 }
 
 /// Like `open_project`, but for the project with this name or ID.
@@ -87,7 +112,9 @@ pub(super) fn open_named_project(
     project: &str,
     action: ProjectAction,
 ) -> larder_core::Result<ProjectHandle> {
-    let handle = services.access().open_project_or_past(caller, project, action)?;
+    let handle = services
+        .access()
+        .open_project_or_past(caller, project, action)?;
     let drive = rules::filtered_drive(&handle.drive, caller)?;
     Ok(ProjectHandle { drive, ..handle })
 }
@@ -97,7 +124,11 @@ pub(super) fn open_named_project(
 pub(crate) fn actor(handle: &ProjectHandle, caller: &Caller) -> Actor {
     let is_owner = handle.role == Role::Owner;
     let device = caller.device();
-    Actor { is_owner, device, ..Actor::new(Frontend::Api, 0, 0, caller.user.as_str()) }
+    Actor {
+        is_owner,
+        device,
+        ..Actor::new(Frontend::Api, 0, 0, caller.user.as_str())
+    }
 }
 
 /// Parses the file path at the end of a URL. Some clients percent-encode the slashes, which is unambiguous
@@ -106,12 +137,18 @@ pub(crate) fn actor(handle: &ProjectHandle, caller: &Caller) -> Actor {
 /// # Errors
 /// 400 if a name is invalid or the path is too deep.
 fn parse_url_path(text: &str) -> Result<DrivePath, Failure> {
-    let bytes =
-        unescape_bytes(text).map_err(|_| invalid_path("expected two hexadecimal digits after `%`"))?;
-    let parts = bytes.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
-    let names = parts.map(|part| Name::new(part).map_err(invalid_path)).collect::<Result<Vec<_>, _>>()?;
+    let bytes = unescape_bytes(text)
+        .map_err(|_| invalid_path("expected two hexadecimal digits after `%`"))?;
+    let parts = bytes
+        .split(|byte| *byte == b'/')
+        .filter(|part| !part.is_empty());
+    let names = parts
+        .map(|part| Name::new(part).map_err(invalid_path))
+        .collect::<Result<Vec<_>, _>>()?;
     if names.len() > MAX_PATH_DEPTH {
-        return Err(invalid_path(format_args!("expected at most {MAX_PATH_DEPTH} names")));
+        return Err(invalid_path(format_args!(
+            "expected at most {MAX_PATH_DEPTH} names"
+        )));
     }
     Ok(names.into())
 }
@@ -137,9 +174,28 @@ mod tests {
         let path = parse_url_path("Photos/100%25%20%C3%A4/a+b").expect("the path is valid");
         assert_eq!(path.to_string(), "/Photos/100% ä/a+b");
         assert!(parse_url_path("").expect("the path is valid").is_root());
-        assert_eq!(parse_url_path("a/").expect("the path is valid").names().len(), 1);
-        assert_eq!(parse_url_path("a%2Fb%2f").expect("the path is valid").to_string(), "/a/b");
-        for bad in ["a/%2e%2e/b", "..", "a%2F..%2Fb", "%00", "%", "%zz", &"a/".repeat(MAX_PATH_DEPTH + 1)] {
+        assert_eq!(
+            parse_url_path("a/")
+                .expect("the path is valid")
+                .names()
+                .len(),
+            1
+        );
+        assert_eq!(
+            parse_url_path("a%2Fb%2f")
+                .expect("the path is valid")
+                .to_string(),
+            "/a/b"
+        );
+        for bad in [
+            "a/%2e%2e/b",
+            "..",
+            "a%2F..%2Fb",
+            "%00",
+            "%",
+            "%zz",
+            &"a/".repeat(MAX_PATH_DEPTH + 1),
+        ] {
             assert!(parse_url_path(bad).is_err(), "{bad}");
         }
     }

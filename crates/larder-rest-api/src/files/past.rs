@@ -53,8 +53,8 @@ pub(crate) struct FolderMoment {
 /// # Errors
 /// `Invalid` for an unknown parameter or an invalid value. The REST API reports the details.
 pub fn requested_state(uri: &Uri) -> Result<Option<RestorePoint>> {
-    let query =
-        Query::from_uri(uri).and_then(|query| crate::check_query("GET", uri.path(), &query).map(|()| query));
+    let query = Query::from_uri(uri)
+        .and_then(|query| crate::check_query("GET", uri.path(), &query).map(|()| query));
     Ok(query.and_then(|query| parse_restore_point(&query))?)
 }
 
@@ -65,12 +65,21 @@ pub fn requested_state(uri: &Uri) -> Result<Option<RestorePoint>> {
 pub(super) fn parse_restore_point(query: &Query<'_>) -> Result<Option<RestorePoint>, Failure> {
     let at = parse_time(query, "at")?;
     let number = query.text("version")?.map(|text| {
-        let number = text.parse::<u32>().ok().filter(|number| *number > 0).map(u64::from);
+        let number = text
+            .parse::<u32>()
+            .ok()
+            .filter(|number| *number > 0)
+            .map(u64::from);
         number.ok_or_else(|| Failure::invalid("version", "expected a number of at least 1"))
     });
     match (at, number.transpose()?) {
-        (Some(_), Some(_)) => Err(Failure::invalid("version", "cannot be combined with a time")),
-        (at, number) => Ok(at.map(RestorePoint::At).or(number.map(RestorePoint::Version))),
+        (Some(_), Some(_)) => Err(Failure::invalid(
+            "version",
+            "cannot be combined with a time",
+        )),
+        (at, number) => Ok(at
+            .map(RestorePoint::At)
+            .or(number.map(RestorePoint::Version))),
     }
 }
 
@@ -86,22 +95,40 @@ pub(crate) fn moments(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Read)?;
     let drive = &handle.drive;
     let until = parse_time(&query, "until")?.unwrap_or(Timestamp(i64::MAX));
-    let history_start =
-        Timestamp(drive.retention().accepted_now().0.saturating_sub(drive.retention().history_ns()));
+    let history_start = Timestamp(
+        drive
+            .retention()
+            .accepted_now()
+            .0
+            .saturating_sub(drive.retention().history_ns()),
+    );
     let since = parse_time(&query, "since")?.unwrap_or(history_start);
     let folder = drive.history().folder_at(&path, until.min(drive.now()))?;
     let all_moments = drive.history().moments(folder, since, until)?;
     let mut days: BTreeMap<String, u64> = BTreeMap::new();
     for Moment { at, changes, .. } in &all_moments {
-        *days.entry(time::rfc3339(*at).chars().take(10).collect()).or_default() += changes;
+        *days
+            .entry(time::rfc3339(*at).chars().take(10).collect())
+            .or_default() += changes;
     }
-    let to_entry = |Moment { at, changes, author }| FolderMoment {
+    let to_entry = |Moment {
+                        at,
+                        changes,
+                        author,
+                    }| FolderMoment {
         at: time::rfc3339(at),
         changes,
         by: change_author(author),
     };
     Ok(Reply::ok(&FolderMoments {
-        days: days.into_iter().map(|(day, changes)| ChangedDay { day, changes }).collect(),
-        moments: all_moments.into_iter().take(MAX_MOMENTS).map(to_entry).collect(),
+        days: days
+            .into_iter()
+            .map(|(day, changes)| ChangedDay { day, changes })
+            .collect(),
+        moments: all_moments
+            .into_iter()
+            .take(MAX_MOMENTS)
+            .map(to_entry)
+            .collect(),
     }))
 }

@@ -20,13 +20,26 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let mut handles = Vec::new();
     for project in call.services.access().visible_projects(caller)?.iter() {
-        handles.push(open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?);
+        handles.push(open_named_project(
+            &call.services,
+            caller,
+            &project.id,
+            ProjectAction::Read,
+        )?);
     }
-    let describers: Vec<_> =
-        handles.iter().map(|handle| FileDescriber::new(&call.services, handle, caller)).collect();
+    let describers: Vec<_> = handles
+        .iter()
+        .map(|handle| FileDescriber::new(&call.services, handle, caller))
+        .collect();
     let read = |after: Option<&RecordCursor>, limit: usize| -> Result<RecordPage<PlacedEntry>> {
-        let after = after.map(|cursor| serde_json::from_slice::<Position>(&cursor.0)).transpose();
-        let newest = merge_timelines(&handles, after.map_err(|_| invalid_cursor())?.as_ref(), limit)?;
+        let after = after
+            .map(|cursor| serde_json::from_slice::<Position>(&cursor.0))
+            .transpose();
+        let newest = merge_timelines(
+            &handles,
+            after.map_err(|_| invalid_cursor())?.as_ref(),
+            limit,
+        )?;
         let mut items = Vec::new();
         let mut text_bytes = 0;
         for (count, (position, index)) in newest.iter().enumerate() {
@@ -39,16 +52,25 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
             {
                 let entry = describers[*index].entry(&path, &node)?;
                 text_bytes += entry.path.len() + ENTRY_BYTES;
-                items.push(PlacedEntry { project: project.clone(), arrived_at: None, entry });
+                items.push(PlacedEntry {
+                    project: project.clone(),
+                    arrived_at: None,
+                    entry,
+                });
             }
             if count + 1 == limit || text_bytes >= MAX_PAGE_TEXT_BYTES {
                 let cursor = serde_json::to_vec(position).expect("plain values always encode");
-                return Ok(RecordPage { items, next: Some(RecordCursor(cursor)) });
+                return Ok(RecordPage {
+                    items,
+                    next: Some(RecordCursor(cursor)),
+                });
             }
         }
         Ok(RecordPage { items, next: None })
     };
-    PageRequest::from_call(call, "")?.single_read().fill(read, Ok)
+    PageRequest::from_call(call, "")?
+        .single_read()
+        .fill(read, Ok)
 }
 
 /// Returns up to `limit` positions that follow `after`, each with the index of its project in `handles`.
@@ -62,9 +84,10 @@ fn merge_timelines(
         let end = match after {
             None => (Timestamp(i64::MAX), NodeId(u64::MAX)),
             // A file in another project can have the same date and node id.
-            Some((date, id, project)) => {
-                (*date, NodeId(id.0.saturating_add(u64::from(handle.id < *project))))
-            }
+            Some((date, id, project)) => (
+                *date,
+                NodeId(id.0.saturating_add(u64::from(handle.id < *project))),
+            ),
         };
         for (date, id) in handle.drive.timeline().before(end, limit)? {
             newest.push(((date, id, handle.id.clone()), index));
@@ -78,5 +101,6 @@ fn merge_timelines(
 /// Returns false for hidden files and folders, such as Finder's `._a.jpg` and applications' caches.
 fn is_listed(path: &DrivePath) -> bool {
     let names = path.names();
-    names.last().is_some_and(is_media_name) && !names.iter().any(|name| name.as_bytes().starts_with(b"."))
+    names.last().is_some_and(is_media_name)
+        && !names.iter().any(|name| name.as_bytes().starts_with(b"."))
 }

@@ -16,16 +16,23 @@ pub(crate) fn find(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Read)?;
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<SearchHit>> {
         let after = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
-        let found = handle.drive.search().by_name(&text, after.as_ref(), limit)?;
+        let found = handle
+            .drive
+            .search()
+            .by_name(&text, after.as_ref(), limit)?;
         Ok(RecordPage {
             items: found.entries,
-            next: found.next.map(|location| RecordCursor(encode_cursor(&location))),
+            next: found
+                .next
+                .map(|location| RecordCursor(encode_cursor(&location))),
         })
     };
     let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
     PageRequest::from_call(call, &text)?
         .single_read()
-        .fill(read, |found: SearchHit| describer.entry(&found.path, &found.node))
+        .fill(read, |found: SearchHit| {
+            describer.entry(&found.path, &found.node)
+        })
 }
 
 /// Encodes the position where a page ends: the big-endian folder ID, followed by the name.

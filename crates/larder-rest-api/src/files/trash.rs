@@ -26,7 +26,12 @@ fn deleted_file(path: &DrivePath, entry: &DeletedEntry, author: Author) -> Delet
     DeletedFile {
         path: path.to_text(),
         // A desktop may have given the file another name in its trash.
-        name: path.names().last().unwrap_or(&deletion.name).to_text().into_owned(),
+        name: path
+            .names()
+            .last()
+            .unwrap_or(&deletion.name)
+            .to_text()
+            .into_owned(),
         kind: FileType::from_kind(node.kind),
         size: node.size_bytes(),
         modified_at: time::rfc3339(node.mtime),
@@ -37,7 +42,10 @@ fn deleted_file(path: &DrivePath, entry: &DeletedEntry, author: Author) -> Delet
 }
 
 /// Runs `restore` and builds the response.
-pub(super) fn respond(call: &DriveCall<'_>, restore: impl FnOnce() -> Result<Restored>) -> HandlerResult {
+pub(super) fn respond(
+    call: &DriveCall<'_>,
+    restore: impl FnOnce() -> Result<Restored>,
+) -> HandlerResult {
     let started_at = call.drive.now();
     let restored = restore()?;
     Ok(Reply::ok(&RestoredFile {
@@ -69,8 +77,15 @@ impl<'a> DeletionDescriber<'a> {
     }
 
     /// Describes a deleted file whose former path is `path`.
-    pub(super) fn file(&self, path: &DrivePath, entry: &DeletedEntry, author: Author) -> Result<DeletedFile> {
-        let id = self.cipher.encrypt(&self.encryption_context, &encode_deletion(&entry.deletion));
+    pub(super) fn file(
+        &self,
+        path: &DrivePath,
+        entry: &DeletedEntry,
+        author: Author,
+    ) -> Result<DeletedFile> {
+        let id = self
+            .cipher
+            .encrypt(&self.encryption_context, &encode_deletion(&entry.deletion));
         Ok(DeletedFile {
             id,
             items: self.drive.history().deleted_child_count(&entry.node)?,
@@ -88,12 +103,22 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
     }
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletedEntry>> {
         let after = after.map(|cursor| decode_deletion(&cursor.0)).transpose()?;
-        let found = call.drive.history().deleted_in(&path, after.as_ref(), limit)?;
-        let next = found.next.map(|deletion| RecordCursor(encode_deletion(&deletion)));
-        Ok(RecordPage { items: found.entries, next })
+        let found = call
+            .drive
+            .history()
+            .deleted_in(&path, after.as_ref(), limit)?;
+        let next = found
+            .next
+            .map(|deletion| RecordCursor(encode_deletion(&deletion)));
+        Ok(RecordPage {
+            items: found.entries,
+            next,
+        })
     };
-    let describer =
-        call.member.map(|(services, handle, _)| DeletionDescriber::new(services, handle)).transpose()?;
+    let describer = call
+        .member
+        .map(|(services, handle, _)| DeletionDescriber::new(services, handle))
+        .transpose()?;
     let to_entry = |entry: DeletedEntry| {
         let author = call.drive.history().author_at(entry.deletion.at)?;
         let path = path.join(entry.deletion.name.clone());
@@ -109,13 +134,21 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
 
 /// Restores a deleted file or folder, either to its original folder or to the path in the query.
 pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
-    let to = call.query()?.text("to")?.map(|to| parse_path("to", &to)).transpose()?;
+    let to = call
+        .query()?
+        .text("to")?
+        .map(|to| parse_path("to", &to))
+        .transpose()?;
     run_idempotent(call, |ids| {
         let handle = open_project(call, ProjectAction::Write)?;
         let deletion = find_deleted(call, &handle, call.param("id"))?;
         let mut call = DriveCall::in_project(call, &handle)?;
         call.actor.op_id = ids.map(|ids| ids.id(0));
-        respond(&call, || call.drive.history().undelete(&call.actor, &deletion, to.as_ref()))
+        respond(&call, || {
+            call.drive
+                .history()
+                .undelete(&call.actor, &deletion, to.as_ref())
+        })
     })
 }
 
@@ -123,8 +156,13 @@ pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
 pub(crate) fn purge(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Manage)?;
     let deletion = find_deleted(call, &handle, call.param("id"))?;
-    handle.drive.history().purge_deleted(&actor(&handle, call.require_caller()?), &deletion)?;
-    call.services.audit().record_purge(call.require_caller()?, &handle);
+    handle
+        .drive
+        .history()
+        .purge_deleted(&actor(&handle, call.require_caller()?), &deletion)?;
+    call.services
+        .audit()
+        .record_purge(call.require_caller()?, &handle);
     Ok(Reply::empty())
 }
 
@@ -134,13 +172,24 @@ pub(super) fn encrypted_id(
     handle: &ProjectHandle,
     deletion: &Deleted,
 ) -> Result<String> {
-    Ok(services.cipher()?.encrypt(&encryption_context(handle), &encode_deletion(deletion)))
+    Ok(services
+        .cipher()?
+        .encrypt(&encryption_context(handle), &encode_deletion(deletion)))
 }
 
 /// Decrypts an ID to the deletion that it identifies.
-pub(super) fn find_deleted(call: &ApiCall, handle: &ProjectHandle, id: &str) -> Result<Deleted, Failure> {
-    let decrypted = call.services.cipher()?.decrypt(&encryption_context(handle), id);
-    Ok(decode_deletion(&decrypted.ok_or_else(|| Error::not_found("no deleted file has this ID"))?)?)
+pub(super) fn find_deleted(
+    call: &ApiCall,
+    handle: &ProjectHandle,
+    id: &str,
+) -> Result<Deleted, Failure> {
+    let decrypted = call
+        .services
+        .cipher()?
+        .decrypt(&encryption_context(handle), id);
+    Ok(decode_deletion(&decrypted.ok_or_else(|| {
+        Error::not_found("no deleted file has this ID")
+    })?)?)
 }
 
 fn encryption_context(handle: &ProjectHandle) -> String {
@@ -151,13 +200,20 @@ fn encryption_context(handle: &ProjectHandle) -> String {
 /// flag, and then the name.
 fn encode_deletion(deletion: &Deleted) -> Vec<u8> {
     let numbers = [deletion.parent.0, deletion.node.0, deletion.at.0 as u64].map(u64::to_be_bytes);
-    [numbers.as_flattened(), &[u8::from(deletion.had_other_links)], deletion.name.as_bytes()].concat()
+    [
+        numbers.as_flattened(),
+        &[u8::from(deletion.had_other_links)],
+        deletion.name.as_bytes(),
+    ]
+    .concat()
 }
 
 fn decode_deletion(bytes: &[u8]) -> Result<Deleted> {
     let parse = || {
         let (numbers, rest) = bytes.split_at_checked(24)?;
-        let [parent, node, at] = numbers.as_chunks::<8>().0 else { return None };
+        let [parent, node, at] = numbers.as_chunks::<8>().0 else {
+            return None;
+        };
         let (had_other_links, name) = rest.split_first()?;
         Some(Deleted {
             parent: NodeId(u64::from_be_bytes(*parent)),
@@ -178,8 +234,20 @@ mod tests {
     fn deletion_ids_round_trip() {
         let name = Name::new(b"a\xff").expect("the name is valid");
         let at = Timestamp(-5);
-        let deletion = Deleted { parent: NodeId(1), name, node: NodeId(1 << 60), at, had_other_links: true };
-        assert_eq!(decode_deletion(&encode_deletion(&deletion)).expect("the encoding is valid"), deletion);
-        assert!(decode_deletion(&encode_deletion(&deletion)[..25]).is_err() && decode_deletion(b"").is_err());
+        let deletion = Deleted {
+            parent: NodeId(1),
+            name,
+            node: NodeId(1 << 60),
+            at,
+            had_other_links: true,
+        };
+        assert_eq!(
+            decode_deletion(&encode_deletion(&deletion)).expect("the encoding is valid"),
+            deletion
+        );
+        assert!(
+            decode_deletion(&encode_deletion(&deletion)[..25]).is_err()
+                && decode_deletion(b"").is_err()
+        );
     }
 }

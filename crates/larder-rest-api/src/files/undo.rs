@@ -5,12 +5,21 @@ use crate::call::ApiCall;
 use crate::page::MAX_PAGE_TEXT_BYTES;
 use crate::reply::{HandlerResult, Reply};
 use larder_drive::{ChangeFilter, Problems, UndoReport};
-use larder_rest_proto::{ChangesToUndo, RestoreProblem, UndoAction, UndoResult, UndoneChange, time};
+use larder_rest_proto::{
+    ChangesToUndo, RestoreProblem, UndoAction, UndoResult, UndoneChange, time,
+};
 use larder_services::ProjectAction;
 
 /// Takes back the changes that the body selects, or previews that.
 pub(crate) fn undo(call: &ApiCall) -> HandlerResult {
-    let ChangesToUndo { since, until, by, device, path, preview } = call.json()?;
+    let ChangesToUndo {
+        since,
+        until,
+        by,
+        device,
+        path,
+        preview,
+    } = call.json()?;
     let filter = ChangeFilter {
         path: parse_path("path", &path.unwrap_or_default())?,
         user: by,
@@ -19,16 +28,25 @@ pub(crate) fn undo(call: &ApiCall) -> HandlerResult {
         until: time::parse_optional("until", until.as_deref())?,
     };
     let handle = open_project(call, ProjectAction::Write)?;
-    let (history, actor) = (handle.drive.history(), actor(&handle, call.require_caller()?));
-    let report =
-        if preview { history.preview_undo(&actor, &filter)? } else { history.undo(&actor, &filter)? };
+    let (history, actor) = (
+        handle.drive.history(),
+        actor(&handle, call.require_caller()?),
+    );
+    let report = if preview {
+        history.preview_undo(&actor, &filter)?
+    } else {
+        history.undo(&actor, &filter)?
+    };
     Ok(Reply::ok(&describe(&report)))
 }
 
 /// Takes back the caller's last undo or bulk restore.
 pub(crate) fn revert(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Write)?;
-    let report = handle.drive.history().revert_last_undo(&actor(&handle, call.require_caller()?))?;
+    let report = handle
+        .drive
+        .history()
+        .revert_last_undo(&actor(&handle, call.require_caller()?))?;
     Ok(Reply::ok(&describe(&report)))
 }
 
@@ -42,7 +60,10 @@ fn describe(report: &UndoReport) -> UndoResult {
             larder_drive::UndoAction::Move => UndoAction::Move,
             larder_drive::UndoAction::Remove => UndoAction::Remove,
         };
-        let (path, from) = (change.path.to_text(), change.from.as_ref().map(|from| from.to_text()));
+        let (path, from) = (
+            change.path.to_text(),
+            change.from.as_ref().map(|from| from.to_text()),
+        );
         text_bytes += path.len() + from.as_ref().map_or(0, String::len);
         if text_bytes > MAX_PAGE_TEXT_BYTES / 2 {
             break;
@@ -71,7 +92,11 @@ pub(super) fn describe_problems(problems: &Problems, max_text_bytes: usize) -> V
         if text_bytes > max_text_bytes {
             break;
         }
-        described.push(RestoreProblem { path, code, message: problem.message.clone() });
+        described.push(RestoreProblem {
+            path,
+            code,
+            message: problem.message.clone(),
+        });
     }
     described
 }

@@ -80,18 +80,48 @@ pub(crate) struct FileProblem {
 impl FileResult {
     fn new(delta: &FileChange, outcome: Result<AppliedChange>) -> Self {
         let error = match outcome {
-            Ok(AppliedChange { status, version, path, id, deleted_id }) => {
+            Ok(AppliedChange {
+                status,
+                version,
+                path,
+                id,
+                deleted_id,
+            }) => {
                 let id = id.map(|id| id.to_string());
-                return Self { status, version, path, id, deleted_id, problem: None };
+                return Self {
+                    status,
+                    version,
+                    path,
+                    id,
+                    deleted_id,
+                    problem: None,
+                };
             }
             Err(error) => error,
         };
         if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Internal) {
             tracing::warn!(op = ?delta.op, path = delta.path, %error, "file change failed");
         }
-        let WireProblem { status, kind, code, detail, .. } = Failure::from(error).into_problem();
-        let problem = Some(FileProblem { kind, code, message: detail });
-        Self { status, version: None, path: None, id: None, deleted_id: None, problem }
+        let WireProblem {
+            status,
+            kind,
+            code,
+            detail,
+            ..
+        } = Failure::from(error).into_problem();
+        let problem = Some(FileProblem {
+            kind,
+            code,
+            message: detail,
+        });
+        Self {
+            status,
+            version: None,
+            path: None,
+            id: None,
+            deleted_id: None,
+            problem,
+        }
     }
 }
 
@@ -105,15 +135,33 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
         && call
             .services
             .access()
-            .open_project(call.require_caller()?, call.param("project"), ProjectAction::Read)
+            .open_project(
+                call.require_caller()?,
+                call.param("project"),
+                ProjectAction::Read,
+            )
             .is_ok();
-    let handle = open_project(call, if only_reads { ProjectAction::Read } else { ProjectAction::Write })?;
+    let handle = open_project(
+        call,
+        if only_reads {
+            ProjectAction::Read
+        } else {
+            ProjectAction::Write
+        },
+    )?;
     let FileChanges { deltas, atomic } = changes?;
     if deltas.is_empty() || deltas.len() > MAX_CHANGES {
-        return Err(Failure::invalid("deltas", format_args!("expected 1 to {MAX_CHANGES}")));
+        return Err(Failure::invalid(
+            "deltas",
+            format_args!("expected 1 to {MAX_CHANGES}"),
+        ));
     }
     run_idempotent(call, |ids| {
-        let writer = Writer { services: &call.services, handle: &handle, caller: call.require_caller()? };
+        let writer = Writer {
+            services: &call.services,
+            handle: &handle,
+            caller: call.require_caller()?,
+        };
         let batch = Batch { writer, ids };
         let results = if atomic == Some(true) {
             batch.apply_atomically(&deltas)?
@@ -163,23 +211,40 @@ impl Batch<'_> {
             deltas.iter().map(AppliedChange::already_applied).collect()
         } else {
             self.writer.check_access(handle)?;
-            let actor = Actor { op_id, ..actor(handle, caller) };
-            let changes = deltas.iter().map(|delta| Change::new(self.writer, &actor, delta));
+            let actor = Actor {
+                op_id,
+                ..actor(handle, caller)
+            };
+            let changes = deltas
+                .iter()
+                .map(|delta| Change::new(self.writer, &actor, delta));
             atomic::apply(&handle.drive, &actor, &changes.collect::<Result<Vec<_>>>()?)?
         };
-        Ok(deltas.iter().zip(applied).map(|(delta, applied)| FileResult::new(delta, Ok(applied))).collect())
+        Ok(deltas
+            .iter()
+            .zip(applied)
+            .map(|(delta, applied)| FileResult::new(delta, Ok(applied)))
+            .collect())
     }
 
     /// Returns true if an earlier attempt of the request applied the change with this ID.
     fn is_applied(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<bool> {
         let Some(op_id) = op_id else { return Ok(false) };
-        let Writer { services, handle, caller } = self.writer;
+        let Writer {
+            services,
+            handle,
+            caller,
+        } = self.writer;
         if let (Operation::Copy, Some(project)) = (delta.op, &delta.to_project) {
             // A copy to another project is committed there. If the caller has since lost access to that
             // project, treat the change as not applied.
-            let dest_project = services.access().open_project(caller, project, ProjectAction::Write);
-            return dest_project
-                .map_or(Ok(false), |dest_project| dest_project.drive.catalog().is_applied(op_id));
+            let dest_project =
+                services
+                    .access()
+                    .open_project(caller, project, ProjectAction::Write);
+            return dest_project.map_or(Ok(false), |dest_project| {
+                dest_project.drive.catalog().is_applied(op_id)
+            });
         }
         handle.drive.catalog().is_applied(op_id)
     }
@@ -200,17 +265,29 @@ impl Batch<'_> {
         if self.is_applied(delta, op_id)? {
             return Ok(AppliedChange::already_applied(delta));
         }
-        Err(Error::conflict("this change was rejected in the original request"))
+        Err(Error::conflict(
+            "this change was rejected in the original request",
+        ))
     }
 
     fn apply_one(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<AppliedChange> {
-        let Writer { services, handle, caller } = self.writer;
+        let Writer {
+            services,
+            handle,
+            caller,
+        } = self.writer;
         if !is_copy_out(delta) {
             self.writer.check_access(handle)?;
-        } else if !services.access().still_permits(caller, handle.number, ProjectAction::Read) {
+        } else if !services
+            .access()
+            .still_permits(caller, handle.number, ProjectAction::Read)
+        {
             return Err(Error::denied("this user may no longer read files"));
         }
-        let actor = Actor { op_id, ..actor(handle, caller) };
+        let actor = Actor {
+            op_id,
+            ..actor(handle, caller)
+        };
         let outcome = Change::new(self.writer, &actor, delta)?.apply();
         // A concurrent duplicate of this request may have applied the change first.
         if outcome.is_err() && self.is_applied(delta, op_id)? {

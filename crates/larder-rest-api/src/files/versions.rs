@@ -22,45 +22,63 @@ const VERSION_BYTES: usize = 300;
 /// Lists the versions of the path in the query, newest first. A page is cut short if the versions' current
 /// paths are long.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
-    list_on_drive(&DriveCall::in_project(call, &open_project(call, ProjectAction::Read)?)?)
+    list_on_drive(&DriveCall::in_project(
+        call,
+        &open_project(call, ProjectAction::Read)?,
+    )?)
 }
 
 /// The drive-level part of `list`.
 pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
-    let path_text =
-        Query::from_uri(call.uri)?.text("path")?.ok_or_else(|| Failure::invalid("path", "missing"))?;
+    let path_text = Query::from_uri(call.uri)?
+        .text("path")?
+        .ok_or_else(|| Failure::invalid("path", "missing"))?;
     let path = parse_path("path", &path_text)?;
     let drive = call.drive;
     if let Some(user) = call.mount_user {
         user.check_location(drive, &path)?;
     }
-    let read =
-        |after: Option<&RecordCursor>, limit: usize| -> Result<RecordPage<(VersionEntry, Option<String>)>> {
-            let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
-            let near = before.map_or(RestorePoint::Latest, |before| RestorePoint::At(Timestamp(before)));
-            let mut states = drive.history().versions_near(&path, near)?;
-            // The versions are sorted by end time.
-            let end =
-                before.map_or(states.len(), |before| states.partition_point(|state| end_ns(state) < before));
-            states.truncate(end);
-            states.retain(|state| call.mount_user.is_none_or(|user| (user.may_read)(&state.node)));
-            let mut paths: HashMap<NodeId, Option<String>> = HashMap::new();
-            let mut text_bytes = 0;
-            let mut items = Vec::new();
-            while items.len() < limit
-                && text_bytes < call.page_bytes()
-                && let Some(state) = states.pop()
-            {
-                let current_path =
-                    || drive.history().moved_to(&state, &path).map(|moved_path| moved_path.to_text());
-                let current_path = paths.entry(state.node.id).or_insert_with(current_path).clone();
-                text_bytes += VERSION_BYTES + current_path.as_ref().map_or(0, String::len);
-                items.push((state, current_path));
-            }
-            let last = items.last().filter(|_| !states.is_empty());
-            let next = last.map(|(last, _)| RecordCursor(end_ns(last).to_be_bytes().to_vec()));
-            Ok(RecordPage { items, next })
-        };
+    let read = |after: Option<&RecordCursor>,
+                limit: usize|
+     -> Result<RecordPage<(VersionEntry, Option<String>)>> {
+        let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
+        let near = before.map_or(RestorePoint::Latest, |before| {
+            RestorePoint::At(Timestamp(before))
+        });
+        let mut states = drive.history().versions_near(&path, near)?;
+        // The versions are sorted by end time.
+        let end = before.map_or(states.len(), |before| {
+            states.partition_point(|state| end_ns(state) < before)
+        });
+        states.truncate(end);
+        states.retain(|state| {
+            call.mount_user
+                .is_none_or(|user| (user.may_read)(&state.node))
+        });
+        let mut paths: HashMap<NodeId, Option<String>> = HashMap::new();
+        let mut text_bytes = 0;
+        let mut items = Vec::new();
+        while items.len() < limit
+            && text_bytes < call.page_bytes()
+            && let Some(state) = states.pop()
+        {
+            let current_path = || {
+                drive
+                    .history()
+                    .moved_to(&state, &path)
+                    .map(|moved_path| moved_path.to_text())
+            };
+            let current_path = paths
+                .entry(state.node.id)
+                .or_insert_with(current_path)
+                .clone();
+            text_bytes += VERSION_BYTES + current_path.as_ref().map_or(0, String::len);
+            items.push((state, current_path));
+        }
+        let last = items.last().filter(|_| !states.is_empty());
+        let next = last.map(|(last, _)| RecordCursor(end_ns(last).to_be_bytes().to_vec()));
+        Ok(RecordPage { items, next })
+    };
     let to_entry = |(state, current_path): (VersionEntry, Option<String>)| {
         Ok(FileVersion {
             number: state.number,
@@ -74,7 +92,9 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
             by: change_author(drive.history().author_at(state.since)?),
         })
     };
-    call.page_request(&path_text)?.single_read().fill(read, to_entry)
+    call.page_request(&path_text)?
+        .single_read()
+        .fill(read, to_entry)
 }
 
 /// Restores an earlier version. The state that it replaces becomes an earlier version itself.
@@ -104,11 +124,18 @@ struct RestoreRequest {
 
 impl RestoreRequest {
     fn parse(body: &[u8]) -> Result<Self, Failure> {
-        let VersionToRestore { path, number, at, to } = json(body)?;
+        let VersionToRestore {
+            path,
+            number,
+            at,
+            to,
+        } = json(body)?;
         let path = parse_path("path", &path)?;
         let to = to.map(|to| parse_path("to", &to)).transpose()?;
         let point = match (number, at) {
-            (Some(_), Some(_)) => return Err(Failure::invalid("number", "cannot be combined with a time")),
+            (Some(_), Some(_)) => {
+                return Err(Failure::invalid("number", "cannot be combined with a time"));
+            }
             (Some(number), None) => RestorePoint::Version(number),
             (None, Some(at)) => RestorePoint::At(time::parse("at", &at)?),
             (None, None) => RestorePoint::Latest,
@@ -124,7 +151,11 @@ impl RestoreRequest {
             Some(user) => user.check_restore(call.drive, &self.path, self.point)?,
             None => self.point,
         };
-        respond(call, || call.drive.history().restore(&call.actor, &self.path, point, self.to.as_ref()))
+        respond(call, || {
+            call.drive
+                .history()
+                .restore(&call.actor, &self.path, point, self.to.as_ref())
+        })
     }
 }
 
@@ -133,8 +164,13 @@ pub(crate) fn purge(call: &ApiCall) -> HandlerResult {
     let path = parse_path("path", &call.param_or_query("path")?)?;
     let until = time::parse("until", &call.param_or_query("until")?)?;
     let handle = open_project(call, ProjectAction::Manage)?;
-    handle.drive.history().purge_version(&actor(&handle, call.require_caller()?), &path, until)?;
-    call.services.audit().record_purge(call.require_caller()?, &handle);
+    handle
+        .drive
+        .history()
+        .purge_version(&actor(&handle, call.require_caller()?), &path, until)?;
+    call.services
+        .audit()
+        .record_purge(call.require_caller()?, &handle);
     Ok(Reply::empty())
 }
 
@@ -151,7 +187,11 @@ pub(crate) fn purge_all(call: &ApiCall) -> HandlerResult {
         call.services.audit().record_purge(caller, &handle);
     }
     let purged = purged?;
-    let kept = history.versions(&path)?.iter().filter(|state| state.node.id != file.id).count() as u64;
+    let kept = history
+        .versions(&path)?
+        .iter()
+        .filter(|state| state.node.id != file.id)
+        .count() as u64;
     Ok(Reply::ok(&PurgedVersions { purged, kept }))
 }
 
@@ -162,5 +202,8 @@ fn end_ns(state: &VersionEntry) -> i64 {
 
 /// Decodes a cursor to the end time of the last version listed.
 fn decode_cursor(cursor: &[u8]) -> Result<i64> {
-    cursor.try_into().map(i64::from_be_bytes).map_err(|_| invalid_cursor())
+    cursor
+        .try_into()
+        .map(i64::from_be_bytes)
+        .map_err(|_| invalid_cursor())
 }

@@ -16,15 +16,32 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
     let project_id = query.non_empty("project")?;
     let project = match &project_id {
-        Some(project_id) => Some(services.projects().info(caller, project_id)?.project.record.number),
+        Some(project_id) => Some(
+            services
+                .projects()
+                .info(caller, project_id)?
+                .project
+                .record
+                .number,
+        ),
         None => None,
     };
     let actor = query.text("actor")?;
-    let since = query.text("since")?.map(|since| time::parse("since", &since)).transpose()?;
+    let since = query
+        .text("since")?
+        .map(|since| time::parse("since", &since))
+        .transpose()?;
     // `since` only limits the list and does not affect its order, so it is not part of the cursor's context.
-    let cursor_context =
-        format!("{}\n{}", project_id.unwrap_or_default(), actor.as_deref().unwrap_or_default());
-    let filter = AuditFilter { project, actor, since };
+    let cursor_context = format!(
+        "{}\n{}",
+        project_id.unwrap_or_default(),
+        actor.as_deref().unwrap_or_default()
+    );
+    let filter = AuditFilter {
+        project,
+        actor,
+        since,
+    };
     PageRequest::from_call(call, &cursor_context)?.fill(
         |after, limit| services.audit().list(caller, &filter, after, limit),
         |entry| to_event(services, entry),

@@ -11,13 +11,24 @@ use larder_services::{NewToken, Token};
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let NewDevice { name } = call.json()?;
     let caller = call.require_caller()?;
-    let new_token = NewToken { replaces: call.earlier_secrets.device.clone(), ..NewToken::device(name) };
+    let new_token = NewToken {
+        replaces: call.earlier_secrets.device.clone(),
+        ..NewToken::device(name)
+    };
     create(
         call,
         || call.services.tokens().create(caller, new_token.clone()),
         |(device, secret)| {
             let Token { id, name, user, .. } = device.clone();
-            Reply::json(StatusCode::CREATED, &RegisteredDevice { id, name, user, token: secret.clone() })
+            Reply::json(
+                StatusCode::CREATED,
+                &RegisteredDevice {
+                    id,
+                    name,
+                    user,
+                    token: secret.clone(),
+                },
+            )
         },
     )
 }

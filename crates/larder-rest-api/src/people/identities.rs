@@ -39,16 +39,34 @@ pub(crate) struct LinkedLogin {
 /// Returns the provider.
 pub(crate) fn provider(call: &ApiCall) -> HandlerResult {
     let label = call.services.oidc_provider_name().map(str::to_owned);
-    let url = label.is_some().then(|| call.services.url_for(PROVIDER_LOGIN_PATH));
+    let url = label
+        .is_some()
+        .then(|| call.services.url_for(PROVIDER_LOGIN_PATH));
     Ok(Reply::ok(&LoginProvider { label, url }))
 }
 
 /// Lists the calling user's linked identities, oldest first.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
-    let identities = call.services.records().user(&call.require_caller()?.user)?.record.identities;
+    let identities = call
+        .services
+        .records()
+        .user(&call.require_caller()?.user)?
+        .record
+        .identities;
     let to_entry = |linked: LinkedIdentity| {
-        let LinkedIdentity { id, issuer, label, linked_at, .. } = linked;
-        Ok(LinkedLogin { id, issuer, label, created_at: time::rfc3339(linked_at) })
+        let LinkedIdentity {
+            id,
+            issuer,
+            label,
+            linked_at,
+            ..
+        } = linked;
+        Ok(LinkedLogin {
+            id,
+            issuer,
+            label,
+            created_at: time::rfc3339(linked_at),
+        })
     };
     let key = |linked: &LinkedIdentity| key_by_time(linked.linked_at, &linked.id);
     PageRequest::from_call(call, "")?.fill_from(identities, key, to_entry)
@@ -57,6 +75,8 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 /// Unlinks an identity from the calling user.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     call.json::<CurrentPassword>()?;
-    call.services.logins().unlink_identity(call.require_caller()?, call.param("id"))?;
+    call.services
+        .logins()
+        .unlink_identity(call.require_caller()?, call.param("id"))?;
     Ok(Reply::empty())
 }

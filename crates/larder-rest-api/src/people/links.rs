@@ -45,28 +45,49 @@ pub(crate) struct LinkLogin {
 
 impl From<LoginLink> for LoginLinkEntry {
     fn from(link: LoginLink) -> Self {
-        let LoginLink { id, expires, is_used, client } = link;
+        let LoginLink {
+            id,
+            expires,
+            is_used,
+            client,
+        } = link;
         let address = client.map(|client| client.address.to_string());
-        Self { id, expires: time::rfc3339(expires), used: is_used, address }
+        Self {
+            id,
+            expires: time::rfc3339(expires),
+            used: is_used,
+            address,
+        }
     }
 }
 
 /// Creates a login link for the calling user.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
-    let (link, secret) = call.services.logins().create_login_link(call.require_caller()?)?;
-    Ok(Reply::ok(&CreatedLoginLink { link: link.into(), secret }))
+    let (link, secret) = call
+        .services
+        .logins()
+        .create_login_link(call.require_caller()?)?;
+    Ok(Reply::ok(&CreatedLoginLink {
+        link: link.into(),
+        secret,
+    }))
 }
 
 /// Returns one of the calling user's login links.
 pub(crate) fn get(call: &ApiCall) -> HandlerResult {
     Ok(Reply::ok(&LoginLinkEntry::from(
-        call.services.logins().login_link(call.require_caller()?, call.param("id"))?,
+        call.services
+            .logins()
+            .login_link(call.require_caller()?, call.param("id"))?,
     )))
 }
 
 /// Starts a session from a login link.
 pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
     let LinkLogin { user, secret } = call.json()?;
-    let (session, cookie) = call.services.logins().log_in_with_link(&user, &secret, call.request_client())?;
+    let (session, cookie) =
+        call.services
+            .logins()
+            .log_in_with_link(&user, &secret, call.request_client())?;
     Ok(login_reply(session, cookie))
 }

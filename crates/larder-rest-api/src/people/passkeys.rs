@@ -95,7 +95,14 @@ pub(crate) struct PasskeyRequirement {
 
 impl From<Passkey> for PasskeyEntry {
     fn from(passkey: Passkey) -> Self {
-        let Passkey { id, name, origin, created_at, last_challenge_at, .. } = passkey;
+        let Passkey {
+            id,
+            name,
+            origin,
+            created_at,
+            last_challenge_at,
+            ..
+        } = passkey;
         Self {
             id,
             name,
@@ -108,13 +115,18 @@ impl From<Passkey> for PasskeyEntry {
 
 /// Returns a challenge.
 pub(crate) fn challenge(call: &ApiCall) -> HandlerResult {
-    Ok(Reply::ok(&PasskeyChallenge { challenge: call.services.logins().passkey_challenge()? }))
+    Ok(Reply::ok(&PasskeyChallenge {
+        challenge: call.services.logins().passkey_challenge()?,
+    }))
 }
 
 /// Starts a session from a passkey signature.
 pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
     let PasskeyLogin { signature } = call.json()?;
-    let (session, secret) = call.services.logins().log_in_with_passkey(&signature, call.request_client())?;
+    let (session, secret) = call
+        .services
+        .logins()
+        .log_in_with_passkey(&signature, call.request_client())?;
     Ok(login_reply(session, secret))
 }
 
@@ -136,8 +148,18 @@ pub(crate) fn options(call: &ApiCall) -> HandlerResult {
 
 /// Adds a passkey.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
-    let NewPasskey { name, credential, client_data, attestation } = call.json()?;
-    let new_passkey = larder_services::NewPasskey { name, credential, client_data, attestation };
+    let NewPasskey {
+        name,
+        credential,
+        client_data,
+        attestation,
+    } = call.json()?;
+    let new_passkey = larder_services::NewPasskey {
+        name,
+        credential,
+        client_data,
+        attestation,
+    };
     let caller = call.require_caller()?;
     create(
         call,
@@ -150,17 +172,18 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let passkeys = call.services.logins().passkeys(call.require_caller()?)?;
     let key = |passkey: &Passkey| key_by_time(passkey.created_at, &passkey.id);
-    PageRequest::from_call(call, "")?.fill_from(passkeys, key, |passkey| Ok(PasskeyEntry::from(passkey)))
+    PageRequest::from_call(call, "")?
+        .fill_from(passkeys, key, |passkey| Ok(PasskeyEntry::from(passkey)))
 }
 
 /// Renames a passkey.
 pub(crate) fn rename(call: &ApiCall) -> HandlerResult {
     let PasskeyChange { name } = call.json()?;
-    Ok(Reply::ok(&PasskeyEntry::from(call.services.logins().rename_passkey(
-        call.require_caller()?,
-        call.param("id"),
-        &name,
-    )?)))
+    Ok(Reply::ok(&PasskeyEntry::from(
+        call.services
+            .logins()
+            .rename_passkey(call.require_caller()?, call.param("id"), &name)?,
+    )))
 }
 
 /// Removes a passkey.

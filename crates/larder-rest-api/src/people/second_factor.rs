@@ -36,8 +36,11 @@ pub(crate) struct RecoveryCodes {
 /// Generates a secret for an authenticator app. It does not take effect until the first code is confirmed.
 pub(crate) fn begin(call: &ApiCall) -> HandlerResult {
     call.json::<CurrentPassword>()?;
-    let TotpSecret { secret, uri } =
-        call.services.logins().begin_second_factor(call.require_caller()?).map_err(denied_as_conflict)?;
+    let TotpSecret { secret, uri } = call
+        .services
+        .logins()
+        .begin_second_factor(call.require_caller()?)
+        .map_err(denied_as_conflict)?;
     Ok(Reply::ok(&NewTotp { secret, uri }))
 }
 
@@ -48,13 +51,20 @@ pub(crate) fn confirm(call: &ApiCall) -> HandlerResult {
     create(
         call,
         || call.services.logins().confirm_second_factor(caller, &code),
-        |codes| Reply::ok(&RecoveryCodes { recovery_codes: codes.clone() }),
+        |codes| {
+            Reply::ok(&RecoveryCodes {
+                recovery_codes: codes.clone(),
+            })
+        },
     )
 }
 
 /// Disables two-factor authentication.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     call.json::<CurrentPassword>()?;
-    call.services.logins().remove_second_factor(call.require_caller()?).map_err(denied_as_conflict)?;
+    call.services
+        .logins()
+        .remove_second_factor(call.require_caller()?)
+        .map_err(denied_as_conflict)?;
     Ok(Reply::empty())
 }

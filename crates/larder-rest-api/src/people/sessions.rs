@@ -77,7 +77,12 @@ pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
 pub(super) fn login_reply(session: BrowserSession, secret: String) -> Reply {
     let csrf_token = session.csrf_token();
     let BrowserSession { user, id, .. } = session;
-    Reply::ok(&LoggedIn { user, session: id, csrf_token }).with_cookie(Some(secret))
+    Reply::ok(&LoggedIn {
+        user,
+        session: id,
+        csrf_token,
+    })
+    .with_cookie(Some(secret))
 }
 
 /// Revokes the session that sent the request, if any, and clears its cookie.
@@ -104,17 +109,25 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         })
     };
     let key = |info: &SessionInfo| key_by_time(info.session.created_at, &info.session.id);
-    PageRequest::from_call(call, "")?.fill_from(call.services.logins().sessions(caller)?, key, to_entry)
+    PageRequest::from_call(call, "")?.fill_from(
+        call.services.logins().sessions(caller)?,
+        key,
+        to_entry,
+    )
 }
 
 /// Revokes one of the calling user's sessions.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
-    call.services.logins().revoke_session(call.require_caller()?, call.param("id"))?;
+    call.services
+        .logins()
+        .revoke_session(call.require_caller()?, call.param("id"))?;
     Ok(Reply::empty())
 }
 
 /// Revokes all of the calling user's sessions.
 pub(crate) fn remove_all(call: &ApiCall) -> HandlerResult {
-    call.services.logins().revoke_all_sessions(call.require_caller()?)?;
+    call.services
+        .logins()
+        .revoke_all_sessions(call.require_caller()?)?;
     Ok(Reply::empty().with_cookie(None))
 }

@@ -21,7 +21,10 @@ impl PartialSchema for PageSettings {
         let description = "Arbitrary values by name. In an update, null removes a setting, and omitted settings are \
              left unchanged.";
         let any = Some(AdditionalProperties::FreeForm(true));
-        ObjectBuilder::new().description(Some(description)).additional_properties(any).into()
+        ObjectBuilder::new()
+            .description(Some(description))
+            .additional_properties(any)
+            .into()
     }
 }
 
@@ -29,11 +32,17 @@ impl ToSchema for PageSettings {}
 
 /// Returns the calling user's settings.
 pub(crate) fn get(call: &ApiCall) -> HandlerResult {
-    Ok(Reply::ok(&PageSettings(call.services.logins().preferences(call.require_caller()?)?)))
+    Ok(Reply::ok(&PageSettings(
+        call.services.logins().preferences(call.require_caller()?)?,
+    )))
 }
 
 /// Updates some of the calling user's settings.
 pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let PageSettings(patch) = call.json()?;
-    Ok(Reply::ok(&PageSettings(call.services.logins().update_preferences(call.require_caller()?, &patch)?)))
+    Ok(Reply::ok(&PageSettings(
+        call.services
+            .logins()
+            .update_preferences(call.require_caller()?, &patch)?,
+    )))
 }

@@ -7,7 +7,9 @@ use crate::page::PageRequest;
 use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
 use larder_core::{Error, Result};
-use larder_rest_proto::{CreatedAppPassword, NewAppPassword, TokenChange, TokenEntry, TokenUse, time};
+use larder_rest_proto::{
+    CreatedAppPassword, NewAppPassword, TokenChange, TokenEntry, TokenUse, time,
+};
 use larder_services::{LastUse, NewToken, Services, Token, TokenKind};
 
 /// Lists one user's tokens, or all users' tokens if the caller is allowed to manage them.
@@ -30,13 +32,20 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         None => Some(&caller.user),
     };
     let user = user.map(String::as_str);
-    PageRequest::from_call(call, user.unwrap_or_default())?
-        .fill(|after, limit| services.tokens().list(user, after, limit), |token| describe(services, &token))
+    PageRequest::from_call(call, user.unwrap_or_default())?.fill(
+        |after, limit| services.tokens().list(user, after, limit),
+        |token| describe(services, &token),
+    )
 }
 
 /// Creates an app password for the calling user.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
-    let NewAppPassword { name, scopes, project, expires } = call.json()?;
+    let NewAppPassword {
+        name,
+        scopes,
+        project,
+        expires,
+    } = call.json()?;
     let services = &call.services;
     let caller = call.require_caller()?;
     let project = match &project {
@@ -44,15 +53,34 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         None => None,
     };
     let only_project = project.as_ref().map(|project| project.number);
-    let expires = expires.map(|text| time::parse("expires", &text)).transpose()?;
-    let new_token = NewToken { name, kind: TokenKind::App, scopes, only_project, expires, replaces: None };
+    let expires = expires
+        .map(|text| time::parse("expires", &text))
+        .transpose()?;
+    let new_token = NewToken {
+        name,
+        kind: TokenKind::App,
+        scopes,
+        only_project,
+        expires,
+        replaces: None,
+    };
     create(
         call,
         || services.tokens().create(caller, new_token.clone()),
         |(token, secret)| {
             // The request may have given the project's name, but the entry needs its ID.
-            let entry = entry(token, project.as_ref().map(|project| project.id.clone()), None);
-            Reply::json(StatusCode::CREATED, &CreatedAppPassword { entry, token: secret.clone() })
+            let entry = entry(
+                token,
+                project.as_ref().map(|project| project.id.clone()),
+                None,
+            );
+            Reply::json(
+                StatusCode::CREATED,
+                &CreatedAppPassword {
+                    entry,
+                    token: secret.clone(),
+                },
+            )
         },
     )
 }
@@ -64,7 +92,10 @@ pub(crate) fn rename(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let id = services.tokens().matching(caller, call.param("id"))?.id;
     services.tokens().rename(caller, &id, &name)?;
-    Ok(Reply::ok(&describe(services, &services.tokens().find(caller, &id)?.record)?))
+    Ok(Reply::ok(&describe(
+        services,
+        &services.tokens().find(caller, &id)?.record,
+    )?))
 }
 
 /// Revokes a token. A device can refer to its own token as `current`.
@@ -84,7 +115,16 @@ fn describe(services: &Services, token: &Token) -> Result<TokenEntry> {
 }
 
 fn entry(token: &Token, project: Option<String>, last_use: Option<LastUse>) -> TokenEntry {
-    let Token { id, name, user, kind, scopes, created_at, expires, .. } = token;
+    let Token {
+        id,
+        name,
+        user,
+        kind,
+        scopes,
+        created_at,
+        expires,
+        ..
+    } = token;
     TokenEntry {
         id: id.clone(),
         name: name.clone(),

@@ -104,12 +104,25 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
     let display_name = account.shown_name().to_owned();
     let totp = account.has_totp();
     let csrf_token = caller.session().map(BrowserSession::csrf_token);
-    let Account { name, quota_bytes, passkeys, needs_passkey, .. } = account;
+    let Account {
+        name,
+        quota_bytes,
+        passkeys,
+        needs_passkey,
+        ..
+    } = account;
     // Credentials that are limited to one project must not reveal anything about the others.
     let quota = quota_bytes.filter(|_| caller.only_project.is_none());
-    let used = caller.only_project.is_none().then(|| call.services.drives().used_by(&name)).transpose()?;
-    let space =
-        caller.only_project.is_none().then(|| call.services.projects().user_space(caller)).transpose()?;
+    let used = caller
+        .only_project
+        .is_none()
+        .then(|| call.services.drives().used_by(&name))
+        .transpose()?;
+    let space = caller
+        .only_project
+        .is_none()
+        .then(|| call.services.projects().user_space(caller))
+        .transpose()?;
     let storage = space.map(|space| UserStorage {
         used: space.used_bytes,
         total: space.used_bytes.saturating_add(space.available_bytes),
@@ -132,27 +145,43 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
 /// Changes the calling user's display name.
 pub(crate) fn update_me(call: &ApiCall) -> HandlerResult {
     let OwnChange { display_name } = call.json()?;
-    call.services.accounts().set_display_name(call.require_caller()?, &display_name)?;
+    call.services
+        .accounts()
+        .set_display_name(call.require_caller()?, &display_name)?;
     me(call)
 }
 
 /// Changes the calling user's password.
 pub(crate) fn set_password(call: &ApiCall) -> HandlerResult {
-    let OwnPassword { password, revoke_devices, .. } = call.json()?;
-    let request = NewPassword { password, revoke_devices };
+    let OwnPassword {
+        password,
+        revoke_devices,
+        ..
+    } = call.json()?;
+    let request = NewPassword {
+        password,
+        revoke_devices,
+    };
     let caller = call.require_caller()?;
     let accounts = call.services.accounts();
-    let devices = accounts.change_password(caller, &request, call.earlier_secrets.session.as_deref())?;
+    let devices =
+        accounts.change_password(caller, &request, call.earlier_secrets.session.as_deref())?;
     let credentials = accounts.credentials(&caller.user)?;
     let share_links = call.services.shares().count_created_by(&caller.user)?;
-    Ok(Reply::ok(&ChangedPassword { devices, credentials, share_links }))
+    Ok(Reply::ok(&ChangedPassword {
+        devices,
+        credentials,
+        share_links,
+    }))
 }
 
 /// Lists the users, sorted by name.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
-    PageRequest::from_call(call, "")?
-        .fill(|after, limit| services.accounts().list(after, limit), |account| describe(services, account))
+    PageRequest::from_call(call, "")?.fill(
+        |after, limit| services.accounts().list(after, limit),
+        |account| describe(services, account),
+    )
 }
 
 /// Lists users whose user name or display name begins with the text in the query.
@@ -160,8 +189,17 @@ pub(crate) fn search(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let prefix = call.param_or_query("q")?;
     PageRequest::from_call(call, &prefix)?.fill(
-        |after, limit| call.services.accounts().search(caller, &prefix, after, limit),
-        |account| Ok(Person { display_name: account.shown_name().to_owned(), name: account.name }),
+        |after, limit| {
+            call.services
+                .accounts()
+                .search(caller, &prefix, after, limit)
+        },
+        |account| {
+            Ok(Person {
+                display_name: account.shown_name().to_owned(),
+                name: account.name,
+            })
+        },
     )
 }
 
@@ -174,7 +212,10 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
 /// Adds a user.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let mut request: NewUser = call.json()?;
-    let generated = request.password.is_none().then(|| call.services.accounts().generate_password());
+    let generated = request
+        .password
+        .is_none()
+        .then(|| call.services.accounts().generate_password());
     request.password = request.password.or_else(|| generated.clone());
     let caller = call.require_caller()?;
     create(
@@ -182,7 +223,13 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         || call.services.accounts().add(caller, request.clone()),
         |account| {
             let user = base_user(account.clone(), request.role);
-            Reply::json(StatusCode::CREATED, &AddedUser { user, password: generated.clone() })
+            Reply::json(
+                StatusCode::CREATED,
+                &AddedUser {
+                    user,
+                    password: generated.clone(),
+                },
+            )
         },
     )
 }
@@ -204,22 +251,36 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
 /// Removes a user.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     let name = call.param("name");
-    call.services.remove_user(call.require_caller()?, name).map_err(denied_as_conflict)?;
+    call.services
+        .remove_user(call.require_caller()?, name)
+        .map_err(denied_as_conflict)?;
     bandwidth::prune_removed_users(call);
-    let user = LeavingUser { name: name.to_owned(), state: AccountState::BeingRemoved };
+    let user = LeavingUser {
+        name: name.to_owned(),
+        state: AccountState::BeingRemoved,
+    };
     Ok(Reply::json(StatusCode::ACCEPTED, &user))
 }
 
 fn with_version(services: &Services, account: Versioned<Account>) -> Result<User> {
     let version = Some(account.version.0);
-    Ok(User { version, ..describe(services, account.record)? })
+    Ok(User {
+        version,
+        ..describe(services, account.record)?
+    })
 }
 
 fn describe(services: &Services, account: Account) -> Result<User> {
-    let role = services.access().role_in(ProjectNumber::HOME, &account.name)?;
+    let role = services
+        .access()
+        .role_in(ProjectNumber::HOME, &account.name)?;
     let used = services.drives().used_by(&account.name)?;
     let tokens = services.tokens().count(&account.name)? as u64;
-    Ok(User { used, tokens, ..base_user(account, role) })
+    Ok(User {
+        used,
+        tokens,
+        ..base_user(account, role)
+    })
 }
 
 /// Describes a user, with the storage usage and token count left at zero.
@@ -228,7 +289,14 @@ fn base_user(account: Account, role: Option<Role>) -> User {
     let totp = account.has_totp();
     let passkeys = account.passkeys.len();
     let identities = account.identities.len();
-    let Account { name, server_role, email, quota_bytes: quota, state, .. } = account;
+    let Account {
+        name,
+        server_role,
+        email,
+        quota_bytes: quota,
+        state,
+        ..
+    } = account;
     User {
         name,
         display_name,

@@ -30,7 +30,11 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         || call.services.invites().create(caller, project, &request),
         |(invite, secret)| {
             let link = call.services.url_for(&format!("/invite/{secret}"));
-            let created = CreatedInvite { invite: describe(invite), token: secret.clone(), link };
+            let created = CreatedInvite {
+                invite: describe(invite),
+                token: secret.clone(),
+                link,
+            };
             Reply::json(StatusCode::CREATED, &created)
         },
     )
@@ -40,7 +44,11 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     call.services
         .invites()
-        .remove(call.require_caller()?, call.param("project"), call.param("id"))
+        .remove(
+            call.require_caller()?,
+            call.param("project"),
+            call.param("id"),
+        )
         .map_err(denied_as_conflict)?;
     Ok(Reply::empty())
 }
@@ -48,29 +56,54 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
 /// Describes an invitation. Also available to people without an account.
 pub(crate) fn get(call: &ApiCall) -> HandlerResult {
     let (invite, project) = call.services.invites().invitation(call.param("token"))?;
-    let larder_services::InviteRecord { role, creator, expires, .. } = invite;
+    let larder_services::InviteRecord {
+        role,
+        creator,
+        expires,
+        ..
+    } = invite;
     let by = call.services.accounts().display_name(&creator)?;
-    Ok(Reply::ok(&Invitation { project, role, by, expires: time::rfc3339(expires) }))
+    Ok(Reply::ok(&Invitation {
+        project,
+        role,
+        by,
+        expires: time::rfc3339(expires),
+    }))
 }
 
 /// Accepts an invitation, either for the caller or for a new user who signs up with it.
 pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
     let token = call.param("token");
-    let NewAccount { name, display_name, password } = call.json()?;
+    let NewAccount {
+        name,
+        display_name,
+        password,
+    } = call.json()?;
     if name.is_none() && password.is_none() {
         let caller = call
             .require_caller()
             .map_err(|failure| failure.hint("or send a name and a password to sign up"))?;
-        return create(call, || services.invites().accept(caller, token), membership);
+        return create(
+            call,
+            || services.invites().accept(caller, token),
+            membership,
+        );
     }
     if call.caller.is_some() {
-        return Err(Failure::invalid("name", "not allowed for a user who is logged in"));
+        return Err(Failure::invalid(
+            "name",
+            "not allowed for a user who is logged in",
+        ));
     }
     let name = name.ok_or_else(|| Failure::invalid("name", "missing"))?;
     let password = password.ok_or_else(|| Failure::invalid("password", "missing"))?;
     let request = SignUp::new(name, password, call.client.clone()).with_display_name(display_name);
-    create(call, || services.invites().sign_up(token, &request), membership)
+    create(
+        call,
+        || services.invites().sign_up(token, &request),
+        membership,
+    )
 }
 
 fn membership(accepted: &AcceptedInvite) -> Reply {
@@ -85,7 +118,15 @@ fn membership(accepted: &AcceptedInvite) -> Reply {
 }
 
 fn describe(invite: &larder_services::InviteRecord) -> Invite {
-    let larder_services::InviteRecord { id, role, creator, created_at, expires, uses_left, .. } = invite;
+    let larder_services::InviteRecord {
+        id,
+        role,
+        creator,
+        created_at,
+        expires,
+        uses_left,
+        ..
+    } = invite;
     Invite {
         id: id.clone(),
         role: *role,

@@ -26,7 +26,11 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let project = call.param("project");
     create(
         call,
-        || call.services.members().add(caller, project, new_member.clone()),
+        || {
+            call.services
+                .members()
+                .add(caller, project, new_member.clone())
+        },
         |member| Reply::json(StatusCode::CREATED, &describe(call, member)),
     )
 }
@@ -35,11 +39,18 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
 pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let change = match call.param("user") {
         "" => call.json()?,
-        user => NewMember { user: user.to_owned(), role: call.json::<MemberChange>()?.role },
+        user => NewMember {
+            user: user.to_owned(),
+            role: call.json::<MemberChange>()?.role,
+        },
     };
     let caller = call.require_caller()?;
     let project = call.param("project");
-    let member = call.services.members().update_role(caller, project, &change).map_err(denied_as_conflict)?;
+    let member = call
+        .services
+        .members()
+        .update_role(caller, project, &change)
+        .map_err(denied_as_conflict)?;
     Ok(Reply::ok(&describe(call, &member)))
 }
 
@@ -67,6 +78,15 @@ pub(crate) fn transfer(call: &ApiCall) -> HandlerResult {
 fn describe(call: &ApiCall, member: &larder_services::MemberRecord) -> Member {
     let user = member.user.clone();
     // A damaged account must not hide the list of members.
-    let display_name = call.services.accounts().display_name(&user).unwrap_or_else(|_| user.clone());
-    Member { user, display_name, role: member.role, joined: time::rfc3339(member.joined_at) }
+    let display_name = call
+        .services
+        .accounts()
+        .display_name(&user)
+        .unwrap_or_else(|_| user.clone());
+    Member {
+        user,
+        display_name,
+        role: member.role,
+        joined: time::rfc3339(member.joined_at),
+    }
 }

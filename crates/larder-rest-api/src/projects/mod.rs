@@ -29,7 +29,11 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 
 /// Returns a project.
 pub(crate) fn get(call: &ApiCall) -> HandlerResult {
-    Ok(Reply::ok(&describe(call.services.projects().info(call.require_caller()?, call.param("project"))?)))
+    Ok(Reply::ok(&describe(
+        call.services
+            .projects()
+            .info(call.require_caller()?, call.param("project"))?,
+    )))
 }
 
 /// Creates a project, owned by the caller.
@@ -54,8 +58,13 @@ pub(crate) fn split(call: &ApiCall) -> HandlerResult {
     let request: ProjectSplit = call.json()?;
     let caller = call.require_caller()?;
     run_idempotent(call, |_| {
-        let id = call.services.split_project(caller, call.param("project"), &request)?;
-        Ok(Reply::json(StatusCode::CREATED, &describe(call.services.projects().info(caller, &id)?)))
+        let id = call
+            .services
+            .split_project(caller, call.param("project"), &request)?;
+        Ok(Reply::json(
+            StatusCode::CREATED,
+            &describe(call.services.projects().info(caller, &id)?),
+        ))
     })
 }
 
@@ -66,38 +75,73 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let id = call.param("project");
     if request.quota.is_some() {
-        services.access().check(caller, id, ProjectAction::Administer)?;
+        services
+            .access()
+            .check(caller, id, ProjectAction::Administer)?;
     }
     // Resolve the ID first, because the URL may use the name that is about to change.
     let id = services.projects().info(caller, id)?.project.record.id;
-    let read = || services.projects().info(caller, &id).map(|info| info.project);
-    change(request.if_version, read, |current| services.projects().change(caller, current, request.clone()))?;
+    let read = || {
+        services
+            .projects()
+            .info(caller, &id)
+            .map(|info| info.project)
+    };
+    change(request.if_version, read, |current| {
+        services.projects().change(caller, current, request.clone())
+    })?;
     Ok(Reply::ok(&describe(services.projects().info(caller, &id)?)))
 }
 
 /// Deletes a project. It can still be restored for a limited time.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
-    let purged_at = call.services.projects().delete(call.require_caller()?, call.param("project"))?;
-    let deleted = DeletedProject { purged_at: time::rfc3339(purged_at) };
+    let purged_at = call
+        .services
+        .projects()
+        .delete(call.require_caller()?, call.param("project"))?;
+    let deleted = DeletedProject {
+        purged_at: time::rfc3339(purged_at),
+    };
     Ok(Reply::json(StatusCode::ACCEPTED, &deleted))
 }
 
 /// Restores a deleted project.
 pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
-    call.services.projects().restore(call.require_caller()?, call.param("project"))?;
+    call.services
+        .projects()
+        .restore(call.require_caller()?, call.param("project"))?;
     get(call)
 }
 
 fn describe(info: ProjectInfo) -> Project {
-    let ProjectInfo { project: Versioned { version, record }, name, role, used_bytes } = info;
+    let ProjectInfo {
+        project: Versioned { version, record },
+        name,
+        role,
+        used_bytes,
+    } = info;
     let version = Some(version.0);
-    Project { version, used: used_bytes, ..base_project(record, name, role) }
+    Project {
+        version,
+        used: used_bytes,
+        ..base_project(record, name, role)
+    }
 }
 
 /// Describes a project, with its usage left at zero. `name` is the name under which the caller sees it.
-fn base_project(project: larder_services::ProjectRecord, name: String, role: Option<Role>) -> Project {
+fn base_project(
+    project: larder_services::ProjectRecord,
+    name: String,
+    role: Option<Role>,
+) -> Project {
     let private = project.is_private();
-    let larder_services::ProjectRecord { id, payer, quota_bytes, history_days, .. } = project;
+    let larder_services::ProjectRecord {
+        id,
+        payer,
+        quota_bytes,
+        history_days,
+        ..
+    } = project;
     Project {
         id,
         name,
@@ -106,7 +150,9 @@ fn base_project(project: larder_services::ProjectRecord, name: String, role: Opt
         quota: quota_bytes,
         used: 0,
         history_days,
-        history_purged_at: project.former_history.map(|former| time::rfc3339(former.applies_until)),
+        history_purged_at: project
+            .former_history
+            .map(|former| time::rfc3339(former.applies_until)),
         member_peers: project.member_peers,
         members: project.members,
         private,

@@ -16,17 +16,19 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let project = call.param("project");
     // Read only once, because the service deliberately returns fewer links if their paths are long.
-    PageRequest::from_call(call, "")?
-        .single_read()
-        .fill(|after, limit| call.services.shares().list(caller, project, after, limit), Ok)
+    PageRequest::from_call(call, "")?.single_read().fill(
+        |after, limit| call.services.shares().list(caller, project, after, limit),
+        Ok,
+    )
 }
 
 /// Lists the share links that the caller has created, across all projects.
 pub(crate) fn list_own(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
-    PageRequest::from_call(call, "")?
-        .single_read()
-        .fill(|after, limit| call.services.shares().list_own(caller, after, limit), Ok)
+    PageRequest::from_call(call, "")?.single_read().fill(
+        |after, limit| call.services.shares().list_own(caller, after, limit),
+        Ok,
+    )
 }
 
 /// Creates a share link.
@@ -35,12 +37,23 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let services = &call.services;
     let prepare = || -> Result<Prepared<CreatedShare>> {
-        let Prepared { value: (link, token), changes, records } =
-            services.shares().create(caller, call.param("project"), &new_share)?;
+        let Prepared {
+            value: (link, token),
+            changes,
+            records,
+        } = services
+            .shares()
+            .create(caller, call.param("project"), &new_share)?;
         let share = services.shares().describe(caller, link)?;
-        Ok(Prepared { value: CreatedShare { share, token }, changes, records })
+        Ok(Prepared {
+            value: CreatedShare { share, token },
+            changes,
+            records,
+        })
     };
-    create(call, prepare, |created| Reply::json(StatusCode::CREATED, created))
+    create(call, prepare, |created| {
+        Reply::json(StatusCode::CREATED, created)
+    })
 }
 
 /// Updates a share link.
@@ -48,8 +61,13 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let change = call.json()?;
     let caller = call.require_caller()?;
     let [project, id] = ["project", "id"].map(|name| call.param(name));
-    call.services.shares().change(caller, project, id, &change).map_err(denied_as_conflict)?;
-    Ok(Reply::ok(&call.services.shares().find(caller, project, id)?))
+    call.services
+        .shares()
+        .change(caller, project, id, &change)
+        .map_err(denied_as_conflict)?;
+    Ok(Reply::ok(
+        &call.services.shares().find(caller, project, id)?,
+    ))
 }
 
 /// Revokes a share link.

@@ -62,10 +62,17 @@ impl FilePosition {
 
 impl Archive {
     pub(super) fn new(files: Arc<Vec<RoomFile>>) -> Self {
-        let mut archive = Self { files, directory: 0..0 };
+        let mut archive = Self {
+            files,
+            directory: 0..0,
+        };
         let start = archive.entries().last().map_or(0, |last| last.end_offset());
-        archive.directory =
-            start..start + archive.entries().map(|entry| entry.directory_record().len() as u64).sum::<u64>();
+        archive.directory = start
+            ..start
+                + archive
+                    .entries()
+                    .map(|entry| entry.directory_record().len() as u64)
+                    .sum::<u64>();
         archive
     }
 
@@ -84,9 +91,14 @@ impl Archive {
     /// `content_offset`.
     pub(super) fn first_records(&self, position: u64, content_offset: u64) -> FirstRecords {
         let [entry, directory_entry] = [FilePosition::default(); 2];
-        let mut first = FirstRecords { entry, directory_entry, directory_offset: self.directory.start };
+        let mut first = FirstRecords {
+            entry,
+            directory_entry,
+            directory_offset: self.directory.start,
+        };
         for entry in self.entries() {
-            if entry.end_offset() > position || first.entry.content_bytes + entry.size_bytes > content_offset
+            if entry.end_offset() > position
+                || first.entry.content_bytes + entry.size_bytes > content_offset
             {
                 break;
             }
@@ -109,19 +121,25 @@ impl Archive {
     }
 
     fn entries_from(&self, first: FilePosition) -> impl Iterator<Item = ZipEntry> + Send {
-        self.files[first.index..].iter().scan(first.start, |start, file| {
-            let entry = ZipEntry {
-                // Escape backslashes, which Windows would treat as path separators.
-                path: file.path.replace('\\', "%5C").into(),
-                size_bytes: file.size,
-                mtime: Timestamp(file.modified_ms.unwrap_or_default().saturating_mul(1_000_000)),
-                is_executable: file.executable,
-                crc: None,
-                start: *start,
-            };
-            *start = entry.end_offset();
-            Some(entry)
-        })
+        self.files[first.index..]
+            .iter()
+            .scan(first.start, |start, file| {
+                let entry = ZipEntry {
+                    // Escape backslashes, which Windows would treat as path separators.
+                    path: file.path.replace('\\', "%5C").into(),
+                    size_bytes: file.size,
+                    mtime: Timestamp(
+                        file.modified_ms
+                            .unwrap_or_default()
+                            .saturating_mul(1_000_000),
+                    ),
+                    is_executable: file.executable,
+                    crc: None,
+                    start: *start,
+                };
+                *start = entry.end_offset();
+                Some(entry)
+            })
     }
 }
 
@@ -150,7 +168,12 @@ impl ArchiveWriter {
     /// Sends the range's bytes, stopping early on an error or if the receiver is dropped.
     pub(super) async fn run(mut self, archive: Archive, sender: mpsc::Sender<Result<Bytes>>) {
         let offset = self.first.entry.start;
-        let mut output = Output { sender: &sender, range: self.range.clone(), offset, buffer: Vec::new() };
+        let mut output = Output {
+            sender: &sender,
+            range: self.range.clone(),
+            offset,
+            buffer: Vec::new(),
+        };
         tokio::select! {
             () = sender.closed() => {}
             written = self.write(&archive, &mut output) => {
@@ -188,8 +211,14 @@ impl ArchiveWriter {
                         .await?
                         .ok_or_else(|| Error::internal("the content ended early"))?;
                 }
-                let bytes = pending.split_to((block.end - offset).min(pending.len() as u64) as usize);
-                update_checksum(&mut self.checksums.lock(), index, self.content_offset, &bytes);
+                let bytes =
+                    pending.split_to((block.end - offset).min(pending.len() as u64) as usize);
+                update_checksum(
+                    &mut self.checksums.lock(),
+                    index,
+                    self.content_offset,
+                    &bytes,
+                );
                 self.content_offset += bytes.len() as u64;
                 output.add(bytes).await;
             }
@@ -200,16 +229,25 @@ impl ArchiveWriter {
             entry.crc = self.checksums.lock().per_file.get(index).copied();
             output.add(entry.trailer().into()).await;
         }
-        let FirstRecords { directory_entry, directory_offset, .. } = self.first;
+        let FirstRecords {
+            directory_entry,
+            directory_offset,
+            ..
+        } = self.first;
         output.offset = directory_offset;
-        for (mut entry, index) in archive.entries_from(directory_entry).zip(directory_entry.index..) {
+        for (mut entry, index) in archive
+            .entries_from(directory_entry)
+            .zip(directory_entry.index..)
+        {
             if output.offset >= output.range.end {
                 break;
             }
             entry.crc = self.checksums.lock().per_file.get(index).copied();
             output.add(entry.directory_record().into()).await;
         }
-        output.add(zip::end_records(archive.files.len(), &archive.directory).into()).await;
+        output
+            .add(zip::end_records(archive.files.len(), &archive.directory).into())
+            .await;
         output.flush().await;
         Ok(())
     }
@@ -271,21 +309,37 @@ mod tests {
 
     #[test]
     fn range_starts_at_the_first_record_it_needs() {
-        let file = |number: u64| RoomFile { path: format!("{number:03}"), size: 5, ..RoomFile::default() };
+        let file = |number: u64| RoomFile {
+            path: format!("{number:03}"),
+            size: 5,
+            ..RoomFile::default()
+        };
         let archive = Archive::new(Arc::new((0..100).map(file).collect()));
         let Range { start, end } = archive.directory;
         let first = |position, content_offset| {
-            let FirstRecords { entry, directory_entry, .. } = archive.first_records(position, content_offset);
+            let FirstRecords {
+                entry,
+                directory_entry,
+                ..
+            } = archive.first_records(position, content_offset);
             [entry.index, directory_entry.index]
         };
         assert_eq!(
-            [first(0, 0), first(start / 2 - 1, 250), first(start / 2, 250)],
+            [
+                first(0, 0),
+                first(start / 2 - 1, 250),
+                first(start / 2, 250)
+            ],
             [[0, 0], [49, 0], [50, 0]]
         );
         assert_eq!(
             [first(start, 500), first(end - 1, 500), first(end, 500)],
             [[100, 0], [100, 99], [100, 100]]
         );
-        assert_eq!(first(end, 12), [2, 100], "the checksums need the content from there on");
+        assert_eq!(
+            first(end, 12),
+            [2, 100],
+            "the checksums need the content from there on"
+        );
     }
 }

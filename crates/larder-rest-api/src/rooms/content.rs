@@ -29,31 +29,52 @@ pub(crate) const MEDIA: &[Media] = &[(response::BYTES, bytes_schema)];
 
 /// Responds with the content, or with a range of it.
 pub(crate) fn get(streamed: StreamedCall) -> PendingResponse {
-    let StreamedCall { call, headers, method, queue, .. } = streamed;
+    let StreamedCall {
+        call,
+        headers,
+        method,
+        queue,
+        ..
+    } = streamed;
     // Run on a blocking thread: laying out an archive takes 0.1 s for the longest file list.
     Box::pin(async move { queue.call(move || download(&call, &headers, &method)).await })
 }
 
-fn download(call: &ApiCall, headers: &HeaderMap, method: &Method) -> Result<Response<Body>, Failure> {
+fn download(
+    call: &ApiCall,
+    headers: &HeaderMap,
+    method: &Method,
+) -> Result<Response<Body>, Failure> {
     let receiver = participant(call)?;
     let id = call.param("transfer_id");
     receiver.check_readable(id).map_err(room_failure)?;
     let transfer = receiver.transfer(id)?;
-    let archive = call.query()?.text("as")?.map(|_| archive_layout(&receiver, &transfer)).transpose()?;
-    let size = archive.as_ref().map_or(transfer.part_layout().content_bytes(), Archive::size_bytes);
+    let archive = call
+        .query()?
+        .text("as")?
+        .map(|_| archive_layout(&receiver, &transfer))
+        .transpose()?;
+    let size = archive
+        .as_ref()
+        .map_or(transfer.part_layout().content_bytes(), Archive::size_bytes);
     let extension = if archive.is_some() { ".zip" } else { "" };
     let etag = format!("\"{}{extension}\"", transfer.transfer_id);
     let requested = requested_range(headers, &etag, size)?;
     let range = requested.clone().unwrap_or(0..size);
-    let mut response =
-        response::empty(if requested.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK });
+    let mut response = response::empty(if requested.is_some() {
+        StatusCode::PARTIAL_CONTENT
+    } else {
+        StatusCode::OK
+    });
     if let Some(rest) = call.api.as_ref().filter(|_| method != Method::HEAD) {
         let source = match archive {
             Some(archive) => stream_archive(&receiver, id, archive, range.clone()),
             None => receiver.read(id, range.clone()).map(Source::Content),
         };
-        *response.body_mut() =
-            abortable_body(source.map_err(room_failure)?, rest.0.api.streams().shutdown_signal());
+        *response.body_mut() = abortable_body(
+            source.map_err(room_failure)?,
+            rest.0.api.streams().shutdown_signal(),
+        );
     }
     let headers = response.headers_mut();
     if requested.is_some() {
@@ -88,11 +109,22 @@ fn stream_archive(
     range: Range<u64>,
 ) -> larder_core::Result<Source> {
     let checksums = receiver.checksums(id)?;
-    let content_offset = archive.content_before(range.start).min(checksums.lock().covered_bytes);
+    let content_offset = archive
+        .content_before(range.start)
+        .min(checksums.lock().covered_bytes);
     let content = receiver.read(id, content_offset..archive.content_before(range.end))?;
     let (sender, bytes) = mpsc::channel(1);
     let first = archive.first_records(range.start, content_offset);
-    tokio::spawn(ArchiveWriter { content, content_offset, checksums, range, first }.run(archive, sender));
+    tokio::spawn(
+        ArchiveWriter {
+            content,
+            content_offset,
+            checksums,
+            range,
+            first,
+        }
+        .run(archive, sender),
+    );
     Ok(Source::Archive(bytes))
 }
 
@@ -113,11 +145,23 @@ impl Source {
 
 /// Adds headers that make a browser save the content under `name`, and that stop proxies from storing it.
 fn mark_as_download(headers: &mut HeaderMap, name: &str) {
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(response::BYTES));
-    headers.insert(header::CONTENT_DISPOSITION, larder_http::pages::attachment(name));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static(response::BYTES),
+    );
+    headers.insert(
+        header::CONTENT_DISPOSITION,
+        larder_http::pages::attachment(name),
+    );
+    headers.insert(
+        header::CACHE_CONTROL,
+        HeaderValue::from_static("no-store, no-transform"),
+    );
     // Otherwise nginx reads ahead of the receiver, and buffers the content on its disk.
-    headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+    headers.insert(
+        HeaderName::from_static("x-accel-buffering"),
+        HeaderValue::from_static("no"),
+    );
     larder_http::pages::harden_file(headers);
 }
 
@@ -125,15 +169,26 @@ fn mark_as_download(headers: &mut HeaderMap, name: &str) {
 ///
 /// # Errors
 /// 416 if the range starts past the end of the content.
-fn requested_range(headers: &HeaderMap, etag: &str, size: u64) -> Result<Option<Range<u64>>, Failure> {
+fn requested_range(
+    headers: &HeaderMap,
+    etag: &str,
+    size: u64,
+) -> Result<Option<Range<u64>>, Failure> {
     let range = ranges::header_for(headers, etag).filter(|range| !range.contains(','));
     match range.map_or(RequestedRange::Whole, |range| ranges::parse(range, size, 1)) {
         RequestedRange::Whole => Ok(None),
         RequestedRange::Parts(mut parts) => Ok(parts.pop()),
         RequestedRange::Unsatisfiable => {
             let message = format!("Range: the content has {size} bytes");
-            let failure = Failure::new(StatusCode::RANGE_NOT_SATISFIABLE, ErrorKind::Invalid, message);
-            Err(failure.header(header::CONTENT_RANGE, header_value(format!("bytes */{size}"))))
+            let failure = Failure::new(
+                StatusCode::RANGE_NOT_SATISFIABLE,
+                ErrorKind::Invalid,
+                message,
+            );
+            Err(failure.header(
+                header::CONTENT_RANGE,
+                header_value(format!("bytes */{size}")),
+            ))
         }
     }
 }
@@ -144,26 +199,38 @@ fn header_value(text: String) -> HeaderValue {
 
 /// Returns a body that is aborted when the server shuts down, so that it does not delay the shutdown.
 fn abortable_body(content: Source, shutdown: watch::Receiver<bool>) -> Body {
-    let frames = stream::try_unfold((content, shutdown), |(mut content, mut shutdown)| async move {
-        let bytes = tokio::select! {
-            biased;
-            _ = shutdown.wait_for(|shutdown| *shutdown) => return Err(Error::unavailable("the server is shutting down")),
-            bytes = content.next() => bytes?,
-        };
-        Ok(bytes.map(|bytes| (Frame::data(bytes), (content, shutdown))))
-    });
+    let frames = stream::try_unfold(
+        (content, shutdown),
+        |(mut content, mut shutdown)| async move {
+            let bytes = tokio::select! {
+                biased;
+                _ = shutdown.wait_for(|shutdown| *shutdown) => return Err(Error::unavailable("the server is shutting down")),
+                bytes = content.next() => bytes?,
+            };
+            Ok(bytes.map(|bytes| (Frame::data(bytes), (content, shutdown))))
+        },
+    );
     StreamBody::new(frames).boxed_unsync()
 }
 
 /// Receives a part from the sender.
 pub(crate) fn put(streamed: StreamedCall) -> PendingResponse {
     Box::pin(async move {
-        let StreamedCall { call, headers, body, .. } = streamed;
-        let first =
-            call.param("first").parse().map_err(|_| Failure::invalid("first", "expected a number"))?;
+        let StreamedCall {
+            call,
+            headers,
+            body,
+            ..
+        } = streamed;
+        let first = call
+            .param("first")
+            .parse()
+            .map_err(|_| Failure::invalid("first", "expected a number"))?;
         let digest = content_digest(&headers)?;
         let part = participant(&call)?.begin_part(call.param("transfer_id"), first);
-        receive(body, part, digest).await.map(|()| response::empty(StatusCode::NO_CONTENT))
+        receive(body, part, digest)
+            .await
+            .map(|()| response::empty(StatusCode::NO_CONTENT))
     })
 }
 
@@ -179,7 +246,12 @@ async fn receive(
     while received_bytes <= MAX_ROOM_PART_BYTES
         && let Some(frame) = body.frame().await
     {
-        let Ok(bytes) = frame.map_err(|error| Failure::invalid("body", error))?.into_data() else { continue };
+        let Ok(bytes) = frame
+            .map_err(|error| Failure::invalid("body", error))?
+            .into_data()
+        else {
+            continue;
+        };
         received_bytes += bytes.len() as u64;
         part = part.and_then(|mut part| part.append(&bytes).map(|()| part));
         if digest.is_some() {
@@ -187,5 +259,6 @@ async fn receive(
         }
     }
     let digest_matches = digest.is_none_or(|digest| digest[..] == hasher.finalize()[..]);
-    part.and_then(|part| part.finish(digest_matches)).map_err(room_failure)
+    part.and_then(|part| part.finish(digest_matches))
+        .map_err(room_failure)
 }

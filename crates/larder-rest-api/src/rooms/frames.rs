@@ -36,13 +36,26 @@ pub(super) fn split(frame: &[u8]) -> (&[u8], &[u8]) {
 
 /// Decodes a chunk, and checks its checksum. `raw` is empty for a text frame.
 pub(super) fn decode(object: &[u8], raw: &[u8]) -> Result<PushedChunk, Failure> {
-    let ChunkFields { transfer_id, chunk_index, data, checksum } = json(object)?;
+    let ChunkFields {
+        transfer_id,
+        chunk_index,
+        data,
+        checksum,
+    } = json(object)?;
     let bytes = match data {
-        Some(data) => STANDARD.decode(data).map_err(|_| Failure::invalid("data", "expected base64"))?,
+        Some(data) => STANDARD
+            .decode(data)
+            .map_err(|_| Failure::invalid("data", "expected base64"))?,
         None => raw.to_vec(),
     };
-    let checksum_matches = checksum.is_none_or(|checksum| checksum.eq_ignore_ascii_case(&sha256(&bytes)));
-    Ok(PushedChunk { transfer_id, index: chunk_index, bytes: bytes.into(), checksum_matches })
+    let checksum_matches =
+        checksum.is_none_or(|checksum| checksum.eq_ignore_ascii_case(&sha256(&bytes)));
+    Ok(PushedChunk {
+        transfer_id,
+        index: chunk_index,
+        bytes: bytes.into(),
+        checksum_matches,
+    })
 }
 
 /// Encodes a chunk in the format that its receiver has chosen.
@@ -56,7 +69,9 @@ pub(super) fn encode(chunk: &DeliveredChunk) -> Message {
         "checksum": sha256(&chunk.bytes),
     });
     if chunk.is_binary {
-        return Message::binary([format!("{object}\n").as_bytes(), chunk.bytes.as_slice()].concat());
+        return Message::binary(
+            [format!("{object}\n").as_bytes(), chunk.bytes.as_slice()].concat(),
+        );
     }
     object["data"] = STANDARD.encode(&chunk.bytes).into();
     Message::text(object.to_string())
@@ -73,9 +88,12 @@ mod tests {
     #[test]
     fn damaged_frames_never_panic() {
         let text = r#"{"transfer_id":"a","chunk_index":0,"data":"aGk=","checksum":"00"}"#;
-        larder_testkit::fuzz(&[text, "{\"transfer_id\":\"a\",\"chunk_index\":7}\nhi\n"], |frame| {
-            let (object, raw) = split(frame);
-            let _ = decode(object, raw);
-        });
+        larder_testkit::fuzz(
+            &[text, "{\"transfer_id\":\"a\",\"chunk_index\":7}\nhi\n"],
+            |frame| {
+                let (object, raw) = split(frame);
+                let _ = decode(object, raw);
+            },
+        );
     }
 }

@@ -40,9 +40,21 @@ impl RoomService {
     pub(crate) fn new(api: &Api, limits: RoomLimits) -> Self {
         let home = api.services().home().clone();
         let start = Instant::now();
-        let clock = Box::new(move || Now { tick: Tick::default().after(start.elapsed()), time: home.now() });
-        let deps = RoomDeps { limits, clock, random: api.settings().random, can_connect_directly };
-        Self { registry: Arc::new(Rooms::new(deps)), sweeper: Once::new(), room_opened: Arc::default() }
+        let clock = Box::new(move || Now {
+            tick: Tick::default().after(start.elapsed()),
+            time: home.now(),
+        });
+        let deps = RoomDeps {
+            limits,
+            clock,
+            random: api.settings().random,
+            can_connect_directly,
+        };
+        Self {
+            registry: Arc::new(Rooms::new(deps)),
+            sweeper: Once::new(),
+            room_opened: Arc::default(),
+        }
     }
 
     /// Starts or wakes the task that enforces timeouts while any room is open.
@@ -70,7 +82,10 @@ fn can_connect_directly(first: IpAddr, second: IpAddr) -> bool {
 }
 
 fn room_service(call: &ApiCall) -> Result<&RoomService> {
-    let rest: &Rest = call.api.as_ref().ok_or_else(|| Error::unsupported("rooms need an HTTP connection"))?;
+    let rest: &Rest = call
+        .api
+        .as_ref()
+        .ok_or_else(|| Error::unsupported("rooms need an HTTP connection"))?;
     Ok(&rest.0.rooms)
 }
 
@@ -80,7 +95,10 @@ fn room_user(call: &ApiCall, caller: &Caller) -> RoomUser {
     let services = call.services.clone();
     let owned_caller = caller.clone();
     let check = AccountCheck::new(move || services.callers().is_still_valid(&owned_caller));
-    RoomUser { name: caller.user.clone(), check }
+    RoomUser {
+        name: caller.user.clone(),
+        check,
+    }
 }
 
 /// Converts a room error to a response.
@@ -107,7 +125,9 @@ fn transfer_reply(transfer: Result<RoomTransfer>) -> HandlerResult {
 
 pub(crate) fn open(call: &ApiCall) -> HandlerResult {
     let rooms = room_service(call)?;
-    let opened = rooms.registry.open(&call.json()?, room_user(call, call.require_caller()?))?;
+    let opened = rooms
+        .registry
+        .open(&call.json()?, room_user(call, call.require_caller()?))?;
     rooms.wake_sweeper();
     Ok(Reply::json(StatusCode::CREATED, &opened))
 }
@@ -122,7 +142,9 @@ pub(crate) fn join(call: &ApiCall) -> HandlerResult {
     {
         request.name = call.services.accounts().display_name(&user.name)?;
     }
-    let joined = room_service(call)?.registry.join(call.param("room_id"), &request, token, user)?;
+    let joined = room_service(call)?
+        .registry
+        .join(call.param("room_id"), &request, token, user)?;
     Ok(Reply::ok(&joined).with_room_cookie(joined.token))
 }
 
@@ -136,16 +158,27 @@ pub(crate) fn close(call: &ApiCall) -> HandlerResult {
 }
 
 pub(crate) fn transfers(call: &ApiCall) -> HandlerResult {
-    Ok(Reply::ok(&RoomTransfers { transfers: participant(call)?.room().transfers }))
+    Ok(Reply::ok(&RoomTransfers {
+        transfers: participant(call)?.room().transfers,
+    }))
 }
 
 /// Receives an offer. This is a streaming handler so that the memory reserved depends on the size of the
 /// body, and only an offer with a long file list reserves a lot.
 pub(crate) fn offer(streamed: StreamedCall) -> PendingResponse {
     Box::pin(async move {
-        let StreamedCall { call, headers, body, queue, _reservation, .. } = streamed;
+        let StreamedCall {
+            call,
+            headers,
+            body,
+            queue,
+            _reservation,
+            ..
+        } = streamed;
         let body = response::read_body(&headers, body, response::JSON, MAX_OFFER_BYTES).await?;
-        let transfer = queue.call_checked(move || make_offer(&call, call::json(&body)?)).await?;
+        let transfer = queue
+            .call_checked(move || make_offer(&call, call::json(&body)?))
+            .await?;
         Ok(response::json(StatusCode::CREATED, &transfer))
     })
 }
@@ -193,7 +226,9 @@ pub(crate) fn files(call: &ApiCall) -> HandlerResult {
     struct FilesRef<'a> {
         files: &'a [RoomFile],
     }
-    Ok(Reply::ok(&FilesRef { files: &participant(call)?.files(call.param("transfer_id"))? }))
+    Ok(Reply::ok(&FilesRef {
+        files: &participant(call)?.files(call.param("transfer_id"))?,
+    }))
 }
 
 #[cfg(test)]
@@ -212,7 +247,11 @@ mod tests {
         ] {
             let [first_address, second_address] =
                 [first, second].map(|text| text.parse().expect("the address is valid"));
-            assert_eq!(can_connect_directly(first_address, second_address), expected, "{first} and {second}");
+            assert_eq!(
+                can_connect_directly(first_address, second_address),
+                expected,
+                "{first} and {second}"
+            );
         }
     }
 }

@@ -8,7 +8,9 @@ use http::{Response, request};
 use larder_api_common::notifications::{CloseReason, Received, Socket, Upgrade, upgrade_required};
 use larder_api_common::{Body, Failure};
 use larder_http::UserQueue;
-use larder_rest_proto::{MAX_SOCKET_CHUNK_BYTES, ParticipantMessage, RoomMessage, RoomReject, RoomReport};
+use larder_rest_proto::{
+    MAX_SOCKET_CHUNK_BYTES, ParticipantMessage, RoomMessage, RoomReject, RoomReport,
+};
 use larder_rooms::{ChunkFeed, Connection, DeliveredChunk, Participant, PushedChunk};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -37,16 +39,30 @@ pub(crate) fn open(
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
-    let api = call.api.as_ref().ok_or_else(upgrade_required)?.0.api.clone();
-    let is_browser = call.room_token.as_ref().is_some_and(|token| token.is_cookie);
-    let browser_address = call.request_client().filter(|_| is_browser).map(|client| client.address);
+    let api = call
+        .api
+        .as_ref()
+        .ok_or_else(upgrade_required)?
+        .0
+        .api
+        .clone();
+    let is_browser = call
+        .room_token
+        .as_ref()
+        .is_some_and(|token| token.is_cookie);
+    let browser_address = call
+        .request_client()
+        .filter(|_| is_browser)
+        .map(|client| client.address);
     // Connect before responding, so that the participant is already online for its next request.
     let person = participant(&call)?;
     let connection = person.connect(browser_address);
-    Ok(upgrade.open(&api, MAX_MESSAGE_BYTES, move |mut socket| async move {
-        let Err(reason) = serve(&mut socket, person, connection, Arc::new(call), queue).await;
-        socket.close(reason).await;
-    }))
+    Ok(
+        upgrade.open(&api, MAX_MESSAGE_BYTES, move |mut socket| async move {
+            let Err(reason) = serve(&mut socket, person, connection, Arc::new(call), queue).await;
+            socket.close(reason).await;
+        }),
+    )
 }
 
 /// A message from the participant.
@@ -58,7 +74,11 @@ struct Frame {
 impl Frame {
     /// Returns the JSON object, and the raw content after it.
     fn split(&self) -> (&[u8], &[u8]) {
-        if self.is_binary { frames::split(&self.bytes) } else { (&self.bytes[..], &[]) }
+        if self.is_binary {
+            frames::split(&self.bytes)
+        } else {
+            (&self.bytes[..], &[])
+        }
     }
 }
 
@@ -94,12 +114,20 @@ async fn serve(
         };
         let frame = match event {
             Event::Received(Received::Heartbeat) => continue,
-            Event::Received(Received::Text(text)) => Frame { bytes: text.into(), is_binary: false },
-            Event::Received(Received::Binary(bytes)) => Frame { bytes, is_binary: true },
+            Event::Received(Received::Text(text)) => Frame {
+                bytes: text.into(),
+                is_binary: false,
+            },
+            Event::Received(Received::Binary(bytes)) => Frame {
+                bytes,
+                is_binary: true,
+            },
             Event::Pushed(result) => {
                 let transfer_id = pushing.take().map(|chunk| chunk.transfer_id);
                 if let Err(error) = result {
-                    socket.send(error_message(room_failure(error), transfer_id)).await?;
+                    socket
+                        .send(error_message(room_failure(error), transfer_id))
+                        .await?;
                 }
                 continue;
             }
@@ -109,13 +137,22 @@ async fn serve(
             }
         };
         let message = json::<ParticipantMessage>(frame.split().0);
-        let transfer_id = message.as_ref().ok().and_then(|message| message.transfer_id.clone());
+        let transfer_id = message
+            .as_ref()
+            .ok()
+            .and_then(|message| message.transfer_id.clone());
         let call = call.clone();
-        match queue.call_checked(move || handle_message(&call, &message?, &frame)).await {
+        match queue
+            .call_checked(move || handle_message(&call, &message?, &frame))
+            .await
+        {
             Ok(chunk) => pushing = chunk,
             Err(failure) => socket.send(error_message(failure, transfer_id)).await?,
         }
-        if pushing.as_ref().is_none_or(|chunk| chunk.bytes.len() < MIN_BULK_BYTES) {
+        if pushing
+            .as_ref()
+            .is_none_or(|chunk| chunk.bytes.len() < MIN_BULK_BYTES)
+        {
             sleep_until(next_allowed_at).await;
             next_allowed_at = Instant::now() + MIN_MESSAGE_INTERVAL;
         }
@@ -130,7 +167,9 @@ async fn next_event(
     pushing: Option<&PushedChunk>,
 ) -> Result<Event, CloseReason> {
     let incoming = async {
-        let Some(chunk) = pushing else { return socket.receive().await.map(Event::Received) };
+        let Some(chunk) = pushing else {
+            return socket.receive().await.map(Event::Received);
+        };
         tokio::select! {
             result = person.push_chunk(chunk) => Ok(Event::Pushed(result)),
             reason = socket.hold() => Err(reason),
@@ -156,9 +195,13 @@ fn error_message(failure: Failure, transfer_id: Option<String>) -> Message {
 
 /// Returns the close reason for a socket that its room has dropped.
 fn close_reason(call: &ApiCall) -> CloseReason {
-    let is_open =
-        room_service(call).is_ok_and(|rooms| rooms.registry.creator(call.param("room_id")).is_some());
-    CloseReason::Close(if is_open { CloseCode::Again } else { CloseCode::Normal })
+    let is_open = room_service(call)
+        .is_ok_and(|rooms| rooms.registry.creator(call.param("room_id")).is_some());
+    CloseReason::Close(if is_open {
+        CloseCode::Again
+    } else {
+        CloseCode::Normal
+    })
 }
 
 /// Handles a message, or returns it if it is a chunk.
@@ -173,15 +216,32 @@ fn handle_message(
     let result = match message.kind.as_deref().unwrap_or(CHUNK_TYPE) {
         CHUNK_TYPE => return frames::decode(text, raw).map(Some),
         "FILE_SHARE_OFFER" => sender.offer(json(text)?).map(drop),
-        "FILE_SHARE_ACCEPT" => sender.accept(id, &json(text)?).and_then(|_| sender.prefer_socket(id)),
-        "FILE_SHARE_REJECT" => sender.reject(id, json::<RoomReject>(text)?.reason.as_deref()).map(drop),
+        "FILE_SHARE_ACCEPT" => sender
+            .accept(id, &json(text)?)
+            .and_then(|_| sender.prefer_socket(id)),
+        "FILE_SHARE_REJECT" => sender
+            .reject(id, json::<RoomReject>(text)?.reason.as_deref())
+            .map(drop),
         "FILE_SHARE_PROGRESS" => sender.report(id, &json(text)?).map(drop),
         // Ignore this message if it comes from the file's sender, because only the server and the receiver
         // can tell when everything has arrived.
-        "FILE_SHARE_COMPLETE" if sender.check_readable(id).is_err() => sender.transfer(id).map(drop),
-        "FILE_SHARE_COMPLETE" => sender.report(id, &RoomReport { verified: true, ..json(text)? }).map(drop),
+        "FILE_SHARE_COMPLETE" if sender.check_readable(id).is_err() => {
+            sender.transfer(id).map(drop)
+        }
+        "FILE_SHARE_COMPLETE" => sender
+            .report(
+                id,
+                &RoomReport {
+                    verified: true,
+                    ..json(text)?
+                },
+            )
+            .map(drop),
         "SIGNAL" if text.len() > MAX_SIGNAL_BYTES => {
-            return Err(Failure::invalid("SIGNAL", format_args!("more than {MAX_SIGNAL_BYTES} bytes")));
+            return Err(Failure::invalid(
+                "SIGNAL",
+                format_args!("more than {MAX_SIGNAL_BYTES} bytes"),
+            ));
         }
         "SIGNAL" => sender.signal(message.to.as_deref().unwrap_or_default(), json(text)?),
         _ => return Err(Failure::invalid("type", "unknown message")),

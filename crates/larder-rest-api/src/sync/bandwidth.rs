@@ -73,11 +73,19 @@ pub(crate) fn set(call: &ApiCall) -> HandlerResult {
     if request.has_limits() {
         return get_or_set_limits(call, Some(request.limits()?));
     }
-    let Some(is_enabled) = request.throttle_enabled else { return show(call) };
+    let Some(is_enabled) = request.throttle_enabled else {
+        return show(call);
+    };
     let UserLimits { up, down } = limiter(call)?.limits(call.require_caller()?, None, None)?;
     get_or_set_limits(
         call,
-        Some(with_enabled(UserLimits { up: up.enabled(), down: down.enabled() }, is_enabled)),
+        Some(with_enabled(
+            UserLimits {
+                up: up.enabled(),
+                down: down.enabled(),
+            },
+            is_enabled,
+        )),
     )
 }
 
@@ -97,14 +105,24 @@ fn get_or_set_limits(call: &ApiCall, new_limits: Option<UserLimits>) -> HandlerR
 
 /// Returns the limiter that enforces per-user limits.
 pub(super) fn limiter(call: &ApiCall) -> Result<&UserLimitsHandle> {
-    let found = call.api.as_ref().and_then(|api| api.0.deps.user_limiter.as_ref());
+    let found = call
+        .api
+        .as_ref()
+        .and_then(|api| api.0.deps.user_limiter.as_ref());
     found.ok_or_else(|| Error::unsupported("user limits are only available from a running server"))
 }
 
 /// Disables the limits unless `is_enabled` is true.
 fn with_enabled(limits: UserLimits, is_enabled: bool) -> UserLimits {
     let UserLimits { up, down } = limits;
-    if is_enabled { UserLimits { up, down } } else { UserLimits { up: up.disabled(), down: down.disabled() } }
+    if is_enabled {
+        UserLimits { up, down }
+    } else {
+        UserLimits {
+            up: up.disabled(),
+            down: down.disabled(),
+        }
+    }
 }
 
 /// Parses the start and end hours of a window such as `08:00-18:00`.
@@ -129,10 +147,20 @@ impl NewBandwidthLimits {
                 // Equal hours mean the whole day.
                 (from != to).then(|| format!("{from:02}:00-{to:02}:00"))
             }
-            _ => return Err(Failure::invalid("throttle_start_hour", "expected two hours from 0 to 24")),
+            _ => {
+                return Err(Failure::invalid(
+                    "throttle_start_hour",
+                    "expected two hours from 0 to 24",
+                ));
+            }
         };
-        let windows =
-            self.windows.unwrap_or_default().into_iter().chain(hours).collect::<Vec<String>>().join(" ");
+        let windows = self
+            .windows
+            .unwrap_or_default()
+            .into_iter()
+            .chain(hours)
+            .collect::<Vec<String>>()
+            .join(" ");
         if !windows.is_empty() {
             // Reject invalid windows even if no rate is given.
             Timetable::with_windows("off", &windows)?;
@@ -141,7 +169,8 @@ impl NewBandwidthLimits {
             Ok(match bytes_per_s.flatten() {
                 None | Some(0) => Timetable::always(None),
                 Some(1..MIN_RATE_BYTES_PER_S) => {
-                    let reason = format!("expected 0, or at least {MIN_RATE_BYTES_PER_S} bytes per second");
+                    let reason =
+                        format!("expected 0, or at least {MIN_RATE_BYTES_PER_S} bytes per second");
                     return Err(Failure::invalid(field, reason));
                 }
                 Some(bytes) if windows.is_empty() => Timetable::always(Some(Rate::new(bytes))),
@@ -150,7 +179,10 @@ impl NewBandwidthLimits {
         };
         let up = limit("upload_speed_limit", self.upload_speed_limit)?;
         let down = limit("download_speed_limit", self.download_speed_limit)?;
-        Ok(with_enabled(UserLimits { up, down }, self.throttle_enabled != Some(false)))
+        Ok(with_enabled(
+            UserLimits { up, down },
+            self.throttle_enabled != Some(false),
+        ))
     }
 }
 
@@ -159,11 +191,18 @@ impl BandwidthLimits {
         let UserLimits { up, down } = limits;
         let speed = |limit: &Timetable| limit.enabled().lowest_rate().map(Rate::bytes_per_s);
         let enabled_limits = [up.enabled(), down.enabled()];
-        let mut window_lists = enabled_limits.iter().filter(|limit| !limit.is_off()).map(Timetable::windows);
+        let mut window_lists = enabled_limits
+            .iter()
+            .filter(|limit| !limit.is_off())
+            .map(Timetable::windows);
         let windows = window_lists.next().unwrap_or_default();
         let are_same = window_lists.all(|others| others == windows);
         let windows = if are_same { windows } else { Vec::new() };
-        let hours = if let [window] = &windows[..] { parse_hours(window) } else { None };
+        let hours = if let [window] = &windows[..] {
+            parse_hours(window)
+        } else {
+            None
+        };
         Self {
             throttle_start_hour: hours.map(|(from, _)| from),
             throttle_end_hour: hours.map(|(_, to)| to),
@@ -184,8 +223,11 @@ mod tests {
 
     /// Returns the two limits as text, or the status of the rejection.
     fn limits(request: Value) -> Result<[String; 2], u16> {
-        let new: NewBandwidthLimits = serde_json::from_value(request).expect("the fields are known");
-        let limits = new.limits().map_err(|failure| failure.into_response().status().as_u16())?;
+        let new: NewBandwidthLimits =
+            serde_json::from_value(request).expect("the fields are known");
+        let limits = new
+            .limits()
+            .map_err(|failure| failure.into_response().status().as_u16())?;
         Ok([limits.up.to_string(), limits.down.to_string()])
     }
 
@@ -202,15 +244,23 @@ mod tests {
             limits(request)
         };
         assert_eq!(with(json!({})), both("1MiB/s", "off"));
-        assert_eq!(with(json!({ "throttle_enabled": false })), both("disabled 1MiB/s", "off"));
+        assert_eq!(
+            with(json!({ "throttle_enabled": false })),
+            both("disabled 1MiB/s", "off")
+        );
         assert_eq!(with(json!({ "download_speed_limit": 5 })), Err(400));
         let windows = json!({ "windows": ["mon-fri 08:00-18:00", "sat 10:00-12:00"] });
         let text = "mon-fri 08:00-18:00 sat 10:00-12:00";
         assert_eq!(with(windows), both(&format!("1MiB/s {text}"), "off"));
-        let hours = |from: u8, to: u8| json!({ "throttle_start_hour": from, "throttle_end_hour": to });
+        let hours =
+            |from: u8, to: u8| json!({ "throttle_start_hour": from, "throttle_end_hour": to });
         assert_eq!(with(hours(22, 6)), both("1MiB/s 22:00-06:00", "off"));
         assert_eq!(with(hours(8, 8)), both("1MiB/s", "off"));
-        for rejected in [hours(24, 24), hours(8, 25), json!({ "throttle_end_hour": 8 })] {
+        for rejected in [
+            hours(24, 24),
+            hours(8, 25),
+            json!({ "throttle_end_hour": 8 }),
+        ] {
             assert_eq!(with(rejected), Err(400));
         }
         assert_eq!(with(json!({ "windows": ["at night"] })), Err(400));

@@ -11,7 +11,8 @@ use larder_api_common::Failure;
 use larder_api_common::notifications::OnlineDevices;
 use larder_core::{Error, ErrorKind, Result};
 use larder_rest_proto::{
-    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, ReportedConflict, ReportedFetch, time,
+    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, ReportedConflict, ReportedFetch,
+    time,
 };
 use larder_services::{Caller, ProjectAction, Token, TokenKind};
 use serde::{Deserialize, Serialize};
@@ -96,11 +97,18 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     caller.require_all_projects()?;
     let requested_user = call.query()?.non_empty("user")?;
-    if requested_user.as_ref().is_some_and(|user| *user != caller.user) && !caller.manages_all_tokens() {
+    if requested_user
+        .as_ref()
+        .is_some_and(|user| *user != caller.user)
+        && !caller.manages_all_tokens()
+    {
         return Err(Error::denied("only admins may list the devices of other users").into());
     }
-    let user =
-        if caller.manages_all_tokens() { requested_user.as_deref() } else { Some(caller.user.as_str()) };
+    let user = if caller.manages_all_tokens() {
+        requested_user.as_deref()
+    } else {
+        Some(caller.user.as_str())
+    };
     PageRequest::from_call(call, user.unwrap_or_default())?.fill(
         |after, limit| call.services.tokens().devices(user, after, limit),
         |device| describe(call, caller, device),
@@ -109,12 +117,20 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 
 /// Returns a device.
 pub(crate) fn get(call: &ApiCall) -> HandlerResult {
-    Ok(Reply::ok(&describe(call, call.require_caller()?, device(call)?)?))
+    Ok(Reply::ok(&describe(
+        call,
+        call.require_caller()?,
+        device(call)?,
+    )?))
 }
 
 /// Sends a command to an online device.
 pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
-    let NewDeviceCommand { action, project, file } = call.json()?;
+    let NewDeviceCommand {
+        action,
+        project,
+        file,
+    } = call.json()?;
     let caller = call.require_caller()?;
     let device = device(call)?;
     if device.user != caller.user {
@@ -122,8 +138,10 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
     }
     let file = file.map(|id| id.parse::<u64>()).transpose();
     let file = file.map_err(|_| Failure::invalid("file", "expected a file ID"))?;
-    let works_without_file =
-        matches!(action, DeviceAction::Pause | DeviceAction::Resume | DeviceAction::Free);
+    let works_without_file = matches!(
+        action,
+        DeviceAction::Pause | DeviceAction::Resume | DeviceAction::Free
+    );
     if file.is_none() && !works_without_file {
         return Err(Failure::invalid("file", "missing"));
     }
@@ -131,16 +149,23 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
         return Err(Failure::invalid("project", "missing"));
     }
     let handle = project
-        .map(|project| call.services.access().open_project(caller, &project, ProjectAction::Read))
+        .map(|project| {
+            call.services
+                .access()
+                .open_project(caller, &project, ProjectAction::Read)
+        })
         .transpose()?;
     let project = handle.map(|handle| handle.number);
-    if online(call)
-        .is_some_and(|online| online.send_command(&device.id, project, DeviceCommand { action, file }))
-    {
+    if online(call).is_some_and(|online| {
+        online.send_command(&device.id, project, DeviceCommand { action, file })
+    }) {
         return Ok(Reply::empty());
     }
-    let failure =
-        Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, format!("{} is not responding", device.name));
+    let failure = Failure::new(
+        StatusCode::CONFLICT,
+        ErrorKind::Conflict,
+        format!("{} is not responding", device.name),
+    );
     Err(failure.hint("try again when it is online"))
 }
 
@@ -148,12 +173,19 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
 pub(crate) fn report(call: &ApiCall) -> HandlerResult {
     let report: DeviceReport = call.json()?;
     if !report.is_within_limits() {
-        return Err(Failure::invalid("body", "expected at most 10 files per list, and 512 bytes per string"));
+        return Err(Failure::invalid(
+            "body",
+            "expected at most 10 files per list, and 512 bytes per string",
+        ));
     }
     let sender = online(call).zip(call.require_caller()?.token());
     let stream = sender.and_then(|(online, device)| online.store_report(&device.id, report));
-    let (project, commands) = stream.ok_or_else(|| Error::not_found("this report was not requested"))?;
-    let wanted = call.services.transfers().wanted_by(call.require_caller()?, project)?;
+    let (project, commands) =
+        stream.ok_or_else(|| Error::not_found("this report was not requested"))?;
+    let wanted = call
+        .services
+        .transfers()
+        .wanted_by(call.require_caller()?, project)?;
     Ok(Reply::ok(&DeviceCommands { commands, wanted }))
 }
 
@@ -178,13 +210,23 @@ fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
     let last_seen = if is_online {
         Some(call.services.home().now())
     } else {
-        call.services.records().last_use(&device)?.map(|last| last.at)
+        call.services
+            .records()
+            .last_use(&device)?
+            .map(|last| last.at)
     };
     let mut state = None;
     let own = online(call).filter(|_| device.user == caller.user);
-    for (project, report) in own.map(|online| online.reports(&device.id)).unwrap_or_default() {
-        let Some(project) = call.services.projects().project_id(project)? else { continue };
-        state.get_or_insert_with(|| DeviceState::empty(&report)).add_project(project, report);
+    for (project, report) in own
+        .map(|online| online.reports(&device.id))
+        .unwrap_or_default()
+    {
+        let Some(project) = call.services.projects().project_id(project)? else {
+            continue;
+        };
+        state
+            .get_or_insert_with(|| DeviceState::empty(&report))
+            .add_project(project, report);
     }
     Ok(Device {
         current: caller.token().is_some_and(|own| own.id == device.id),

@@ -55,9 +55,15 @@ pub(crate) fn show(call: &ApiCall) -> HandlerResult {
 pub(crate) fn set(call: &ApiCall) -> HandlerResult {
     let NewSpeeds { windows } = call.json()?;
     if windows.len() > MAX_WINDOWS {
-        return Err(Failure::invalid("windows", format_args!("expected at most {MAX_WINDOWS}")));
+        return Err(Failure::invalid(
+            "windows",
+            format_args!("expected at most {MAX_WINDOWS}"),
+        ));
     }
-    let windows = windows.into_iter().map(SpeedWindow::parse).collect::<Result<Vec<_>, Failure>>()?;
+    let windows = windows
+        .into_iter()
+        .map(SpeedWindow::parse)
+        .collect::<Result<Vec<_>, Failure>>()?;
     let up = window_rates::to_timetable(&windows, Direction::Up)?;
     let down = window_rates::to_timetable(&windows, Direction::Down)?;
     get_or_set_limits(call, Some(UserLimits { up, down }))
@@ -70,8 +76,14 @@ fn get_or_set_limits(call: &ApiCall, new_limits: Option<UserLimits>) -> HandlerR
         name => Some(call.services.tokens().matching(caller, name)?.id),
     };
     let UserLimits { up, down } = limiter(call)?.limits(caller, device.as_deref(), new_limits)?;
-    let windows = window_rates::windows(&up, &down).into_iter().map(SpeedWindow::from).collect();
-    Ok(Reply::ok(&Speeds { id: device.unwrap_or_else(|| caller.user.clone()), windows }))
+    let windows = window_rates::windows(&up, &down)
+        .into_iter()
+        .map(SpeedWindow::from)
+        .collect();
+    Ok(Reply::ok(&Speeds {
+        id: device.unwrap_or_else(|| caller.user.clone()),
+        windows,
+    }))
 }
 
 impl SpeedWindow {
@@ -85,18 +97,27 @@ impl SpeedWindow {
         }
         let rate = |field: &str, bytes_per_s: Option<u64>| {
             if bytes_per_s.is_some_and(|bytes| bytes < MIN_RATE_BYTES_PER_S) {
-                let reason = format!("expected null, or at least {MIN_RATE_BYTES_PER_S} bytes per second");
+                let reason =
+                    format!("expected null, or at least {MIN_RATE_BYTES_PER_S} bytes per second");
                 return Err(Failure::invalid(field, reason));
             }
             Ok(bytes_per_s.map(Rate::new))
         };
-        Ok(WindowRates { window, up: rate("up", up)?, down: rate("down", down)? })
+        Ok(WindowRates {
+            window,
+            up: rate("up", up)?,
+            down: rate("down", down)?,
+        })
     }
 }
 
 impl From<WindowRates> for SpeedWindow {
     fn from(rates: WindowRates) -> Self {
         let WindowRates { window, up, down } = rates;
-        Self { window, up: up.map(Rate::bytes_per_s), down: down.map(Rate::bytes_per_s) }
+        Self {
+            window,
+            up: up.map(Rate::bytes_per_s),
+            down: down.map(Rate::bytes_per_s),
+        }
     }
 }

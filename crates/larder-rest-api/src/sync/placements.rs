@@ -86,23 +86,41 @@ pub(crate) struct PlacedFolder {
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let project = call.query()?.non_empty("project")?;
     let (device, handle) = device_and_project(call, call.param("id"), project.as_deref())?;
-    Ok(Reply::ok(&describe(&device, &rules::read(&handle.drive, &device.id)?)?))
+    Ok(Reply::ok(&describe(
+        &device,
+        &rules::read(&handle.drive, &device.id)?,
+    )?))
 }
 
 /// Sets the placement of a folder.
 pub(crate) fn update(call: &ApiCall) -> HandlerResult {
-    let PlacementChange { project, path, placement } = call.json()?;
+    let PlacementChange {
+        project,
+        path,
+        placement,
+    } = call.json()?;
     let path = parse_path("path", &path)?;
     let (device, handle) = device_and_project(call, call.param("id"), project.as_deref())?;
     let caller = call.require_caller()?;
-    let author = RuleAuthor { user: &caller.user, device: caller.token().map_or("", |own| &own.name) };
+    let author = RuleAuthor {
+        user: &caller.user,
+        device: caller.token().map_or("", |own| &own.name),
+    };
     let record = retry(|| {
         let record = rules::read(&handle.drive, &device.id)?;
         let text = with_placement(&record.text, &path, placement.into())?;
         if text == record.text {
             return Ok(record);
         }
-        rules::set(&handle.drive, &device, WireRulesUpdate { text, version: record.version }, &author)
+        rules::set(
+            &handle.drive,
+            &device,
+            WireRulesUpdate {
+                text,
+                version: record.version,
+            },
+            &author,
+        )
     })?;
     Ok(Reply::ok(&describe(&device, &record)?))
 }
@@ -112,16 +130,31 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
     let path_text = query.text("path")?.unwrap_or_default();
     let path = parse_path("path", &path_text)?;
-    let (device, handle) =
-        device_and_project(call, call.param("id"), query.non_empty("project")?.as_deref())?;
-    let rules = Rules::parse_stored(&rules::read(&handle.drive, &device.id)?.text)?.for_folder(&path);
+    let (device, handle) = device_and_project(
+        call,
+        call.param("id"),
+        query.non_empty("project")?.as_deref(),
+    )?;
+    let rules =
+        Rules::parse_stored(&rules::read(&handle.drive, &device.id)?.text)?.for_folder(&path);
     // If the caller is itself a device, filter the drive by the caller's own rules, as all other endpoints
     // do.
-    let drive =
-        open_named_project(&call.services, call.require_caller()?, &handle.id, ProjectAction::Read)?.drive;
+    let drive = open_named_project(
+        &call.services,
+        call.require_caller()?,
+        &handle.id,
+        ProjectAction::Read,
+    )?
+    .drive;
     let folder = drive.resolve(&path)?.id;
-    let order = SortOrder { by: SortBy::Name, is_descending: false };
-    let mut found = drive.listing().page(folder, order, ListStart::First, MAX_FOLDERS)?.items;
+    let order = SortOrder {
+        by: SortBy::Name,
+        is_descending: false,
+    };
+    let mut found = drive
+        .listing()
+        .page(folder, order, ListStart::First, MAX_FOLDERS)?
+        .items;
     found.retain(|entry| entry.node.is_folder());
     let budget = Cell::new(MAX_COUNTED_ENTRIES);
     let to_entry = |DirEntry { name, node }: DirEntry| {
@@ -137,7 +170,8 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
             total_size_known: size.is_complete,
         })
     };
-    let key = |entry: &DirEntry| format!("{}/{}", Name::to_string_lossy(&entry.name), entry.node.id);
+    let key =
+        |entry: &DirEntry| format!("{}/{}", Name::to_string_lossy(&entry.name), entry.node.id);
     PageRequest::from_call(call, &format!("{} {folder}", handle.id))?
         .at_most(MAX_PAGE_TEXT_BYTES / (path_text.len() + FOLDER_BYTES))
         .fill_from(found, key, to_entry)
@@ -152,7 +186,10 @@ fn describe(device: &Token, record: &RulesRecord) -> Result<RuleList> {
     };
     Ok(RuleList {
         id: device.id.clone(),
-        placement: rules.placement(&DrivePath::default(), NodeKind::Folder).placement.into(),
+        placement: rules
+            .placement(&DrivePath::default(), NodeKind::Folder)
+            .placement
+            .into(),
         rules: rules.rules().iter().map(entry).collect(),
     })
 }

@@ -9,20 +9,47 @@ use larder_services::{ClaimedRun, RunClaim, RunOutcome, RunReport};
 
 /// Assigns a device its next run, if one is due.
 pub(crate) fn claim(call: &ApiCall) -> HandlerResult {
-    let RunClaim { run, next_due_at } = call.services.schedules().claim_run(Some(call.require_caller()?))?;
-    let run = run.map(|ClaimedRun { lease, deadline, schedule }| DueRun {
-        lease,
-        ends_at: deadline.map(time::rfc3339),
-        schedule: describe(&schedule),
-    });
-    Ok(Reply::ok(&NextRun { run, next_at: next_due_at.map(time::rfc3339) }))
+    let RunClaim { run, next_due_at } = call
+        .services
+        .schedules()
+        .claim_run(Some(call.require_caller()?))?;
+    let run = run.map(
+        |ClaimedRun {
+             lease,
+             deadline,
+             schedule,
+         }| DueRun {
+            lease,
+            ends_at: deadline.map(time::rfc3339),
+            schedule: describe(&schedule),
+        },
+    );
+    Ok(Reply::ok(&NextRun {
+        run,
+        next_at: next_due_at.map(time::rfc3339),
+    }))
 }
 
 /// Records a progress report for a run.
 pub(crate) fn report(call: &ApiCall) -> HandlerResult {
-    let NewRunReport { lease, done, counts, error, retry } = call.json()?;
+    let NewRunReport {
+        lease,
+        done,
+        counts,
+        error,
+        retry,
+    } = call.json()?;
     let outcome = RunOutcome { counts, error };
-    let report = RunReport { lease, is_finished: done, outcome, may_retry: retry };
-    call.services.schedules().report_run(Some(call.require_caller()?), call.param("id"), &report)?;
+    let report = RunReport {
+        lease,
+        is_finished: done,
+        outcome,
+        may_retry: retry,
+    };
+    call.services.schedules().report_run(
+        Some(call.require_caller()?),
+        call.param("id"),
+        &report,
+    )?;
     Ok(Reply::empty())
 }

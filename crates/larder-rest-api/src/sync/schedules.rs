@@ -32,8 +32,15 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         caller.require_admin()?;
     }
     let timing = timing(&request)?;
-    let time_zone = request.time_zone.clone().unwrap_or_else(|| "UTC".to_owned());
-    let request = larder_services::ScheduleSpec { task: scheduled_task(request, call)?, timing, time_zone };
+    let time_zone = request
+        .time_zone
+        .clone()
+        .unwrap_or_else(|| "UTC".to_owned());
+    let request = larder_services::ScheduleSpec {
+        task: scheduled_task(request, call)?,
+        timing,
+        time_zone,
+    };
     create(
         call,
         || call.services.schedules().create(caller, &request),
@@ -48,7 +55,11 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     caller.require_all_projects()?;
     let filter = if for_server { "server" } else { "" };
     PageRequest::from_call(call, filter)?.fill(
-        |after, limit| call.services.schedules().list(caller, for_server, after, limit),
+        |after, limit| {
+            call.services
+                .schedules()
+                .list(caller, for_server, after, limit)
+        },
         |schedule| Ok(describe(&schedule)),
     )
 }
@@ -65,8 +76,11 @@ pub(crate) fn disable(call: &ApiCall) -> HandlerResult {
 }
 
 fn set_enabled(call: &ApiCall, is_enabled: bool) -> HandlerResult {
-    let schedule =
-        call.services.schedules().set_enabled(call.require_caller()?, call.param("id"), is_enabled)?;
+    let schedule = call.services.schedules().set_enabled(
+        call.require_caller()?,
+        call.param("id"),
+        is_enabled,
+    )?;
     Ok(Reply::ok(&describe(&schedule)))
 }
 
@@ -83,7 +97,9 @@ pub(crate) fn run(call: &ApiCall) -> HandlerResult {
 
 /// Removes a schedule and cancels its current run.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
-    call.services.schedules().remove(call.require_caller()?, call.param("id"))?;
+    call.services
+        .schedules()
+        .remove(call.require_caller()?, call.param("id"))?;
     Ok(Reply::empty())
 }
 
@@ -91,7 +107,10 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
 fn timing(request: &NewSchedule) -> Result<Option<Timing>, Failure> {
     let days = match request.schedule_type {
         ScheduleType::OnChange if request.window.is_some() => {
-            return Err(Failure::invalid("window", "not allowed for a schedule without a time"));
+            return Err(Failure::invalid(
+                "window",
+                "not allowed for a schedule without a time",
+            ));
         }
         ScheduleType::OnChange => return Ok(None),
         ScheduleType::Daily => Days::Daily,
@@ -101,23 +120,45 @@ fn timing(request: &NewSchedule) -> Result<Option<Timing>, Failure> {
             None => return Err(Failure::invalid("day_of_week", "missing")),
         },
         ScheduleType::Monthly => {
-            let day = request.day_of_month.ok_or_else(|| Failure::invalid("day_of_month", "missing"))?;
+            let day = request
+                .day_of_month
+                .ok_or_else(|| Failure::invalid("day_of_month", "missing"))?;
             Days::monthly(day, request.short_month.unwrap_or_default())?
         }
     };
-    let at = request.time_of_day.as_ref().ok_or_else(|| Failure::invalid("time_of_day", "missing"))?;
-    Ok(Some(Timing::new(days, at.parse()?, request.window.clone())?))
+    let at = request
+        .time_of_day
+        .as_ref()
+        .ok_or_else(|| Failure::invalid("time_of_day", "missing"))?;
+    Ok(Some(Timing::new(
+        days,
+        at.parse()?,
+        request.window.clone(),
+    )?))
 }
 
 /// Returns the task that a schedule runs.
 fn scheduled_task(request: NewSchedule, call: &ApiCall) -> Result<ScheduledTask, Failure> {
     let device = match (request.device_id, request.task) {
         (None, Some(task)) => return Ok(ScheduledTask::Server(task)),
-        (Some(id), None) => call.services.tokens().resolve_device(call.require_caller()?, &id)?.id,
-        _ => return Err(Failure::invalid("device_id", "expected either a device or a server task")),
+        (Some(id), None) => {
+            call.services
+                .tokens()
+                .resolve_device(call.require_caller()?, &id)?
+                .id
+        }
+        _ => {
+            return Err(Failure::invalid(
+                "device_id",
+                "expected either a device or a server task",
+            ));
+        }
     };
     let remote_path = request.remote_path.unwrap_or_else(|| HOME.to_owned());
-    let name = remote_path.rsplit('/').find(|name| !name.is_empty()).unwrap_or_default();
+    let name = remote_path
+        .rsplit('/')
+        .find(|name| !name.is_empty())
+        .unwrap_or_default();
     let local_path = request.local_path.unwrap_or_else(|| format!("~/{name}"));
     Ok(ScheduledTask::Sync(FolderPair {
         device,
@@ -130,7 +171,16 @@ fn scheduled_task(request: NewSchedule, call: &ApiCall) -> Result<ScheduledTask,
 
 /// Describes a schedule.
 pub(super) fn describe(schedule: &Schedule) -> ScheduleEntry {
-    let Schedule { id, task, timing, time_zone, is_enabled, current_run, last_run, .. } = schedule;
+    let Schedule {
+        id,
+        task,
+        timing,
+        time_zone,
+        is_enabled,
+        current_run,
+        last_run,
+        ..
+    } = schedule;
     let days = timing.as_ref().map(|timing| timing.days);
     let (schedule_type, short_month) = match days {
         None => (ScheduleType::OnChange, None),
@@ -142,7 +192,11 @@ pub(super) fn describe(schedule: &Schedule) -> ScheduleEntry {
         ScheduledTask::Sync(folders) => (Some(folders), None),
         ScheduledTask::Server(task) => (None, Some(*task)),
     };
-    let next_runs: Vec<String> = schedule.next_runs(UPCOMING_RUNS).into_iter().map(time::rfc3339).collect();
+    let next_runs: Vec<String> = schedule
+        .next_runs(UPCOMING_RUNS)
+        .into_iter()
+        .map(time::rfc3339)
+        .collect();
     ScheduleEntry {
         id: id.clone(),
         schedule_id: id.clone(),
@@ -160,10 +214,14 @@ pub(super) fn describe(schedule: &Schedule) -> ScheduleEntry {
         sync_deletions: folders.is_some_and(|folders| folders.sync_deletions),
         resolve_conflicts: folders.and_then(|folders| folders.resolution),
         enabled: *is_enabled,
-        running: current_run.as_ref().is_some_and(|run| run.lease_id.is_some()),
+        running: current_run
+            .as_ref()
+            .is_some_and(|run| run.lease_id.is_some()),
         next_run_at: next_runs.first().cloned(),
         next_runs,
         last_run_at: last_run.as_ref().map(|last| time::rfc3339(last.started_at)),
-        last_result: last_run.as_ref().map(|last| RunResult::from(last.outcome.clone())),
+        last_result: last_run
+            .as_ref()
+            .map(|last| RunResult::from(last.outcome.clone())),
     }
 }

@@ -73,22 +73,38 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 
 /// Replaces the folders that a device shows or hides.
 pub(crate) fn configure(call: &ApiCall) -> HandlerResult {
-    let NewSelection { device_id, project, folders } = call.json()?;
-    let mut folders = folders.into_iter().map(SelectedFolder::parse).collect::<Result<Vec<_>, Failure>>()?;
+    let NewSelection {
+        device_id,
+        project,
+        folders,
+    } = call.json()?;
+    let mut folders = folders
+        .into_iter()
+        .map(SelectedFolder::parse)
+        .collect::<Result<Vec<_>, Failure>>()?;
     if !folders.is_empty() && !folders.contains(&root(true)) && !folders.contains(&root(false)) {
         folders.insert(0, root(false));
     }
     let (device, handle) = device_and_project(call, &device_id, project.as_deref())?;
     let caller = call.require_caller()?;
-    let author = RuleAuthor { user: &caller.user, device: caller.token().map_or("", |token| &token.name) };
+    let author = RuleAuthor {
+        user: &caller.user,
+        device: caller.token().map_or("", |token| &token.name),
+    };
     let (record, removed) = retry(|| {
         let record = rules::read(&handle.drive, &device.id)?;
         let change = with_folders(&record.text, &folders)?;
         if change.text == record.text {
             return Ok((record, change.removed_pins));
         }
-        let update = WireRulesUpdate { text: change.text, version: record.version };
-        Ok((rules::set(&handle.drive, &device, update, &author)?, change.removed_pins))
+        let update = WireRulesUpdate {
+            text: change.text,
+            version: record.version,
+        };
+        Ok((
+            rules::set(&handle.drive, &device, update, &author)?,
+            change.removed_pins,
+        ))
     })?;
     Ok(Reply::ok(&describe(&device, &record, &removed)?))
 }
@@ -102,13 +118,21 @@ pub(super) fn device_and_project(
 ) -> Result<(Token, ProjectHandle), Failure> {
     let caller = call.require_caller()?;
     let device = call.services.tokens().resolve_device(caller, id)?;
-    let handle = call.services.access().open_project(caller, project.unwrap_or(HOME), ProjectAction::Read)?;
+    let handle = call.services.access().open_project(
+        caller,
+        project.unwrap_or(HOME),
+        ProjectAction::Read,
+    )?;
     Ok((device, handle))
 }
 
 /// Returns the setting for the whole project.
 fn root(is_shown: bool) -> SyncFolder {
-    SyncFolder { path: DrivePath::default(), is_shown, include_subfolders: true }
+    SyncFolder {
+        path: DrivePath::default(),
+        is_shown,
+        include_subfolders: true,
+    }
 }
 
 fn describe(device: &Token, record: &RulesRecord, removed: &[Rule]) -> Result<Selection> {
@@ -116,7 +140,12 @@ fn describe(device: &Token, record: &RulesRecord, removed: &[Rule]) -> Result<Se
     // Rules show what they do not mention, whereas a selection hides it.
     if list.folders.len() > 1 && list.folders.contains(&root(false)) {
         list.folders.retain(|folder| *folder != root(false));
-    } else if !list.folders.is_empty() && list.folders.iter().all(|folder| !folder.path.names().is_empty()) {
+    } else if !list.folders.is_empty()
+        && list
+            .folders
+            .iter()
+            .all(|folder| !folder.path.names().is_empty())
+    {
         list.folders.insert(0, root(true));
     }
     let texts = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect();
@@ -131,15 +160,31 @@ fn describe(device: &Token, record: &RulesRecord, removed: &[Rule]) -> Result<Se
 
 impl SelectedFolder {
     fn parse(self) -> Result<SyncFolder, Failure> {
-        let Self { path, enabled: is_shown, include_subfolders } = self;
+        let Self {
+            path,
+            enabled: is_shown,
+            include_subfolders,
+        } = self;
         let path = DrivePath::from_text(&path).map_err(|error| Failure::invalid("path", error))?;
-        Ok(SyncFolder { path, is_shown, include_subfolders })
+        Ok(SyncFolder {
+            path,
+            is_shown,
+            include_subfolders,
+        })
     }
 }
 
 impl From<SyncFolder> for SelectedFolder {
     fn from(folder: SyncFolder) -> Self {
-        let SyncFolder { path, is_shown: enabled, include_subfolders } = folder;
-        Self { path: format!("/{}", path.to_text()), enabled, include_subfolders }
+        let SyncFolder {
+            path,
+            is_shown: enabled,
+            include_subfolders,
+        } = folder;
+        Self {
+            path: format!("/{}", path.to_text()),
+            enabled,
+            include_subfolders,
+        }
     }
 }

@@ -35,11 +35,12 @@ const MANAGE: AccessRule = Project(ProjectAction::Manage);
 const MANAGE_OR_SELF: AccessRule = SelfOr(ProjectAction::Manage);
 const SHARE: AccessRule = Project(ProjectAction::Share);
 
-const FOLDER: Endpoint = Endpoint::new("GET", "/api/projects/{project}/entries", READ, folder::list)
-    .summary("Lists a folder, starting at any position.")
-    .query(&folder::PARAMETERS)
-    .returns::<folder::FolderPage>(200)
-    .large_response();
+const FOLDER: Endpoint =
+    Endpoint::new("GET", "/api/projects/{project}/entries", READ, folder::list)
+        .summary("Lists a folder, starting at any position.")
+        .query(&folder::PARAMETERS)
+        .returns::<folder::FolderPage>(200)
+        .large_response();
 const EVENTS: Endpoint = Endpoint::new("GET", "/api/projects/{project}/events", READ, events::list)
     .summary("Returns a project's events since a cursor, in order.")
     .query(&[
@@ -56,37 +57,64 @@ const EVENTS: Endpoint = Endpoint::new("GET", "/api/projects/{project}/events", 
     ])
     .returns::<crate::events::ProjectEvents>(200)
     .large_response();
-const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes", READ, update::update)
-    .summary("Changes files individually or atomically, which needs write access except to copy them out.")
-    .takes::<update::FileChanges>()
-    .body_limit(update::BODY_BYTES, update::MEMORY_BYTES)
-    .returns::<update::FileResults>(200)
-    .idempotent()
-    .as_job();
-const SET_PASSWORD: Endpoint =
-    Endpoint::new("PUT", "/api/me/password", PasswordInRequest, users::set_password)
-        .summary("Changes the caller's password, and logs out all other browsers.")
-        .takes::<users::OwnPassword>()
-        .returns::<messages::ChangedPassword>(200)
-        .hashes_password();
-const AUDIT: Endpoint = Endpoint::new("GET", "/api/audit", AdminOr(ProjectAction::Manage), audit::list)
-    .summary("Lists who changed users, tokens and projects, newest first.")
-    .query(&[
-        ("project", Text, "Only events about this project. Its owners may also see them."),
-        ("actor", Text, "Only events caused by this user."),
-        ("since", Time, "Only events since this time."),
-    ])
-    .lists::<messages::Event>();
-const REQUEST_FILE: Endpoint =
-    Endpoint::new("POST", "/api/projects/{project}/transfers", READ, transfers::request)
-        .summary("Requests a file, and starts a transfer that the caller can follow.")
-        .takes::<messages::NewDownload>()
-        .returns::<messages::RequestedDownload>(200)
-        .idempotent();
+const CHANGES: Endpoint = Endpoint::new(
+    "POST",
+    "/api/projects/{project}/changes",
+    READ,
+    update::update,
+)
+.summary(
+    "Changes files individually or atomically, which needs write access except to copy them out.",
+)
+.takes::<update::FileChanges>()
+.body_limit(update::BODY_BYTES, update::MEMORY_BYTES)
+.returns::<update::FileResults>(200)
+.idempotent()
+.as_job();
+const SET_PASSWORD: Endpoint = Endpoint::new(
+    "PUT",
+    "/api/me/password",
+    PasswordInRequest,
+    users::set_password,
+)
+.summary("Changes the caller's password, and logs out all other browsers.")
+.takes::<users::OwnPassword>()
+.returns::<messages::ChangedPassword>(200)
+.hashes_password();
+const AUDIT: Endpoint = Endpoint::new(
+    "GET",
+    "/api/audit",
+    AdminOr(ProjectAction::Manage),
+    audit::list,
+)
+.summary("Lists who changed users, tokens and projects, newest first.")
+.query(&[
+    (
+        "project",
+        Text,
+        "Only events about this project. Its owners may also see them.",
+    ),
+    ("actor", Text, "Only events caused by this user."),
+    ("since", Time, "Only events since this time."),
+])
+.lists::<messages::Event>();
+const REQUEST_FILE: Endpoint = Endpoint::new(
+    "POST",
+    "/api/projects/{project}/transfers",
+    READ,
+    transfers::request,
+)
+.summary("Requests a file, and starts a transfer that the caller can follow.")
+.takes::<messages::NewDownload>()
+.returns::<messages::RequestedDownload>(200)
+.idempotent();
 
 pub(super) static ENDPOINTS: &[Endpoint] = &{
     let mut all = [SYNC_ENDPOINTS[0];
-        GENERAL_ENDPOINTS.len() + LOGIN_ENDPOINTS.len() + SYNC_ENDPOINTS.len() + ROOM_ENDPOINTS.len()];
+        GENERAL_ENDPOINTS.len()
+            + LOGIN_ENDPOINTS.len()
+            + SYNC_ENDPOINTS.len()
+            + ROOM_ENDPOINTS.len()];
     let (general, rest) = all.split_at_mut(GENERAL_ENDPOINTS.len());
     let (login_slots, rest) = rest.split_at_mut(LOGIN_ENDPOINTS.len());
     let (sync_slots, room_slots) = rest.split_at_mut(SYNC_ENDPOINTS.len());

@@ -7,8 +7,8 @@ use crate::parameters::ParameterFormat::{OneOf, Text};
 use crate::rooms::{self, content};
 use larder_api_common::MAX_BODY_BYTES;
 use larder_rest_proto::{
-    JoinedRoom, NewRoom, OpenedRoom, RoomAccept, RoomEntry, RoomFiles, RoomJoin, RoomOffer, RoomReject,
-    RoomReport, RoomTransfer, RoomTransfers,
+    JoinedRoom, NewRoom, OpenedRoom, RoomAccept, RoomEntry, RoomFiles, RoomJoin, RoomOffer,
+    RoomReject, RoomReport, RoomTransfer, RoomTransfers,
 };
 
 /// Memory needed for the JSON text of the largest allowed file list.

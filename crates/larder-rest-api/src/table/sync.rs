@@ -9,14 +9,32 @@ use crate::sync::{bandwidth, devices, limits, placements, runs, schedules, selec
 use crate::uploads::{self, chunk, tus, unfinished};
 use larder_rest_proto as messages;
 
-const PROJECT: Parameter = ("project", Text, "The project ID or name. Defaults to `home`.");
+const PROJECT: Parameter = (
+    "project",
+    Text,
+    "The project ID or name. Defaults to `home`.",
+);
 
-const ADD_DEVICE: Endpoint = Endpoint::new("POST", "/api/devices", RecentLogin, people::devices::add)
-    .summary("Registers a device for the caller, and returns the token that the device authenticates with.")
-    .takes::<messages::NewDevice>()
-    .returns::<messages::RegisteredDevice>(201);
-const REMOVE_DEVICE: Endpoint = Endpoint::new("DELETE", "/api/devices/{id}", TokenRevocation, tokens::remove)
-    .summary("Removes a device and revokes its token. `current` refers to the device making the request.");
+const ADD_DEVICE: Endpoint = Endpoint::new(
+    "POST",
+    "/api/devices",
+    RecentLogin,
+    people::devices::add,
+)
+.summary(
+    "Registers a device for the caller, and returns the token that the device authenticates with.",
+)
+.takes::<messages::NewDevice>()
+.returns::<messages::RegisteredDevice>(201);
+const REMOVE_DEVICE: Endpoint = Endpoint::new(
+    "DELETE",
+    "/api/devices/{id}",
+    TokenRevocation,
+    tokens::remove,
+)
+.summary(
+    "Removes a device and revokes its token. `current` refers to the device making the request.",
+);
 
 const LIST_UPLOADS: Endpoint = Endpoint::new("GET", "/api/uploads", Writer, unfinished::list)
     .summary("Lists the caller's unfinished uploads.")
@@ -25,29 +43,39 @@ const START_UPLOAD: Endpoint = Endpoint::new("POST", "/api/uploads", Writer, upl
     .summary("Starts a resumable upload, or returns an interrupted upload of the same file.")
     .takes::<messages::NewUpload>()
     .returns::<messages::StartedUpload>(201);
-const STORE_CHUNK: Endpoint =
-    Endpoint::streamed("POST", "/api/uploads/{id}/chunks/{number}", Writer, chunk::receive)
-        .summary(
-            "Stores a chunk. Chunks may arrive in any order, and the last missing one publishes the file.",
-        )
-        .streams(chunk::MEDIA)
-        .returns::<chunk::ReceivedChunk>(200);
+const STORE_CHUNK: Endpoint = Endpoint::streamed(
+    "POST",
+    "/api/uploads/{id}/chunks/{number}",
+    Writer,
+    chunk::receive,
+)
+.summary(
+    "Stores a chunk. Chunks may arrive in any order, and the last missing one publishes the file.",
+)
+.streams(chunk::MEDIA)
+.returns::<chunk::ReceivedChunk>(200);
 const SHOW_UPLOAD: Endpoint = Endpoint::new("GET", "/api/uploads/{id}", Writer, uploads::progress)
     .summary("Returns the progress of an upload.")
     .returns::<messages::UploadProgress>(200);
-const RESUME_UPLOAD: Endpoint = Endpoint::new("PATCH", "/api/uploads/{id}", Writer, uploads::resume)
-    .summary("Renews an upload, and returns which chunks are missing.")
-    .takes::<uploads::UploadResumption>()
-    .returns::<messages::ResumedUpload>(200);
-const CANCEL_UPLOAD: Endpoint = Endpoint::new("DELETE", "/api/uploads/{id}", Writer, uploads::cancel)
-    .summary("Cancels an upload and discards the data received so far.");
+const RESUME_UPLOAD: Endpoint =
+    Endpoint::new("PATCH", "/api/uploads/{id}", Writer, uploads::resume)
+        .summary("Renews an upload, and returns which chunks are missing.")
+        .takes::<uploads::UploadResumption>()
+        .returns::<messages::ResumedUpload>(200);
+const CANCEL_UPLOAD: Endpoint =
+    Endpoint::new("DELETE", "/api/uploads/{id}", Writer, uploads::cancel)
+        .summary("Cancels an upload and discards the data received so far.");
 
 const TUS_OPTIONS: Endpoint = Endpoint::streamed("OPTIONS", "/api/tus", Public, tus::describe)
     .summary("Returns the tus 1.0 features that this server supports, in headers.");
 const TUS_CREATE: Endpoint = Endpoint::streamed("POST", "/api/tus", Writer, tus::create)
     .summary("Creates an upload for a tus client. The upload's metadata names the file.")
     .query(&[
-        ("project", Text, "The project ID or name, unless it is in the metadata."),
+        (
+            "project",
+            Text,
+            "The project ID or name, unless it is in the metadata.",
+        ),
         ("path", Text, "The folder, unless it is in the metadata."),
     ])
     .streams(tus::MEDIA)
@@ -58,12 +86,17 @@ const TUS_OFFSET: Endpoint = Endpoint::streamed("HEAD", "/api/tus/{id}", Writer,
 const TUS_APPEND: Endpoint = Endpoint::streamed("PATCH", "/api/tus/{id}", Writer, tus::append)
     .summary("Appends to an upload. Its last bytes publish the file.")
     .streams(tus::MEDIA);
-const TUS_TERMINATE: Endpoint = Endpoint::streamed("DELETE", "/api/tus/{id}", Writer, tus::terminate)
-    .summary("Cancels an upload and discards the data received so far.");
+const TUS_TERMINATE: Endpoint =
+    Endpoint::streamed("DELETE", "/api/tus/{id}", Writer, tus::terminate)
+        .summary("Cancels an upload and discards the data received so far.");
 
 const LIST_SCHEDULES: Endpoint = Endpoint::new("GET", "/api/schedules", User, schedules::list)
     .summary("Lists the caller's schedules, each with its next runs and its last result.")
-    .query(&[("server", Flag, "`true` lists the server's schedules. Only available to admins.")])
+    .query(&[(
+        "server",
+        Flag,
+        "`true` lists the server's schedules. Only available to admins.",
+    )])
     .lists::<messages::ScheduleEntry>();
 const ADD_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules", User, schedules::add)
     .summary(
@@ -71,18 +104,21 @@ const ADD_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules", User, sch
     )
     .takes::<messages::NewSchedule>()
     .returns::<messages::ScheduleEntry>(201);
-const REMOVE_SCHEDULE: Endpoint = Endpoint::new("DELETE", "/api/schedules/{id}", User, schedules::remove)
-    .summary("Removes a schedule, and cancels its run.");
-const RUN_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules/{id}/runs", User, schedules::run)
-    .summary("Triggers one run of a schedule now.")
-    .returns::<messages::ScheduleEntry>(200)
-    .idempotent();
+const REMOVE_SCHEDULE: Endpoint =
+    Endpoint::new("DELETE", "/api/schedules/{id}", User, schedules::remove)
+        .summary("Removes a schedule, and cancels its run.");
+const RUN_SCHEDULE: Endpoint =
+    Endpoint::new("POST", "/api/schedules/{id}/runs", User, schedules::run)
+        .summary("Triggers one run of a schedule now.")
+        .returns::<messages::ScheduleEntry>(200)
+        .idempotent();
 const CLAIM_RUN: Endpoint = Endpoint::new("POST", "/api/devices/current/runs", User, runs::claim)
     .summary("Assigns the calling device its next run, if one is due.")
     .returns::<messages::NextRun>(200);
-const REPORT_RUN: Endpoint = Endpoint::new("POST", "/api/schedules/{id}/reports", User, runs::report)
-    .summary("Records the progress of a run. 404 means that the run was canceled.")
-    .takes::<messages::NewRunReport>();
+const REPORT_RUN: Endpoint =
+    Endpoint::new("POST", "/api/schedules/{id}/reports", User, runs::report)
+        .summary("Records the progress of a run. 404 means that the run was canceled.")
+        .takes::<messages::NewRunReport>();
 
 pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/devices", User, devices::list)

@@ -18,14 +18,23 @@ use larder_api_common::Failure;
 use larder_core::ErrorCode;
 use larder_policy::transfer::{TransferEvent, TransferSource, TransferState, percent_of};
 use larder_rest_proto::{FileProgress, TRANSFER_STATES, TransferEntry, time, words};
-use larder_services::{LoggedTransferEvent, ProjectAction, Transfer, TransferFilter, TransferStatus};
+use larder_services::{
+    LoggedTransferEvent, ProjectAction, Transfer, TransferFilter, TransferStatus,
+};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
 /// The wire names of the [`TransferEvent`] variants.
-const EVENTS: [&str; 6] = ["started", "progress", "paused", "completed", "failed", "cancelled"];
+const EVENTS: [&str; 6] = [
+    "started",
+    "progress",
+    "paused",
+    "completed",
+    "failed",
+    "cancelled",
+];
 
 /// An event in a transfer's log.
 #[derive(Serialize, ToSchema)]
@@ -61,12 +70,21 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let status = call.query()?.text("status")?;
     let state = status.as_deref().map(parse_state).transpose()?;
     let handle = files::open_project(call, ProjectAction::Read)?;
-    let filter = TransferFilter { project: &handle, state };
+    let filter = TransferFilter {
+        project: &handle,
+        state,
+    };
     let caller = call.require_caller()?;
-    PageRequest::from_call(call, status.as_deref().unwrap_or_default())?.at_most(MAX_LONG_ENTRIES).fill(
-        |after, limit| call.services.transfers().list(caller, &filter, after, limit),
-        |status| Ok(describe(status)),
-    )
+    PageRequest::from_call(call, status.as_deref().unwrap_or_default())?
+        .at_most(MAX_LONG_ENTRIES)
+        .fill(
+            |after, limit| {
+                call.services
+                    .transfers()
+                    .list(caller, &filter, after, limit)
+            },
+            |status| Ok(describe(status)),
+        )
 }
 
 /// Returns a transfer.
@@ -84,7 +102,9 @@ pub(crate) fn events(call: &ApiCall) -> HandlerResult {
     let handle = files::open_project(call, ProjectAction::Read)?;
     let page_request = PageRequest::from_call(call, "")?;
     let TransferStatus { transfer, .. } =
-        call.services.transfers().status(call.require_caller()?, &handle, call.param("id"))?;
+        call.services
+            .transfers()
+            .status(call.require_caller()?, &handle, call.param("id"))?;
     page_request.fill(
         |after, limit| call.services.transfers().events(&transfer, after, limit),
         |logged| Ok(describe_event(logged, &transfer)),
@@ -93,14 +113,30 @@ pub(crate) fn events(call: &ApiCall) -> HandlerResult {
 
 fn parse_state(name: &str) -> Result<TransferState, Failure> {
     serde_json::from_value(Value::from(name)).map_err(|_| {
-        Failure::invalid("status", format_args!("expected one of {}", TRANSFER_STATES.join(", ")))
+        Failure::invalid(
+            "status",
+            format_args!("expected one of {}", TRANSFER_STATES.join(", ")),
+        )
     })
 }
 
 fn describe(status: TransferStatus) -> TransferEntry {
-    let TransferStatus { transfer, speed_bytes_per_s } = status;
+    let TransferStatus {
+        transfer,
+        speed_bytes_per_s,
+    } = status;
     let id = transfer.id();
-    let Transfer { path, user, device, priority, requested_at, started_at, finished_at, file, .. } = transfer;
+    let Transfer {
+        path,
+        user,
+        device,
+        priority,
+        requested_at,
+        started_at,
+        finished_at,
+        file,
+        ..
+    } = transfer;
     let [done_bytes, total_bytes] = [file.done_bytes(), file.total_bytes()];
     TransferEntry {
         id,
@@ -111,7 +147,10 @@ fn describe(status: TransferStatus) -> TransferEntry {
         total_bytes,
         percent_complete: percent_of(done_bytes, total_bytes),
         speed_mbps: speed_bytes_per_s as f64 * 8.0 / 1e6,
-        source_device: file.source().and_then(TransferSource::device).map(str::to_owned),
+        source_device: file
+            .source()
+            .and_then(TransferSource::device)
+            .map(str::to_owned),
         error_message: file.reason().map(str::to_owned),
         error_code: file.error_code(),
         priority,
@@ -124,17 +163,35 @@ fn describe(status: TransferStatus) -> TransferEntry {
 }
 
 fn describe_event(logged: LoggedTransferEvent, transfer: &Transfer) -> TransferEventEntry {
-    let LoggedTransferEvent { at, event, done_bytes, source, reason, .. } = logged;
-    let source_device = source.as_ref().and_then(TransferSource::device).map(str::to_owned);
+    let LoggedTransferEvent {
+        at,
+        event,
+        done_bytes,
+        source,
+        reason,
+        ..
+    } = logged;
+    let source_device = source
+        .as_ref()
+        .and_then(TransferSource::device)
+        .map(str::to_owned);
     // The log does not store the error code. These events are always a transfer's last, so its current code
     // is the one that they had.
     let error_code = match event {
         TransferEvent::Failed | TransferEvent::Cancelled => transfer.file.error_code(),
         _ => None,
     };
-    let data =
-        TransferEventData { bytes_transferred: done_bytes, source_device, error_message: reason, error_code };
-    TransferEventEntry { event, time: time::rfc3339(at), data }
+    let data = TransferEventData {
+        bytes_transferred: done_bytes,
+        source_device,
+        error_message: reason,
+        error_code,
+    };
+    TransferEventEntry {
+        event,
+        time: time::rfc3339(at),
+        data,
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use larder_api_common::Failure;
 use larder_core::{Error, NodeId, Timestamp, name_text, percent};
 use larder_policy::TransferSource;
 use larder_rest_proto::{
-    NewDownload, RequestMode, RequestedDownload, RequestedFile, TransferInfo, TransferProtocol, time,
+    NewDownload, RequestMode, RequestedDownload, RequestedFile, TransferInfo, TransferProtocol,
+    time,
 };
 use larder_services::{Caller, NewTransfer, ProjectAction, ProjectHandle, Services, Transfer};
 
@@ -24,31 +25,50 @@ const NS_PER_MS: i64 = 1_000_000;
 
 /// Requests a file. A retried request gets the original response, even if the file has changed since.
 pub(crate) fn request(call: &ApiCall) -> HandlerResult {
-    let NewDownload { file_path, file_id, file_hash, request_mode, device_id, priority, ttl_ms } =
-        call.json()?;
+    let NewDownload {
+        file_path,
+        file_id,
+        file_hash,
+        request_mode,
+        device_id,
+        priority,
+        ttl_ms,
+    } = call.json()?;
     let path = files::parse_path("file_path", &file_path)?;
     if file_id.is_some() && !file_path.is_empty() {
-        return Err(Failure::invalid("file_id", "cannot be combined with `file_path`"));
+        return Err(Failure::invalid(
+            "file_id",
+            "cannot be combined with `file_path`",
+        ));
     }
     let file_id = file_id.map(|id| id.parse().map(NodeId)).transpose();
-    let file_id = file_id.map_err(|_| Failure::invalid("file_id", "expected the `id` of a file"))?;
+    let file_id =
+        file_id.map_err(|_| Failure::invalid("file_id", "expected the `id` of a file"))?;
     let hash = file_hash.as_deref().map(validate_hash).transpose()?;
     if priority.is_some_and(|priority| !(1..=MAX_PRIORITY).contains(&priority)) {
-        return Err(Failure::invalid("priority", format_args!("expected 1 to {MAX_PRIORITY}")));
+        return Err(Failure::invalid(
+            "priority",
+            format_args!("expected 1 to {MAX_PRIORITY}"),
+        ));
     }
     if let Some(reply) = original_reply(call)? {
         return Ok(reply);
     }
     let handle = files::open_project(call, ProjectAction::Read)?;
     if handle.drive.past_time().is_some() {
-        return Err(Failure::invalid("project", "transfers are not available in a view of the past"));
+        return Err(Failure::invalid(
+            "project",
+            "transfers are not available in a view of the past",
+        ));
     }
     let caller = call.require_caller()?;
     let device = match &device_id {
         Some(id) => {
             let device = call.services.tokens().resolve_device(caller, id)?;
             if priority.is_some() && device.user != caller.user {
-                return Err(Error::denied("only a device's own user may make it fetch files").into());
+                return Err(
+                    Error::denied("only a device's own user may make it fetch files").into(),
+                );
             }
             Some(device.id)
         }
@@ -62,13 +82,31 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     if !node.is_file() {
         return Err(Failure::invalid("file_path", "expected a file"));
     }
-    let ttl_ns = ttl_ms.filter(|ttl| *ttl > 0).map(|ttl| i64::try_from(ttl).unwrap_or(i64::MAX));
+    let ttl_ns = ttl_ms
+        .filter(|ttl| *ttl > 0)
+        .map(|ttl| i64::try_from(ttl).unwrap_or(i64::MAX));
     let ttl_ns = ttl_ns.map(|ttl| ttl.saturating_mul(NS_PER_MS));
     let deadline = ttl_ns.map(|ttl| Timestamp(handle.drive.now().0.saturating_add(ttl)));
-    let spec = NewTransfer { node, path: path.to_text(), hash, device, priority, deadline };
-    let transfer = call.services.transfers().new_transfer(caller, &handle, &spec)?;
+    let spec = NewTransfer {
+        node,
+        path: path.to_text(),
+        hash,
+        device,
+        priority,
+        deadline,
+    };
+    let transfer = call
+        .services
+        .transfers()
+        .new_transfer(caller, &handle, &spec)?;
     let is_delta = request_mode == Some(RequestMode::Delta);
-    let request = FileRequest { services: &call.services, caller, handle, path: spec.path, is_delta };
+    let request = FileRequest {
+        services: &call.services,
+        caller,
+        handle,
+        path: spec.path,
+        is_delta,
+    };
     create_then(
         call,
         || call.services.transfers().request(&transfer),
@@ -89,7 +127,11 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
 /// Tells the device that fetches a transfer's file, if there is one, that the transfer has changed.
 pub(super) fn wake_receiver(call: &ApiCall, transfer: &Transfer) {
     if let (Some(rest), Some(device), Some(_)) = (&call.api, &transfer.device, transfer.priority) {
-        rest.0.api.streams().devices.request_report(device, transfer.project);
+        rest.0
+            .api
+            .streams()
+            .devices
+            .request_report(device, transfer.project);
     }
 }
 
@@ -106,25 +148,41 @@ struct FileRequest<'a> {
 
 impl FileRequest<'_> {
     fn response(&self, transfer: &Transfer) -> RequestedDownload {
-        let Self { services, caller, handle, path, is_delta } = self;
+        let Self {
+            services,
+            caller,
+            handle,
+            path,
+            is_delta,
+        } = self;
         let source = transfer.file.source();
         // Only a device can receive chunks directly from another device.
-        let is_receiver = caller.token().is_some_and(|token| transfer.device.as_ref() == Some(&token.id));
+        let is_receiver = caller
+            .token()
+            .is_some_and(|token| transfer.device.as_ref() == Some(&token.id));
         let is_direct = match source {
-            Some(TransferSource::Device(sender)) if is_receiver && *is_delta => {
-                services.hosts().caches().is_reachable(handle.number, sender, caller)
-            }
+            Some(TransferSource::Device(sender)) if is_receiver && *is_delta => services
+                .hosts()
+                .caches()
+                .is_reachable(handle.number, sender, caller),
             _ => false,
         };
         let url = if *is_delta {
-            format!("/api/v1/projects/{}/nodes/{}/chunks", handle.id, transfer.node)
+            format!(
+                "/api/v1/projects/{}/nodes/{}/chunks",
+                handle.id, transfer.node
+            )
         } else {
             let names: Vec<String> = path.split('/').map(url_segment).collect();
             format!("/api/projects/{}/files/{}", handle.id, names.join("/"))
         };
         let is_relayed = source != Some(&TransferSource::Server) && !is_direct;
         let transfer_info = TransferInfo {
-            protocol: if is_relayed { TransferProtocol::Relay } else { TransferProtocol::Http },
+            protocol: if is_relayed {
+                TransferProtocol::Relay
+            } else {
+                TransferProtocol::Http
+            },
             source_device_id: source.and_then(TransferSource::device).map(str::to_owned),
             expires_at: time::rfc3339(transfer.expires_at),
             url,
@@ -160,5 +218,8 @@ pub(super) fn validate_hash(hash: &str) -> Result<String, Failure> {
     if hash.len() == HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Ok(hash.to_ascii_lowercase());
     }
-    Err(Failure::invalid("file_hash", format_args!("expected {HASH_DIGITS} hexadecimal digits")))
+    Err(Failure::invalid(
+        "file_hash",
+        format_args!("expected {HASH_DIGITS} hexadecimal digits"),
+    ))
 }

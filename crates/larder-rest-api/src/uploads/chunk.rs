@@ -61,7 +61,13 @@ pub(crate) fn receive(streamed: StreamedCall) -> PendingResponse {
 }
 
 async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure> {
-    let StreamedCall { call, headers, body, queue, .. } = streamed;
+    let StreamedCall {
+        call,
+        headers,
+        body,
+        queue,
+        ..
+    } = streamed;
     let id = call.param("id").to_owned();
     let number = call.param("number");
     let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
@@ -89,7 +95,12 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     })
     .await?;
     let writer = BodyWriter::new(&queue, HashedPart::new(part_writer, functions));
-    let mut chunk = IncomingChunk { number, length_bytes, writer, hash };
+    let mut chunk = IncomingChunk {
+        number,
+        length_bytes,
+        writer,
+        hash,
+    };
     match form {
         Some(form) => chunk.read_form(&headers, body, form).await?,
         None => chunk.read_bytes(&headers, body).await?,
@@ -100,23 +111,34 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     let IncomingChunk { writer, hash, .. } = chunk;
     let received = writer.finish().await.map_err(store_failure)?;
     let stored = queue.call_checked(move || {
-        let mismatch =
-            || Error::invalid("the chunk does not match its hash").with_hint("send the chunk again");
+        let mismatch = || {
+            Error::invalid("the chunk does not match its hash").with_hint("send the chunk again")
+        };
         let part_writer = received
             .into_sink()
             .and_then(|part_writer| part_writer.verify(hash.as_deref()).ok_or_else(mismatch));
-        part_writer.and_then(PartWriter::store).map_err(store_failure)?;
-        let status = call.services.uploads().finish(call.require_caller()?, &id)?;
+        part_writer
+            .and_then(PartWriter::store)
+            .map_err(store_failure)?;
+        let status = call
+            .services
+            .uploads()
+            .finish(call.require_caller()?, &id)?;
         Ok::<_, Failure>(describe_progress(&status))
     });
     let progress = stored.await?;
-    Ok(Reply::ok(&ReceivedChunk { chunk_number: number, progress }).into_response())
+    Ok(Reply::ok(&ReceivedChunk {
+        chunk_number: number,
+        progress,
+    })
+    .into_response())
 }
 
 impl IncomingChunk {
     /// Reads a body that consists of just the chunk.
     async fn read_bytes(&mut self, headers: &HeaderMap, body: Incoming) -> Result<(), Failure> {
-        let mut body = BodyReader::new(headers, body, response::BYTES, to_usize(self.length_bytes))?;
+        let mut body =
+            BodyReader::new(headers, body, response::BYTES, to_usize(self.length_bytes))?;
         while let Some(bytes) = body.next_part().await? {
             self.writer.push(bytes).await.map_err(store_failure)?;
         }
@@ -158,7 +180,10 @@ impl IncomingChunk {
             }
         }
         if !form.is_complete() {
-            return Err(Failure::invalid("body", "the form ends in the middle of a part"));
+            return Err(Failure::invalid(
+                "body",
+                "the form ends in the middle of a part",
+            ));
         }
         if !has_chunk {
             return Err(Failure::invalid(CHUNK_FILE, "missing"));
@@ -175,8 +200,15 @@ impl IncomingChunk {
     }
 
     fn wrong_length_error(&self) -> Failure {
-        let Self { number, length_bytes, .. } = self;
-        Failure::invalid("body", format_args!("expected the {length_bytes} bytes of chunk {number}"))
+        let Self {
+            number,
+            length_bytes,
+            ..
+        } = self;
+        Failure::invalid(
+            "body",
+            format_args!("expected the {length_bytes} bytes of chunk {number}"),
+        )
     }
 }
 
@@ -185,7 +217,11 @@ impl IncomingChunk {
 fn store_failure(error: Error) -> Failure {
     let is_conflict = error.kind() == ErrorKind::Conflict;
     let failure = Failure::from(error);
-    if is_conflict { failure.status(StatusCode::CONFLICT) } else { failure }
+    if is_conflict {
+        failure.status(StatusCode::CONFLICT)
+    } else {
+        failure
+    }
 }
 
 /// Returns the expected length of a chunk. An empty file has one empty chunk.
@@ -193,8 +229,14 @@ fn store_failure(error: Error) -> Failure {
 /// # Errors
 /// 404 if the upload has no chunk with this number.
 fn chunk_length(upload: &Upload, number: u64) -> Result<u64, Failure> {
-    let Upload { size_bytes, part_bytes, .. } = upload;
-    let offset = number.checked_mul(*part_bytes).filter(|offset| offset < size_bytes || number == 0);
+    let Upload {
+        size_bytes,
+        part_bytes,
+        ..
+    } = upload;
+    let offset = number
+        .checked_mul(*part_bytes)
+        .filter(|offset| offset < size_bytes || number == 0);
     let offset = offset.filter(|_| *part_bytes > 0);
     let missing = || {
         let message = format!("the upload has no chunk {number}");
@@ -205,9 +247,19 @@ fn chunk_length(upload: &Upload, number: u64) -> Result<u64, Failure> {
 
 /// Returns a parser for the body if it is a multipart form, and `None` otherwise.
 fn form_parser(headers: &HeaderMap) -> Result<Option<Multipart>, Failure> {
-    let media = headers.get(header::CONTENT_TYPE).and_then(|media| media.to_str().ok()).unwrap_or_default();
-    let is_form = media.split(';').next().is_some_and(|media| media.trim().eq_ignore_ascii_case(FORM));
-    if is_form { Ok(Some(Multipart::new(media)?)) } else { Ok(None) }
+    let media = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|media| media.to_str().ok())
+        .unwrap_or_default();
+    let is_form = media
+        .split(';')
+        .next()
+        .is_some_and(|media| media.trim().eq_ignore_ascii_case(FORM));
+    if is_form {
+        Ok(Some(Multipart::new(media)?))
+    } else {
+        Ok(None)
+    }
 }
 
 /// Returns the SHA-256 hash in the Content-Digest header, such as `sha-256=:…:` with the hash in base64.
@@ -216,13 +268,21 @@ pub(crate) fn content_digest(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Fai
     if !headers.contains_key(CONTENT_DIGEST) {
         return Ok(None);
     }
-    let values = headers.get_all(CONTENT_DIGEST).iter().filter_map(|value| value.to_str().ok());
-    let hash = values.flat_map(|value| value.split(',')).find_map(|member| {
-        let (_, value) = member.split_once('=').filter(|(name, _)| name.trim() == "sha-256")?;
-        let text = value.trim().strip_prefix(':')?.strip_suffix(':')?;
-        STANDARD.decode(text).ok()
-    });
-    hash.map(Some).ok_or_else(|| Failure::invalid(CONTENT_DIGEST, "expected sha-256=:HASH: in base64"))
+    let values = headers
+        .get_all(CONTENT_DIGEST)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let hash = values
+        .flat_map(|value| value.split(','))
+        .find_map(|member| {
+            let (_, value) = member
+                .split_once('=')
+                .filter(|(name, _)| name.trim() == "sha-256")?;
+            let text = value.trim().strip_prefix(':')?.strip_suffix(':')?;
+            STANDARD.decode(text).ok()
+        });
+    hash.map(Some)
+        .ok_or_else(|| Failure::invalid(CONTENT_DIGEST, "expected sha-256=:HASH: in base64"))
 }
 
 /// Parses a hash from hex digits.
@@ -259,7 +319,9 @@ mod tests {
         let digest = "sha-512=:AA==:, sha-256=:47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=:";
         fuzz(&[digest, &"0f".repeat(HASH_DIGITS / 2)], |value| {
             drop(parse_hash(value));
-            let Ok(value) = HeaderValue::from_bytes(value) else { return };
+            let Ok(value) = HeaderValue::from_bytes(value) else {
+                return;
+            };
             let name = HeaderName::from_static(CONTENT_DIGEST);
             drop(content_digest(&HeaderMap::from_iter([(name, value)])));
         });

@@ -64,13 +64,18 @@ pub(super) struct HashedPart {
 impl HashedPart {
     /// Wraps `part`, hashing its content with each of `functions`.
     pub(super) fn new(part: PartWriter, functions: &[HashFunction]) -> Self {
-        Self { part, hashers: Hashers::new(functions) }
+        Self {
+            part,
+            hashers: Hashers::new(functions),
+        }
     }
 
     /// Returns the part, or `None` if `expected` is given and no hash matches it.
     pub(super) fn verify(self, expected: Option<&[u8]>) -> Option<PartWriter> {
         let Self { part, hashers } = self;
-        expected.is_none_or(|expected| hashers.any_matches(expected)).then_some(part)
+        expected
+            .is_none_or(|expected| hashers.any_matches(expected))
+            .then_some(part)
     }
 }
 

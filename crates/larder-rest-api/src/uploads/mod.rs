@@ -60,7 +60,10 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
         return Err(Failure::invalid("file_name", "missing"));
     }
     check_size(request.total_size)?;
-    let mtime = request.modified_at.map(|at| time::parse("modified_at", &at)).transpose()?;
+    let mtime = request
+        .modified_at
+        .map(|at| time::parse("modified_at", &at))
+        .transpose()?;
     let spec = larder_services::UploadSpec {
         project: request.project.unwrap_or_else(|| HOME.to_owned()),
         path: join_path(&request.file_path, &request.file_name),
@@ -74,7 +77,9 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
         is_partial: request.publish == Some(false),
     };
     let caller = call.require_caller()?;
-    call.services.access().check(caller, &spec.project, ProjectAction::Write)?;
+    call.services
+        .access()
+        .check(caller, &spec.project, ProjectAction::Write)?;
     let reply = create(
         call,
         || call.services.uploads().start(caller, spec.clone()),
@@ -97,7 +102,10 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
 
 /// Returns the progress of an upload.
 pub(crate) fn progress(call: &ApiCall) -> HandlerResult {
-    let status = call.services.uploads().status(call.require_caller()?, call.param("id"))?;
+    let status = call
+        .services
+        .uploads()
+        .status(call.require_caller()?, call.param("id"))?;
     Ok(Reply::ok(&describe_progress(&status)))
 }
 
@@ -114,24 +122,43 @@ pub(crate) fn resume(call: &ApiCall) -> HandlerResult {
     }
     services.uploads().renew(caller, id, request.if_version)?;
     let status = services.uploads().finish(caller, id)?;
-    let missing = services.uploads().missing_ranges(&status.upload, MAX_MISSING_RANGES)?;
-    let missing_ranges: Vec<ChunkRange> =
-        missing.into_iter().map(|range| chunk_range(range, status.upload.part_bytes)).collect();
+    let missing = services
+        .uploads()
+        .missing_ranges(&status.upload, MAX_MISSING_RANGES)?;
+    let missing_ranges: Vec<ChunkRange> = missing
+        .into_iter()
+        .map(|range| chunk_range(range, status.upload.part_bytes))
+        .collect();
     let progress = describe_progress(&status);
-    let resume_from_chunk = missing_ranges.first().map_or(progress.total_chunks, |range| range.first);
-    Ok(Reply::ok(&ResumedUpload { resume_from_chunk, missing_ranges, progress }))
+    let resume_from_chunk = missing_ranges
+        .first()
+        .map_or(progress.total_chunks, |range| range.first);
+    Ok(Reply::ok(&ResumedUpload {
+        resume_from_chunk,
+        missing_ranges,
+        progress,
+    }))
 }
 
 /// Cancels an upload, and removes its chunks.
 pub(crate) fn cancel(call: &ApiCall) -> HandlerResult {
-    call.services.uploads().cancel(call.require_caller()?, call.param("id"))?;
+    call.services
+        .uploads()
+        .cancel(call.require_caller()?, call.param("id"))?;
     Ok(Reply::empty())
 }
 
 /// Describes an upload's progress. The description stays the same once the file is published, because a
 /// client may retry its last chunk.
 fn describe_progress(status: &UploadStatus) -> UploadProgress {
-    let Upload { path, hash, size_bytes, expires_at, is_partial, .. } = &status.upload;
+    let Upload {
+        path,
+        hash,
+        size_bytes,
+        expires_at,
+        is_partial,
+        ..
+    } = &status.upload;
     let published = status.published();
     let file = published.filter(|_| !is_partial).map(|file| PublishedFile {
         path: path.clone(),
@@ -169,7 +196,10 @@ fn describe_started(upload: &Upload) -> StartedUpload {
 /// Returns the range of chunks that covers a byte range.
 fn chunk_range(bytes: Range<u64>, chunk_bytes: u64) -> ChunkRange {
     let chunk_bytes = chunk_bytes.max(1);
-    ChunkRange { first: bytes.start / chunk_bytes, last: bytes.end.saturating_sub(1) / chunk_bytes }
+    ChunkRange {
+        first: bytes.start / chunk_bytes,
+        last: bytes.end.saturating_sub(1) / chunk_bytes,
+    }
 }
 
 /// Joins a folder and a file name. If the folder already ends in the name, it is returned as is, because some
@@ -177,7 +207,11 @@ fn chunk_range(bytes: Range<u64>, chunk_bytes: u64) -> ChunkRange {
 fn join_path(folder: &str, name: &str) -> String {
     let is_full_path = folder.rsplit('/').next() == Some(name);
     // Redundant slashes are ignored later.
-    if is_full_path { folder.to_owned() } else { format!("{folder}/{name}") }
+    if is_full_path {
+        folder.to_owned()
+    } else {
+        format!("{folder}/{name}")
+    }
 }
 
 /// Validates a file's size.
@@ -189,7 +223,11 @@ fn check_size(bytes: u64) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("file too large: expected at most {MAX_FILE_BYTES} bytes");
-    Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorKind::TooLarge, message))
+    Err(Failure::new(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        ErrorKind::TooLarge,
+        message,
+    ))
 }
 
 fn to_usize(bytes: u64) -> usize {
@@ -212,7 +250,9 @@ async fn run_blocking<T: Send + 'static>(
     job: impl FnOnce(&Services, &Caller) -> Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
     let call = call.clone();
-    queue.call_checked(move || Ok(job(&call.services, call.require_caller()?)?)).await
+    queue
+        .call_checked(move || Ok(job(&call.services, call.require_caller()?)?))
+        .await
 }
 
 #[cfg(test)]

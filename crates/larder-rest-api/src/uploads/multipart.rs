@@ -59,8 +59,8 @@ impl Multipart {
         let boundary = header_parameter(content_type, "boundary").filter(|boundary| {
             (1..=MAX_BOUNDARY_BYTES).contains(&boundary.len()) && !boundary.contains(['\r', '\n'])
         });
-        let boundary =
-            boundary.ok_or_else(|| Error::invalid("Content-Type: expected a form with a boundary"))?;
+        let boundary = boundary
+            .ok_or_else(|| Error::invalid("Content-Type: expected a form with a boundary"))?;
         let delimiter = format!("\r\n--{boundary}");
         Ok(Self {
             delimiter: Finder::new(&delimiter).into_owned(),
@@ -129,7 +129,9 @@ impl Multipart {
             return bytes;
         }
         // Hold back the last bytes, which could be the start of a delimiter.
-        self.buffer.split_to((self.buffer.len() + 1).saturating_sub(length)).freeze()
+        self.buffer
+            .split_to((self.buffer.len() + 1).saturating_sub(length))
+            .freeze()
     }
 
     /// Consumes a part's headers and returns its name. Returns `None` at the end of the form, or if the
@@ -152,7 +154,8 @@ impl Multipart {
         let is_boundary = lines.next().is_some_and(|rest| rest.trim().is_empty());
         let disposition = lines.find_map(|line| {
             let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case("content-disposition").then_some(value)
+            name.eq_ignore_ascii_case("content-disposition")
+                .then_some(value)
         });
         let disposition = disposition.filter(|_| is_boundary).unwrap_or_default();
         let name = header_parameter(disposition, "name");
@@ -218,9 +221,11 @@ mod tests {
             while let Some(event) = reader.next().ok()? {
                 match event {
                     FormEvent::Part(name) => parts.push((name, Vec::new())),
-                    FormEvent::Bytes(bytes) => {
-                        parts.last_mut().expect("there is a part").1.extend_from_slice(&bytes)
-                    }
+                    FormEvent::Bytes(bytes) => parts
+                        .last_mut()
+                        .expect("there is a part")
+                        .1
+                        .extend_from_slice(&bytes),
                 }
             }
             assert!(reader.buffer.len() <= MAX_HEADER_BYTES + length);
@@ -238,18 +243,28 @@ mod tests {
             b"\r\n--a b\r\nContent-Disposition: form-data; name=hash\r\n\r\n\r\n--a b--\r\nignored",
         ];
         let form = form.concat();
-        let expected = vec![("file".to_owned(), content), ("hash".to_owned(), Vec::new())];
+        let expected = vec![
+            ("file".to_owned(), content),
+            ("hash".to_owned(), Vec::new()),
+        ];
         for length in (1..100).chain([form.len()]) {
             assert_eq!(read(&form, length).as_ref(), Some(&expected), "{length}");
         }
-        let begins_at_once = b"--a b\r\nContent-Disposition: form-data; name=\"\"\r\n\r\nx\r\n--a b--";
-        assert_eq!(read(begins_at_once, 7), Some(vec![(String::new(), b"x".to_vec())]));
+        let begins_at_once =
+            b"--a b\r\nContent-Disposition: form-data; name=\"\"\r\n\r\nx\r\n--a b--";
+        assert_eq!(
+            read(begins_at_once, 7),
+            Some(vec![(String::new(), b"x".to_vec())])
+        );
     }
 
     #[test]
     fn malformed_and_oversized_forms_are_rejected() {
         let part = "--a b\r\nContent-Disposition: form-data; name=x\r\n\r\n\r\n";
-        let long = format!("--a b\r\nContent-Disposition: form-data; x={}", "y".repeat(MAX_HEADER_BYTES));
+        let long = format!(
+            "--a b\r\nContent-Disposition: form-data; x={}",
+            "y".repeat(MAX_HEADER_BYTES)
+        );
         for form in [
             "",
             "x",
@@ -265,8 +280,16 @@ mod tests {
             }
         }
         assert!(read(format!("{}--a b--", part.repeat(MAX_PARTS)).as_bytes(), 9).is_some());
-        let long = format!("multipart/form-data; boundary={}", "x".repeat(MAX_BOUNDARY_BYTES + 1));
-        for wrong in ["", "multipart/form-data", "multipart/form-data; boundary=", &long] {
+        let long = format!(
+            "multipart/form-data; boundary={}",
+            "x".repeat(MAX_BOUNDARY_BYTES + 1)
+        );
+        for wrong in [
+            "",
+            "multipart/form-data",
+            "multipart/form-data; boundary=",
+            &long,
+        ] {
             assert!(Multipart::new(wrong).is_err(), "{wrong}");
         }
     }
@@ -276,7 +299,9 @@ mod tests {
         let form = "ignored\r\n--a b \t\r\nContent-Disposition: form-data; filename=\"\\\"\"; name=\"f\"\
                     \r\n\r\nx\r\n--a\r\n--a b\r\nContent-Disposition: form-data; name=hash\r\n\r\n\r\n\
                     --a b--";
-        fuzz(&[form], |form| assert_eq!(read(form, 7), read(form, form.len().max(1))));
+        fuzz(&[form], |form| {
+            assert_eq!(read(form, 7), read(form, form.len().max(1)))
+        });
         fuzz_text(&[TYPE], Multipart::new);
     }
 }

@@ -18,8 +18,16 @@ use larder_services::{Caller, UploadStatus};
 ///
 /// # Cancel safety
 /// If the future is dropped before the end of the body, nothing is stored.
-pub fn receive_part(api: &Api, caller: Caller, part: IncomingPart) -> BoxFuture<'_, Result<UploadStatus>> {
-    let IncomingPart { upload_id, number, mut body } = part;
+pub fn receive_part(
+    api: &Api,
+    caller: Caller,
+    part: IncomingPart,
+) -> BoxFuture<'_, Result<UploadStatus>> {
+    let IncomingPart {
+        upload_id,
+        number,
+        mut body,
+    } = part;
     // Boxed, so that the compiler generates the code of the future in this crate.
     Box::pin(async move {
         let queue = api.queue(&caller);
@@ -28,7 +36,9 @@ pub fn receive_part(api: &Api, caller: Caller, part: IncomingPart) -> BoxFuture<
         let size_bytes = http_body::Body::size_hint(&body).lower();
         let part = queue
             .call_checked(move || {
-                services.uploads().begin_numbered_part(&caller, &upload_id, number, size_bytes)
+                services
+                    .uploads()
+                    .begin_numbered_part(&caller, &upload_id, number, size_bytes)
             })
             .await?;
         let mut writer = BodyWriter::new(&queue, HashedPart::new(part, &[]));
@@ -41,7 +51,8 @@ pub fn receive_part(api: &Api, caller: Caller, part: IncomingPart) -> BoxFuture<
         let received = writer.finish().await?;
         let store = move || {
             let part = received.into_sink()?.verify(None);
-            part.ok_or_else(|| Error::internal("a part without an expected hash cannot mismatch"))?.store()
+            part.ok_or_else(|| Error::internal("a part without an expected hash cannot mismatch"))?
+                .store()
         };
         queue.call_checked(store).await
     })

@@ -10,7 +10,10 @@ use larder_services::UploadStatus;
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
     let caller = call.require_caller()?;
-    let to_entry = |UploadStatus { upload, received_bytes }: UploadStatus| {
+    let to_entry = |UploadStatus {
+                        upload,
+                        received_bytes,
+                    }: UploadStatus| {
         Ok(OpenUpload {
             id: upload.id(),
             upload_id: upload.id(),
@@ -24,5 +27,8 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     };
     PageRequest::from_call(call, "")?
         .at_most(MAX_LONG_ENTRIES)
-        .fill(|after, limit| services.uploads().list_open(caller, after, limit), to_entry)
+        .fill(
+            |after, limit| services.uploads().list_open(caller, after, limit),
+            to_entry,
+        )
 }

@@ -3,7 +3,9 @@
 //! A listing looks up its folder's lock once with `folder_lock`, rather than once per entry.
 
 use super::pins::DevicePins;
-use larder_core::{DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp};
+use larder_core::{
+    DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp,
+};
 use larder_drive::{AvailabilityEstimator, Drive, LocalState, Lock, MediaInfo, is_clutter};
 use larder_rest_proto::{FileEntry, FileType, HoldingDevice, MediaDetails, PinningDevice, time};
 use larder_services::{Caller, HostInfo, ProjectHandle, Services};
@@ -40,9 +42,17 @@ pub(crate) struct FileDescriber<'a> {
 
 impl<'a> FileDescriber<'a> {
     /// Creates a describer for `caller` in the project `handle`.
-    pub(crate) fn new(services: &'a Services, handle: &'a ProjectHandle, caller: &'a Caller) -> Self {
+    pub(crate) fn new(
+        services: &'a Services,
+        handle: &'a ProjectHandle,
+        caller: &'a Caller,
+    ) -> Self {
         let for_all = Self::for_all(services, &handle.drive, handle.number, handle.role);
-        Self { user: &caller.user, caller: Some(caller), ..for_all }
+        Self {
+            user: &caller.user,
+            caller: Some(caller),
+            ..for_all
+        }
     }
 
     /// Creates a describer for the files in `drive` as every member with `role` sees them.
@@ -52,13 +62,29 @@ impl<'a> FileDescriber<'a> {
         project: ProjectNumber,
         role: Role,
     ) -> Self {
-        let permissions = if role == Role::Viewer { READ } else { READ_AND_WRITE };
-        Self { permissions, services: Some(services), project, ..Self::without_services(drive) }
+        let permissions = if role == Role::Viewer {
+            READ
+        } else {
+            READ_AND_WRITE
+        };
+        Self {
+            permissions,
+            services: Some(services),
+            project,
+            ..Self::without_services(drive)
+        }
     }
 
     /// Creates a describer for the guests of a share link.
-    pub(crate) fn for_guests(services: &'a Services, drive: &'a Drive, project: ProjectNumber) -> Self {
-        Self { is_for_guests: true, ..Self::for_all(services, drive, project, Role::Viewer) }
+    pub(crate) fn for_guests(
+        services: &'a Services,
+        drive: &'a Drive,
+        project: ProjectNumber,
+    ) -> Self {
+        Self {
+            is_for_guests: true,
+            ..Self::for_all(services, drive, project, Role::Viewer)
+        }
     }
 
     /// Creates a describer that only uses what the drive itself knows. The drive may be a device's mirror.
@@ -93,15 +119,25 @@ impl<'a> FileDescriber<'a> {
     /// metadata of a photo or video if it is still missing.
     pub(crate) fn with_total_size(&self, path: &DrivePath, node: &Node) -> Result<FileEntry> {
         self.drive.media().read_missing([node])?;
-        let total_size =
-            if node.is_folder() { self.drive.tree().total_bytes(node.id, MAX_SUMMED_ENTRIES)? } else { None };
-        Ok(FileEntry { total_size, ..self.entry(path, node)? })
+        let total_size = if node.is_folder() {
+            self.drive.tree().total_bytes(node.id, MAX_SUMMED_ENTRIES)?
+        } else {
+            None
+        };
+        Ok(FileEntry {
+            total_size,
+            ..self.entry(path, node)?
+        })
     }
 
     /// Returns a lock that covers everything in a folder, if there is one, for
     /// [`FileDescriber::child_entry`].
     pub(crate) fn folder_lock(&self, folder: NodeId) -> Result<Option<Lock>> {
-        Ok(self.drive.locks().inherited_from(folder, self.user, 1)?.pop())
+        Ok(self
+            .drive
+            .locks()
+            .inherited_from(folder, self.user, 1)?
+            .pop())
     }
 
     /// Describes an entry of a folder. `inherited_lock` is a lock that covers the whole folder.
@@ -116,17 +152,32 @@ impl<'a> FileDescriber<'a> {
     }
 
     fn describe(&self, path: &DrivePath, node: &Node, lock: Option<&Lock>) -> Result<FileEntry> {
-        let name = path.names().last().map(Name::to_text).unwrap_or_default().into_owned();
+        let name = path
+            .names()
+            .last()
+            .map(Name::to_text)
+            .unwrap_or_default()
+            .into_owned();
         let mime_type = node.is_file().then(|| media_type(&name).to_owned());
         let hosts = self.services.map_or(Ok(Vec::new()), |services| {
-            services.hosts().hosts_for_file(self.project, self.drive, node)
+            services
+                .hosts()
+                .hosts_for_file(self.project, self.drive, node)
         })?;
         let residency = match node.manifest_root().filter(|_| !hosts.is_empty()) {
             Some(root) => self.availability.estimate(self.drive.chunks(), root)?,
             None => LocalState::Available,
         };
-        let hash = node.manifest_root().map(|root| self.drive.hashes().get(root)).transpose()?.flatten();
-        let (lock, hosts) = if self.is_for_guests { (None, Vec::new()) } else { (lock, hosts) };
+        let hash = node
+            .manifest_root()
+            .map(|root| self.drive.hashes().get(root))
+            .transpose()?
+            .flatten();
+        let (lock, hosts) = if self.is_for_guests {
+            (None, Vec::new())
+        } else {
+            (lock, hosts)
+        };
         Ok(FileEntry {
             id: node.id.to_string(),
             path: path.to_text(),
@@ -139,7 +190,11 @@ impl<'a> FileDescriber<'a> {
             mime_type,
             modified_at: time::rfc3339(node.mtime),
             version: node.version,
-            permissions: self.permissions.iter().map(|&name| name.to_owned()).collect(),
+            permissions: self
+                .permissions
+                .iter()
+                .map(|&name| name.to_owned())
+                .collect(),
             locked_by: lock.map(|lock| lock.user.clone()),
             residency: residency.label().to_owned(),
             held_by: hosts.into_iter().map(describe_host).collect(),
@@ -154,7 +209,9 @@ impl<'a> FileDescriber<'a> {
     }
 
     fn on_devices(&self, path: &DrivePath, kind: NodeKind) -> Result<Vec<PinningDevice>> {
-        let Some((services, caller)) = self.services.zip(self.caller) else { return Ok(Vec::new()) };
+        let Some((services, caller)) = self.services.zip(self.caller) else {
+            return Ok(Vec::new());
+        };
         if let Some(pins) = self.pins.get() {
             return Ok(pins.devices_pinning(path, kind));
         }
@@ -172,19 +229,28 @@ impl<'a> FileDescriber<'a> {
         let count = match self.at {
             None => self.drive.listing().count_names(node.id, limit)?,
             Some(time) => {
-                let page = self.drive.history().list_at(node.id, time, None, limit.max(1))?;
-                let listed = page.entries.iter().filter(|entry| !is_clutter(entry.name.as_bytes()));
+                let page = self
+                    .drive
+                    .history()
+                    .list_at(node.id, time, None, limit.max(1))?;
+                let listed = page
+                    .entries
+                    .iter()
+                    .filter(|entry| !is_clutter(entry.name.as_bytes()));
                 page.next.is_none().then(|| listed.count())
             }
         };
-        self.count_budget.set(self.count_budget.get() - count.unwrap_or(limit).min(limit));
+        self.count_budget
+            .set(self.count_budget.get() - count.unwrap_or(limit).min(limit));
         Ok(count)
     }
 }
 
 /// Returns the media type for the extension of `name`, as WebDAV does.
 pub(crate) fn media_type(name: &str) -> &'static str {
-    mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream")
+    mime_guess::from_path(name)
+        .first_raw()
+        .unwrap_or("application/octet-stream")
 }
 
 fn describe_media(info: MediaInfo) -> MediaDetails {
@@ -193,10 +259,26 @@ fn describe_media(info: MediaInfo) -> MediaDetails {
         taken_at = taken_at.map(|text| text.replace('Z', ""));
     }
     let (width, height) = info.dimensions.unzip();
-    MediaDetails { taken_at, width, height, camera: info.camera }
+    MediaDetails {
+        taken_at,
+        width,
+        height,
+        camera: info.camera,
+    }
 }
 
 fn describe_host(host: HostInfo) -> HoldingDevice {
-    let HostInfo { id, name, is_online, last_seen, .. } = host;
-    HoldingDevice { device_id: id, name, online: is_online, last_seen_at: last_seen.map(time::rfc3339) }
+    let HostInfo {
+        id,
+        name,
+        is_online,
+        last_seen,
+        ..
+    } = host;
+    HoldingDevice {
+        device_id: id,
+        name,
+        online: is_online,
+        last_seen_at: last_seen.map(time::rfc3339),
+    }
 }

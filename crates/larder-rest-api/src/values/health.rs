@@ -117,7 +117,13 @@ pub fn describe_space(
     report: SpaceReport,
     project_name: impl Fn(ProjectNumber) -> Option<String>,
 ) -> SpaceUsage {
-    let SpaceReport { measured_at, referenced, garbage_bytes, overhead_bytes, offloaded_bytes } = report;
+    let SpaceReport {
+        measured_at,
+        referenced,
+        garbage_bytes,
+        overhead_bytes,
+        offloaded_bytes,
+    } = report;
     let mut largest_histories = Vec::new();
     for file in referenced.largest_histories {
         if let Some(project) = project_name(file.project) {

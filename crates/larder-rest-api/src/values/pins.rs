@@ -35,8 +35,14 @@ impl DevicePins {
             return Ok(pins);
         }
         let mut text_bytes = 0;
-        for device in services.tokens().devices(Some(&caller.user), None, MAX_TOKENS)?.items {
-            let record = drive.catalog().record(RawTable::Rules, device.id.as_bytes())?;
+        for device in services
+            .tokens()
+            .devices(Some(&caller.user), None, MAX_TOKENS)?
+            .items
+        {
+            let record = drive
+                .catalog()
+                .record(RawTable::Rules, device.id.as_bytes())?;
             let text = RulesRecord::decode(record.as_deref())?.text;
             text_bytes += text.len();
             if text_bytes > MAX_RULE_TEXT_BYTES {
@@ -45,20 +51,35 @@ impl DevicePins {
             // Rules written by a newer release may not parse, and are treated as pinning nothing.
             let rules = Rules::parse_stored(&text).unwrap_or_default();
             if rules.may_pin_below(&DrivePath::default()) {
-                pins.devices.push((PinningDevice { id: device.id, name: device.name }, rules));
+                pins.devices.push((
+                    PinningDevice {
+                        id: device.id,
+                        name: device.name,
+                    },
+                    rules,
+                ));
             }
         }
-        pins.devices.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+        pins.devices
+            .sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         Ok(pins)
     }
 
     /// Returns the devices that pin `path`, sorted by name.
     pub(super) fn devices_pinning(&self, path: &DrivePath, kind: NodeKind) -> Vec<PinningDevice> {
         let is_pinned = |rules: &Rules| {
-            self.comparisons.set(self.comparisons.get().saturating_add(rules.cost() * path.names().len()));
+            self.comparisons.set(
+                self.comparisons
+                    .get()
+                    .saturating_add(rules.cost() * path.names().len()),
+            );
             self.comparisons.get() <= MAX_COMPARISONS
                 && rules.placement(path, kind).placement == Placement::Pinned
         };
-        self.devices.iter().filter(|(_, rules)| is_pinned(rules)).map(|(device, _)| device.clone()).collect()
+        self.devices
+            .iter()
+            .filter(|(_, rules)| is_pinned(rules))
+            .map(|(device, _)| device.clone())
+            .collect()
     }
 }

@@ -17,7 +17,8 @@ pub struct UserLimits {
 
 /// Returns the limits of the calling user, or of the device with the given ID. If new limits are given,
 /// stores them first. Blocks.
-type LimitsFn = dyn Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync;
+type LimitsFn =
+    dyn Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync;
 
 /// Removes the limits of users who no longer exist. Blocks.
 type PruneFn = dyn Fn() -> Result<()> + Send + Sync;
@@ -35,11 +36,20 @@ impl UserLimitsHandle {
     /// The first returns the limits of the calling user, or of the device whose ID it is given. If it is also
     /// given new limits, it stores them first. `prune_removed_users` removes the limits of users who no
     /// longer exist.
-    pub fn new<L>(get_or_set: L, prune_removed_users: impl Fn() -> Result<()> + Send + Sync + 'static) -> Self
+    pub fn new<L>(
+        get_or_set: L,
+        prune_removed_users: impl Fn() -> Result<()> + Send + Sync + 'static,
+    ) -> Self
     where
-        L: Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync + 'static,
+        L: Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits>
+            + Send
+            + Sync
+            + 'static,
     {
-        Self { get_or_set: Arc::new(get_or_set), prune_removed_users: Arc::new(prune_removed_users) }
+        Self {
+            get_or_set: Arc::new(get_or_set),
+            prune_removed_users: Arc::new(prune_removed_users),
+        }
     }
 
     /// Returns the limits of the calling user, or of the device with the ID `device`. If new limits are

@@ -13,24 +13,35 @@ const WINDOW: usize = 7 * 15;
 
 /// Offers a file to everyone, and lets the server choose the ID.
 fn offer(sender: &Person, file: &[u8]) -> String {
-    sender.participant.offer(file_offer(file.len())).expect("the offer is valid").transfer_id
+    sender
+        .participant
+        .offer(file_offer(file.len()))
+        .expect("the offer is valid")
+        .transfer_id
 }
 
 fn feed(receiver: &Person) -> ChunkFeed {
-    receiver.participant.chunk_feed(receiver.socket.as_ref().expect("it is online"))
+    receiver
+        .participant
+        .chunk_feed(receiver.socket.as_ref().expect("it is online"))
 }
 
 /// Accepts an offer over the socket, and starts reading.
 fn accept(receiver: &Person, id: &str) -> ChunkFeed {
     assert_eq!(receiver.accept(id), id);
-    receiver.participant.prefer_socket(id).expect("it is accepted");
+    receiver
+        .participant
+        .prefer_socket(id)
+        .expect("it is accepted");
     let mut feed = feed(receiver);
     assert!(drain(&mut feed).is_empty());
     feed
 }
 
 fn drain(feed: &mut ChunkFeed) -> Vec<u8> {
-    let chunks: Vec<_> = std::iter::from_fn(|| feed.next().now_or_never()).map(|chunk| chunk.bytes).collect();
+    let chunks: Vec<_> = std::iter::from_fn(|| feed.next().now_or_never())
+        .map(|chunk| chunk.bytes)
+        .collect();
     chunks.concat()
 }
 
@@ -42,15 +53,27 @@ fn try_push(
     index: usize,
     checksum_matches: bool,
 ) -> Option<Result<()>> {
-    let bytes = file.chunks(CHUNK_BYTES).nth(index).unwrap_or_default().to_vec().into();
-    let chunk = PushedChunk { transfer_id: id.to_owned(), index: index as u64, bytes, checksum_matches };
+    let bytes = file
+        .chunks(CHUNK_BYTES)
+        .nth(index)
+        .unwrap_or_default()
+        .to_vec()
+        .into();
+    let chunk = PushedChunk {
+        transfer_id: id.to_owned(),
+        index: index as u64,
+        bytes,
+        checksum_matches,
+    };
     sender.participant.push_chunk(&chunk).now_or_never()
 }
 
 #[track_caller]
 fn push(sender: &Person, id: &str, file: &[u8], indexes: impl IntoIterator<Item = usize>) {
     for index in indexes {
-        try_push(sender, id, file, index, true).expect("it does not wait").expect("the chunk is valid");
+        try_push(sender, id, file, index, true)
+            .expect("it does not wait")
+            .expect("the chunk is valid");
     }
 }
 
@@ -72,11 +95,15 @@ fn sender_waits_while_the_window_is_full() {
     let file = test_bytes(WINDOW * CHUNK_BYTES + 1);
     let id = offer(&anna, &file);
     let mut feed = accept(&ben, &id);
-    anna.participant.set_paused(&id, true).expect("it can be paused");
+    anna.participant
+        .set_paused(&id, true)
+        .expect("it can be paused");
     push(&anna, &id, &file, 0..WINDOW);
     server.advance_secs(600);
     assert!(drain(&mut feed).is_empty() && try_push(&anna, &id, &file, WINDOW, true).is_none());
-    ben.participant.set_paused(&id, false).expect("it can be resumed");
+    ben.participant
+        .set_paused(&id, false)
+        .expect("it can be resumed");
     let mut received = drain(&mut feed);
     push(&anna, &id, &file, [WINDOW]);
     received.extend(drain(&mut feed));
@@ -90,7 +117,10 @@ fn corrupted_chunk_is_requested_again_without_blocking_the_socket() {
     let file = test_bytes(WINDOW * CHUNK_BYTES + 1);
     let id = offer(&anna, &file);
     let mut feed = accept(&ben, &id);
-    assert_eq!(try_push(&anna, &id, &file, 0, false).map(error_kind), Some(ErrorKind::Invalid));
+    assert_eq!(
+        try_push(&anna, &id, &file, 0, false).map(error_kind),
+        Some(ErrorKind::Invalid)
+    );
     push(&anna, &id, &file, 1..=WINDOW);
     let mut received = Vec::new();
     for missing in [0, WINDOW] {
@@ -104,11 +134,20 @@ fn corrupted_chunk_is_requested_again_without_blocking_the_socket() {
 fn invalid_chunks_are_rejected() {
     let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
     let id = offer(&anna, b"hello");
-    assert_eq!(try_push(&anna, &id, b"hello", 0, true).map(error_kind), Some(ErrorKind::Conflict));
+    assert_eq!(
+        try_push(&anna, &id, b"hello", 0, true).map(error_kind),
+        Some(ErrorKind::Conflict)
+    );
     let _feed = accept(&ben, &id);
-    assert_eq!(try_push(&ben, &id, b"hello", 0, true).map(error_kind), Some(ErrorKind::Denied));
+    assert_eq!(
+        try_push(&ben, &id, b"hello", 0, true).map(error_kind),
+        Some(ErrorKind::Denied)
+    );
     for index in [usize::MAX, 0, 0, 0, 0] {
-        assert_eq!(try_push(&anna, &id, b"too long", index, true).map(error_kind), Some(ErrorKind::Invalid));
+        assert_eq!(
+            try_push(&anna, &id, b"too long", index, true).map(error_kind),
+            Some(ErrorKind::Invalid)
+        );
     }
     assert_eq!(ben.status(&id), Failed);
 }
@@ -132,8 +171,13 @@ fn receiver_resumes_on_its_new_socket() {
     assert!(drain(&mut feed) == file[2 * CHUNK_BYTES..]);
 
     // The second chunk was lost with the old connection.
-    let again = RoomAccept { chunk_index: Some(1), ..RoomAccept::default() };
-    ben.participant.accept(&id, &again).expect("it can be accepted again");
+    let again = RoomAccept {
+        chunk_index: Some(1),
+        ..RoomAccept::default()
+    };
+    ben.participant
+        .accept(&id, &again)
+        .expect("it can be accepted again");
     drain(&mut feed);
     assert_eq!(resend(&mut anna, &id, &file), [1, 2]);
     assert!(drain(&mut feed) == file[CHUNK_BYTES..]);
@@ -201,16 +245,31 @@ fn receivers_who_share_an_id_only_control_their_own_transfer() {
 #[test]
 fn evicted_offer_can_be_repeated_unless_its_transfers_share_its_id() {
     let uuid = "01234567-89ab-4def-8123-456789abcdef";
-    for (id, expected) in [(uuid.to_owned(), Some(ErrorKind::Exists)), (uuid.replace('-', ""), None)] {
+    for (id, expected) in [
+        (uuid.to_owned(), Some(ErrorKind::Exists)),
+        (uuid.replace('-', ""), None),
+    ] {
         let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
-        let request = RoomOffer { transfer_id: Some(id.clone()), ..file_offer(5) };
+        let request = RoomOffer {
+            transfer_id: Some(id.clone()),
+            ..file_offer(5)
+        };
         anna.offer(request.clone());
         ben.accept(&id);
         anna.participant.cancel(&id).expect("it can be canceled");
         // A room holds 100 entries, so this evicts the offer but not its transfer.
         for _ in 0..99 {
-            anna.participant.cancel(&anna.offer(file_offer(1))).expect("it can be canceled");
+            anna.participant
+                .cancel(&anna.offer(file_offer(1)))
+                .expect("it can be canceled");
         }
-        assert_eq!(anna.participant.offer(request).err().map(|error| error.kind()), expected, "{id}");
+        assert_eq!(
+            anna.participant
+                .offer(request)
+                .err()
+                .map(|error| error.kind()),
+            expected,
+            "{id}"
+        );
     }
 }

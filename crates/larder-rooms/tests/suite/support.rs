@@ -3,8 +3,12 @@
 use futures_util::FutureExt;
 use larder_core::{AccountCheck, ErrorKind, Result, Timestamp};
 use larder_policy::Tick;
-use larder_rest_proto::{NewRoom, RoomAccept, RoomJoin, RoomMessage, RoomOffer, RoomStatus, RoomTransfer};
-use larder_rooms::{Connection, ContentReader, Now, Participant, RoomDeps, RoomLimits, RoomUser, Rooms};
+use larder_rest_proto::{
+    NewRoom, RoomAccept, RoomJoin, RoomMessage, RoomOffer, RoomStatus, RoomTransfer,
+};
+use larder_rooms::{
+    Connection, ContentReader, Now, Participant, RoomDeps, RoomLimits, RoomUser, Rooms,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -33,11 +37,18 @@ fn sequential_bytes(bytes: &mut [u8]) {
 }
 
 pub fn user(name: &str) -> RoomUser {
-    RoomUser { name: name.to_owned(), check: AccountCheck::new(|| true) }
+    RoomUser {
+        name: name.to_owned(),
+        check: AccountCheck::new(|| true),
+    }
 }
 
 pub fn file_offer(size_bytes: usize) -> RoomOffer {
-    RoomOffer { filename: "film.mkv".to_owned(), file_size: size_bytes as u64, ..RoomOffer::default() }
+    RoomOffer {
+        filename: "film.mkv".to_owned(),
+        file_size: size_bytes as u64,
+        ..RoomOffer::default()
+    }
 }
 
 #[track_caller]
@@ -61,7 +72,10 @@ impl Server {
         let shared_clock_ms = clock_ms.clone();
         let clock = Box::new(move || {
             let ms = shared_clock_ms.load(Ordering::Relaxed);
-            Now { tick: Tick(ms * 1_000_000), time: Timestamp::new(START_S + ms as i64 / 1000, 0) }
+            Now {
+                tick: Tick(ms * 1_000_000),
+                time: Timestamp::new(START_S + ms as i64 / 1000, 0),
+            }
         });
         let rooms = Rooms::new(RoomDeps {
             limits,
@@ -82,13 +96,32 @@ impl Server {
     }
 
     pub fn open(&self, room: &str, creator: RoomUser) -> Result<()> {
-        self.rooms.open(&NewRoom { room_id: room.to_owned(), proof: PROOF.to_owned() }, creator).map(drop)
+        self.rooms
+            .open(
+                &NewRoom {
+                    room_id: room.to_owned(),
+                    proof: PROOF.to_owned(),
+                },
+                creator,
+            )
+            .map(drop)
     }
 
-    pub fn try_join(&self, room: &str, user: Option<RoomUser>, token: Option<&str>) -> Result<Person> {
-        let join = RoomJoin { proof: PROOF.to_owned(), name: String::new() };
+    pub fn try_join(
+        &self,
+        room: &str,
+        user: Option<RoomUser>,
+        token: Option<&str>,
+    ) -> Result<Person> {
+        let join = RoomJoin {
+            proof: PROOF.to_owned(),
+            name: String::new(),
+        };
         let joined = self.rooms.join(room, &join, token, user)?;
-        let participant = self.rooms.find_by_token(room, &joined.token).expect("the token is known");
+        let participant = self
+            .rooms
+            .find_by_token(room, &joined.token)
+            .expect("the token is known");
         Ok(Person {
             id: joined.participant_id,
             token: joined.token,
@@ -98,7 +131,8 @@ impl Server {
     }
 
     pub fn join(&self, room: &str, user: Option<RoomUser>, token: Option<&str>) -> Person {
-        self.try_join(room, user, token).expect("the room is not full")
+        self.try_join(room, user, token)
+            .expect("the room is not full")
     }
 
     pub fn advance_ms(&self, ms: u64) {
@@ -116,16 +150,26 @@ impl Person {
     pub fn offer(&self, mut offer: RoomOffer) -> String {
         let mut id = [0; 16];
         sequential_bytes(&mut id);
-        offer.transfer_id.get_or_insert_with(|| larder_core::hex::encode(&id));
-        self.participant.offer(offer).expect("the offer is valid").transfer_id
+        offer
+            .transfer_id
+            .get_or_insert_with(|| larder_core::hex::encode(&id));
+        self.participant
+            .offer(offer)
+            .expect("the offer is valid")
+            .transfer_id
     }
 
     pub fn accept(&self, offer_id: &str) -> String {
-        self.participant.accept(offer_id, &RoomAccept::default()).expect("it can be accepted").transfer_id
+        self.participant
+            .accept(offer_id, &RoomAccept::default())
+            .expect("it can be accepted")
+            .transfer_id
     }
 
     pub fn read_from(&self, id: &str, start: usize) -> ContentReader {
-        self.participant.read(id, start as u64..u64::MAX).expect("it can be read")
+        self.participant
+            .read(id, start as u64..u64::MAX)
+            .expect("it can be read")
     }
 
     pub fn transfer(&self, id: &str) -> RoomTransfer {
@@ -144,19 +188,30 @@ impl Person {
     pub fn messages(&mut self) -> Vec<RoomMessage> {
         let socket = self.socket.as_mut().expect("it is online");
         let texts = std::iter::from_fn(|| socket.next().now_or_never().flatten());
-        texts.map(|text| serde_json::from_str(&text).expect("the message is valid")).collect()
+        texts
+            .map(|text| serde_json::from_str(&text).expect("the message is valid"))
+            .collect()
     }
 
     /// Drains the pending messages and returns the first chunk number of each request among them.
     pub fn requests(&mut self) -> Vec<u64> {
-        let requests = self.messages().into_iter().filter_map(|message| match message {
-            RoomMessage::FileShareRequest { first_chunk, .. } => Some(first_chunk),
-            _ => None,
-        });
+        let requests = self
+            .messages()
+            .into_iter()
+            .filter_map(|message| match message {
+                RoomMessage::FileShareRequest { first_chunk, .. } => Some(first_chunk),
+                _ => None,
+            });
         requests.collect()
     }
 
-    pub fn put_part(&self, id: &str, first_chunk: u64, file: &[u8], checksum_matches: bool) -> Result<()> {
+    pub fn put_part(
+        &self,
+        id: &str,
+        first_chunk: u64,
+        file: &[u8],
+        checksum_matches: bool,
+    ) -> Result<()> {
         let start = (first_chunk as usize) << 16;
         let mut upload = self.participant.begin_part(id, first_chunk)?;
         upload.append(&file[start..file.len().min(start + PART_BYTES)])?;
@@ -166,7 +221,10 @@ impl Person {
     /// Sends the requested parts. Returns the number of parts that were accepted.
     pub fn send_requested(&mut self, id: &str, file: &[u8]) -> usize {
         let requests = self.requests();
-        requests.into_iter().filter(|first| self.put_part(id, *first, file, true).is_ok()).count()
+        requests
+            .into_iter()
+            .filter(|first| self.put_part(id, *first, file, true).is_ok())
+            .count()
     }
 
     /// Sends every part that the reader `content` requests, and returns the bytes that the reader receives.

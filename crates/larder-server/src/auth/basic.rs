@@ -88,7 +88,11 @@ struct CheckSlot {
 impl PendingChecks {
     fn slot(self: &Arc<Self>, fingerprint: Fingerprint) -> CheckSlot {
         let lock = self.0.lock().entry(fingerprint).or_default().clone();
-        CheckSlot { checks: self.clone(), fingerprint, lock }
+        CheckSlot {
+            checks: self.clone(),
+            fingerprint,
+            lock,
+        }
     }
 }
 
@@ -152,12 +156,20 @@ impl Auth {
         request_headers: &HeaderMap,
         address: IpAddr,
     ) -> Result<Caller, Rejection> {
-        let Login { user, password, code } = login;
-        let header_value = |text: String| HeaderValue::try_from(text).map_err(|_| Rejection::BadCredentials);
+        let Login {
+            user,
+            password,
+            code,
+        } = login;
+        let header_value =
+            |text: String| HeaderValue::try_from(text).map_err(|_| Rejection::BadCredentials);
         let pair = STANDARD.encode(format!("{user}:{password}"));
         let mut headers = request_headers.clone();
         headers.remove(CODE_HEADER);
-        headers.insert(header::AUTHORIZATION, header_value(format!("Basic {pair}"))?);
+        headers.insert(
+            header::AUTHORIZATION,
+            header_value(format!("Basic {pair}"))?,
+        );
         if let Some(code) = code {
             headers.insert(CODE_HEADER, header_value(code)?);
         }
@@ -179,9 +191,12 @@ impl Auth {
         if let Some(caller) = self.cached_caller(headers) {
             return Ok(caller);
         }
-        let value = headers.get(header::AUTHORIZATION).ok_or(Rejection::BadCredentials)?;
+        let value = headers
+            .get(header::AUTHORIZATION)
+            .ok_or(Rejection::BadCredentials)?;
         let fingerprint = self.fingerprint(headers).ok_or(Rejection::BadCredentials)?;
-        let (user, password) = parse_credentials(value.as_bytes()).ok_or(Rejection::BadCredentials)?;
+        let (user, password) =
+            parse_credentials(value.as_bytes()).ok_or(Rejection::BadCredentials)?;
         // A client that opens many connections at once sends the same credentials on each. That counts as one
         // attempt.
         let slot = self.pending_checks.slot(fingerprint);
@@ -190,8 +205,10 @@ impl Auth {
         if let Some(caller) = self.cached_caller(headers) {
             return Ok(caller);
         }
-        let code =
-            headers.get(CODE_HEADER).and_then(|code| code.to_str().ok()).filter(|code| !code.is_empty());
+        let code = headers
+            .get(CODE_HEADER)
+            .and_then(|code| code.to_str().ok())
+            .filter(|code| !code.is_empty());
         let version = self.services.records().access_version();
         if code.is_none() && self.missing_code.lock().get(&fingerprint) == Some(&version) {
             return Err(Rejection::NeedsCode);
@@ -201,7 +218,11 @@ impl Auth {
             return Err(Rejection::BadCredentials);
         }
         let attempt = self.begin_attempt(&user, address)?;
-        let login = Login { user, password, code: code.map(str::to_owned) };
+        let login = Login {
+            user,
+            password,
+            code: code.map(str::to_owned),
+        };
         let client = describe_client(address, headers);
         let auth = self.clone();
         run_to_completion(async move {
@@ -213,7 +234,9 @@ impl Auth {
                 Ok(caller) if auth.password_is_sufficient(caller) => {
                     insert_cached(&auth.verified, fingerprint, caller.clone());
                 }
-                Err(Rejection::NeedsCode) => insert_cached(&auth.missing_code, fingerprint, version),
+                Err(Rejection::NeedsCode) => {
+                    insert_cached(&auth.missing_code, fingerprint, version)
+                }
                 _ => {}
             }
             checked
@@ -230,15 +253,26 @@ impl Auth {
         client: &Arc<RequestClient>,
         mut attempt: Attempt,
     ) -> Result<Caller, Rejection> {
-        let Login { user, password, code } = login;
+        let Login {
+            user,
+            password,
+            code,
+        } = login;
         let version = self.services.records().access_version();
         let name = user.clone();
-        let verified =
-            self.hash(&attempt, move |services| services.accounts().verify(&user, &password)).await;
+        let verified = self
+            .hash(&attempt, move |services| {
+                services.accounts().verify(&user, &password)
+            })
+            .await;
         if verified == Err(Rejection::BadCredentials) {
             insert_cached(&self.wrong_passwords, guess, version);
         }
-        let reason = if verified.is_ok() { WRONG_CODE } else { WRONG_PASSWORD };
+        let reason = if verified.is_ok() {
+            WRONG_CODE
+        } else {
+            WRONG_PASSWORD
+        };
         let checked = match verified {
             Ok(caller) => self.check_code(caller, code, &mut attempt).await,
             rejected => rejected,
@@ -289,7 +323,10 @@ impl Auth {
 
     /// Counts an attempt to join a room.
     pub(crate) fn begin_room_attempt(&self, address: IpAddr) -> Result<Attempt, Rejection> {
-        self.login_limiter.lock().take_room_code(address, tick()).map_err(too_many_attempts)
+        self.login_limiter
+            .lock()
+            .take_room_code(address, tick())
+            .map_err(too_many_attempts)
     }
 
     /// Looks up the addresses of a user's logins that were too old to be loaded at startup. The lookup runs
@@ -315,7 +352,9 @@ impl Auth {
         match checked {
             Ok(_) => self.login_limiter.lock().record_success(attempt, tick()),
             // A correct password without its code does not count as a guess.
-            Err(Rejection::Busy | Rejection::NeedsCode) => self.login_limiter.lock().refund(attempt, tick()),
+            Err(Rejection::Busy | Rejection::NeedsCode) => {
+                self.login_limiter.lock().refund(attempt, tick())
+            }
             Err(_) => {}
         }
     }
@@ -327,14 +366,23 @@ impl Auth {
         code: Option<String>,
         attempt: &mut Attempt,
     ) -> Result<Caller, Rejection> {
-        if !self.services.logins().needs_code(&caller).map_err(log_check_failure)? {
+        if !self
+            .services
+            .logins()
+            .needs_code(&caller)
+            .map_err(log_check_failure)?
+        {
             return Ok(caller);
         }
         let code = code.ok_or(Rejection::NeedsCode)?;
-        self.login_limiter.lock().take_code(attempt, tick()).map_err(too_many_attempts)?;
+        self.login_limiter
+            .lock()
+            .take_code(attempt, tick())
+            .map_err(too_many_attempts)?;
         let services = self.services.clone();
         let checked =
-            tokio::task::spawn_blocking(move || services.logins().verify_code(&caller, &code)).await;
+            tokio::task::spawn_blocking(move || services.logins().verify_code(&caller, &code))
+                .await;
         ok_or_reject(checked.map_err(|_| Rejection::Busy)?)
     }
 
@@ -351,7 +399,11 @@ impl Auth {
     pub(crate) fn cached_caller(&self, headers: &HeaderMap) -> Option<Caller> {
         let fingerprint = self.fingerprint(headers)?;
         let caller = self.verified.lock().get(&fingerprint).cloned()?;
-        self.services.callers().revalidate(&caller).ok()?.then_some(caller)
+        self.services
+            .callers()
+            .revalidate(&caller)
+            .ok()?
+            .then_some(caller)
     }
 
     /// Returns a keyed hash of the user name and password. It is independent of the header's formatting,
@@ -364,8 +416,11 @@ impl Auth {
     /// Returns a keyed hash of credentials and of the network from which they come.
     fn guess_fingerprint(&self, fingerprint: &Fingerprint, address: IpAddr) -> Fingerprint {
         let network = network(address).to_string();
-        *blake3::keyed_hash(&self.fingerprint_key, &[&fingerprint[..], network.as_bytes()].concat())
-            .as_bytes()
+        *blake3::keyed_hash(
+            &self.fingerprint_key,
+            &[&fingerprint[..], network.as_bytes()].concat(),
+        )
+        .as_bytes()
     }
 
     /// Runs `check`, which hashes a password, in the sender's queue of the thread pool. The check occupies
@@ -376,9 +431,14 @@ impl Auth {
         check: impl FnOnce(&Services) -> larder_core::Result<Option<T>> + Send + 'static,
     ) -> Result<T, Rejection> {
         let services = self.services.clone();
-        let pool = if attempt.is_known_address { &self.known_address_pool } else { &self.default_pool };
+        let pool = if attempt.is_known_address {
+            &self.known_address_pool
+        } else {
+            &self.default_pool
+        };
         let queue = pool.queue(&attempt.queue_name());
-        let checked = tokio::time::timeout(HASH_TIMEOUT, queue.call(move || check(&services))).await;
+        let checked =
+            tokio::time::timeout(HASH_TIMEOUT, queue.call(move || check(&services))).await;
         ok_or_reject(checked.map_err(|_| Rejection::Busy)?)
     }
 }
@@ -388,7 +448,9 @@ impl Auth {
 async fn run_to_completion<T: Send + 'static>(
     check: impl Future<Output = Result<T, Rejection>> + Send + 'static,
 ) -> Result<T, Rejection> {
-    tokio::spawn(check.in_current_span()).await.unwrap_or(Err(Rejection::Busy))
+    tokio::spawn(check.in_current_span())
+        .await
+        .unwrap_or(Err(Rejection::Busy))
 }
 
 /// Caches the result for a set of credentials.
@@ -402,7 +464,9 @@ fn insert_cached<T>(cache: &Mutex<HashMap<Fingerprint, T>>, fingerprint: Fingerp
 
 /// Converts the result of a check into its value or a rejection.
 fn ok_or_reject<T>(checked: larder_core::Result<Option<T>>) -> Result<T, Rejection> {
-    checked.map_err(log_check_failure)?.ok_or(Rejection::BadCredentials)
+    checked
+        .map_err(log_check_failure)?
+        .ok_or(Rejection::BadCredentials)
 }
 
 fn log_check_failure(error: Error) -> Rejection {

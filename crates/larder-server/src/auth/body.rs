@@ -34,11 +34,13 @@ pub(crate) async fn caller(
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     let login = match &session {
         None => serde_json::from_slice(&body).ok(),
-        Some(caller) => serde_json::from_slice(&body).ok().map(|login: Reauthentication| Login {
-            user: caller.user.clone(),
-            password: login.current_password,
-            code: login.current_code,
-        }),
+        Some(caller) => serde_json::from_slice(&body)
+            .ok()
+            .map(|login: Reauthentication| Login {
+                user: caller.user.clone(),
+                password: login.current_password,
+                code: login.current_code,
+            }),
     };
     let caller = match login {
         Some(login) => auth.log_in(login, &parts.headers, address).await,

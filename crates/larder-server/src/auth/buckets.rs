@@ -52,12 +52,15 @@ impl<K: BucketKey> Buckets<K> {
     /// # Errors
     /// If any bucket is empty, takes nothing and returns the time until all of them have a token.
     pub(crate) fn take(&mut self, keys: &[K], now: Tick) -> Result<(), Duration> {
-        let longest_wait_s =
-            keys.iter().map(|key| (1.0 - self.tokens(key, now)) / key.allowance().per_s).fold(0.0, f64::max);
+        let longest_wait_s = keys
+            .iter()
+            .map(|key| (1.0 - self.tokens(key, now)) / key.allowance().per_s)
+            .fold(0.0, f64::max);
         if longest_wait_s > 0.0 {
             return Err(Duration::from_secs_f64(longest_wait_s));
         }
-        keys.iter().for_each(|key| self.adjust(key.clone(), -1.0, now));
+        keys.iter()
+            .for_each(|key| self.adjust(key.clone(), -1.0, now));
         self.evict_fullest(now);
         Ok(())
     }
@@ -67,16 +70,27 @@ impl<K: BucketKey> Buckets<K> {
     ///
     /// # Errors
     /// If the wait would exceed `max_wait`, takes nothing and returns the wait.
-    pub(crate) fn reserve(&mut self, key: K, now: Tick, max_wait: Duration) -> Result<Duration, Duration> {
+    pub(crate) fn reserve(
+        &mut self,
+        key: K,
+        now: Tick,
+        max_wait: Duration,
+    ) -> Result<Duration, Duration> {
         let allowance = key.allowance();
         // Look the key up only once, because this runs for every file request while holding a shared lock.
-        let bucket = self.0.entry(key).or_insert(Bucket { tokens: allowance.burst, updated_at: now });
+        let bucket = self.0.entry(key).or_insert(Bucket {
+            tokens: allowance.burst,
+            updated_at: now,
+        });
         let tokens = bucket.tokens_at(now, allowance);
         let wait = Duration::from_secs_f64((1.0 - tokens).max(0.0) / allowance.per_s);
         if wait > max_wait {
             return Err(wait);
         }
-        *bucket = Bucket { tokens: tokens - 1.0, updated_at: now };
+        *bucket = Bucket {
+            tokens: tokens - 1.0,
+            updated_at: now,
+        };
         self.evict_fullest(now);
         Ok(wait)
     }
@@ -88,12 +102,20 @@ impl<K: BucketKey> Buckets<K> {
 
     fn tokens(&self, key: &K, now: Tick) -> f64 {
         let allowance = key.allowance();
-        self.0.get(key).map_or(allowance.burst, |bucket| bucket.tokens_at(now, allowance))
+        self.0
+            .get(key)
+            .map_or(allowance.burst, |bucket| bucket.tokens_at(now, allowance))
     }
 
     fn adjust(&mut self, key: K, delta: f64, now: Tick) {
         let tokens = (self.tokens(&key, now) + delta).min(key.allowance().burst);
-        self.0.insert(key, Bucket { tokens, updated_at: now });
+        self.0.insert(
+            key,
+            Bucket {
+                tokens,
+                updated_at: now,
+            },
+        );
     }
 
     fn evict_fullest(&mut self, now: Tick) {
@@ -101,7 +123,11 @@ impl<K: BucketKey> Buckets<K> {
             return;
         }
         let missing = |key: &K| key.allowance().burst - self.tokens(key, now);
-        let mut missing: Vec<(f64, K)> = self.0.keys().map(|key| (missing(key), key.clone())).collect();
+        let mut missing: Vec<(f64, K)> = self
+            .0
+            .keys()
+            .map(|key| (missing(key), key.clone()))
+            .collect();
         missing.sort_by(|a, b| a.0.total_cmp(&b.0));
         for (_, key) in missing.into_iter().take(MAX_BUCKETS / 4) {
             self.0.remove(&key);
@@ -115,7 +141,10 @@ mod tests {
 
     impl BucketKey for u32 {
         fn allowance(&self) -> Allowance {
-            Allowance { burst: 2.0, per_s: 0.5 }
+            Allowance {
+                burst: 2.0,
+                per_s: 0.5,
+            }
         }
     }
 
@@ -133,11 +162,17 @@ mod tests {
     #[test]
     fn bucket_refills_over_time() {
         let mut buckets: Buckets<u32> = Buckets::default();
-        let taken = (0..9).filter(|_| buckets.take(&[7], Tick(0)).is_ok()).count();
+        let taken = (0..9)
+            .filter(|_| buckets.take(&[7], Tick(0)).is_ok())
+            .count();
         assert_eq!(taken, 2);
         assert_eq!(buckets.take(&[7, 8], Tick(0)), Err(Duration::from_secs(2)));
         let later = Tick(0).after(Duration::from_secs(2));
-        assert_eq!(buckets.take(&[7, 8], later), Ok(()), "the rejected attempt took nothing");
+        assert_eq!(
+            buckets.take(&[7, 8], later),
+            Ok(()),
+            "the rejected attempt took nothing"
+        );
         buckets.refund(vec![7, 8, 8, 8], later);
         assert_eq!(
             (0..9).filter(|_| buckets.take(&[8], later).is_ok()).count(),
@@ -150,7 +185,9 @@ mod tests {
     fn memory_is_bounded() {
         let mut buckets: Buckets<u32> = Buckets::default();
         for key in 0..3 * MAX_BUCKETS as u32 {
-            buckets.take(&[key], Tick(key.into())).expect("the bucket is full");
+            buckets
+                .take(&[key], Tick(key.into()))
+                .expect("the bucket is full");
         }
         assert!(buckets.0.len() <= MAX_BUCKETS);
     }

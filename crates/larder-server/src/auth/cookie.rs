@@ -24,17 +24,33 @@ pub(crate) fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
 
 /// Returns the secret of the login that is in progress in the requesting browser.
 pub(crate) fn login_secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
-    values(headers, if is_secure { LOGIN_NAME } else { PLAIN_LOGIN_NAME }).next()
+    values(
+        headers,
+        if is_secure {
+            LOGIN_NAME
+        } else {
+            PLAIN_LOGIN_NAME
+        },
+    )
+    .next()
 }
 
 /// Returns the token in the cookie of a room.
 pub(crate) fn room_secret(headers: &HeaderMap, room: &str, is_secure: bool) -> Option<String> {
-    values(headers, &room_cookie_name(room, is_secure)).next().map(str::to_owned)
+    values(headers, &room_cookie_name(room, is_secure))
+        .next()
+        .map(str::to_owned)
 }
 
 /// Returns the Set-Cookie value that stores a room token. `room` must be the ID of an open room.
 pub(crate) fn set_room(room: &str, secret: &str, is_secure: bool) -> HeaderValue {
-    value(&format!("{}={secret}; Max-Age={ROOM_MAX_AGE_S}", room_cookie_name(room, is_secure)), is_secure)
+    value(
+        &format!(
+            "{}={secret}; Max-Age={ROOM_MAX_AGE_S}",
+            room_cookie_name(room, is_secure)
+        ),
+        is_secure,
+    )
 }
 
 fn room_cookie_name(room: &str, is_secure: bool) -> String {
@@ -43,25 +59,40 @@ fn room_cookie_name(room: &str, is_secure: bool) -> String {
 
 /// Returns the values of all cookies with this name.
 pub(crate) fn values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
-    let fields = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let fields = headers
+        .get_all(header::COOKIE)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
     let pairs = fields.flat_map(|value| value.split(';'));
     let cookies = pairs.filter_map(|pair| pair.trim().split_once('='));
-    cookies.filter(move |(key, _)| *key == name).map(|(_, value)| value)
+    cookies
+        .filter(move |(key, _)| *key == name)
+        .map(|(_, value)| value)
 }
 
 /// Returns the Set-Cookie value that stores a session secret, or deletes the cookie for `None`.
 pub(crate) fn set(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     let name = if is_secure { NAME } else { PLAIN_NAME };
     let max_age_s = secret.map_or(0, |_| MAX_AGE_S);
-    value(&format!("{name}={}; Max-Age={max_age_s}", secret.unwrap_or_default()), is_secure)
+    value(
+        &format!("{name}={}; Max-Age={max_age_s}", secret.unwrap_or_default()),
+        is_secure,
+    )
 }
 
 /// Returns the Set-Cookie value for a login in progress, or deletes the cookie for `None`. The browser
 /// discards the cookie when it is closed.
 pub(crate) fn set_login(secret: Option<&str>, is_secure: bool) -> HeaderValue {
-    let name = if is_secure { LOGIN_NAME } else { PLAIN_LOGIN_NAME };
+    let name = if is_secure {
+        LOGIN_NAME
+    } else {
+        PLAIN_LOGIN_NAME
+    };
     let expiry = if secret.is_some() { "" } else { "; Max-Age=0" };
-    value(&format!("{name}={}{expiry}", secret.unwrap_or_default()), is_secure)
+    value(
+        &format!("{name}={}{expiry}", secret.unwrap_or_default()),
+        is_secure,
+    )
 }
 
 /// Returns the Set-Cookie value for `cookie`, with attributes that keep scripts and other sites' pages from
@@ -79,7 +110,8 @@ mod tests {
 
     #[test]
     fn cookie_name_depends_on_the_scheme() {
-        let value = HeaderValue::from_static("a=b; larder=plain;__Host-larder=secure; larder=other");
+        let value =
+            HeaderValue::from_static("a=b; larder=plain;__Host-larder=secure; larder=other");
         let headers = HeaderMap::from_iter([(header::COOKIE, value)]);
         assert_eq!(secret(&headers, true), Some("secure"));
         assert_eq!(secret(&headers, false), Some("plain"));
@@ -88,11 +120,16 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_or_merges_cookies() {
-        fuzz(&["a=b; larder=plain;__Host-larder=secure; larder=other"], |bytes| {
-            let Ok(value) = HeaderValue::from_bytes(bytes) else { return };
-            let headers = HeaderMap::from_iter([(header::COOKIE, value)]);
-            assert!(values(&headers, PLAIN_NAME).all(|value| !value.contains(';')));
-        });
+        fuzz(
+            &["a=b; larder=plain;__Host-larder=secure; larder=other"],
+            |bytes| {
+                let Ok(value) = HeaderValue::from_bytes(bytes) else {
+                    return;
+                };
+                let headers = HeaderMap::from_iter([(header::COOKIE, value)]);
+                assert!(values(&headers, PLAIN_NAME).all(|value| !value.contains(';')));
+            },
+        );
     }
 
     #[test]
@@ -101,8 +138,14 @@ mod tests {
             set(Some("x"), true),
             "__Host-larder=x; Max-Age=34560000; Path=/; HttpOnly; SameSite=Lax; Secure"
         );
-        assert_eq!(set(None, false), "larder=; Max-Age=0; Path=/; HttpOnly; SameSite=Lax");
+        assert_eq!(
+            set(None, false),
+            "larder=; Max-Age=0; Path=/; HttpOnly; SameSite=Lax"
+        );
         let login = set_login(Some("x"), true);
-        assert_eq!(login, "__Host-larder-log-in=x; Path=/; HttpOnly; SameSite=Lax; Secure");
+        assert_eq!(
+            login,
+            "__Host-larder-log-in=x; Path=/; HttpOnly; SameSite=Lax; Secure"
+        );
     }
 }

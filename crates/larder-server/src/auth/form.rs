@@ -13,7 +13,11 @@ pub(crate) fn html(button: &str) -> String {
 pub(crate) fn parse_login(form: &SubmittedForm) -> Login {
     let text = |name: &str| form.field(name).unwrap_or_default();
     let code = Some(text("code").trim().to_owned()).filter(|code| !code.is_empty());
-    Login { user: text("user"), password: text("password"), code }
+    Login {
+        user: text("user"),
+        password: text("password"),
+        code,
+    }
 }
 
 /// Returns a message about wrong credentials, or `None` if the request was rejected for another reason.
@@ -33,5 +37,9 @@ pub(crate) fn problem(rejection: &Rejection) -> Option<&'static str> {
 /// Returns an HTML paragraph that shows `problem`, or an empty string if `problem` is empty. The caller must
 /// escape untrusted text.
 pub(crate) fn alert(problem: &str) -> String {
-    if problem.is_empty() { String::new() } else { format!("<p role=\"alert\">Error: {problem}</p>\n") }
+    if problem.is_empty() {
+        String::new()
+    } else {
+        format!("<p role=\"alert\">Error: {problem}</p>\n")
+    }
 }

@@ -13,28 +13,55 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 /// Failed attempts from one address.
-const PER_ADDRESS: Allowance = Allowance { burst: 10.0, per_s: 1.0 / 6.0 };
+const PER_ADDRESS: Allowance = Allowance {
+    burst: 10.0,
+    per_s: 1.0 / 6.0,
+};
 /// Failed attempts from all networks (/64) of an IPv6 site (/48). It does not apply to a user who has logged
 /// in from the same network before. A site can have 65,536 networks, and each attempt costs a password hash.
-const PER_SITE: Allowance = Allowance { burst: 50.0, per_s: 1.0 };
+const PER_SITE: Allowance = Allowance {
+    burst: 50.0,
+    per_s: 1.0,
+};
 /// Failed attempts for one user name, from all addresses.
-const PER_USER: Allowance = Allowance { burst: 30.0, per_s: 1.0 / 3.0 };
+const PER_USER: Allowance = Allowance {
+    burst: 30.0,
+    per_s: 1.0 / 3.0,
+};
 /// The fallback allowance once the buckets above are empty: failed attempts for one name from one address.
-const FALLBACK: Allowance = Allowance { burst: 2.0, per_s: 1.0 / 60.0 };
+const FALLBACK: Allowance = Allowance {
+    burst: 2.0,
+    per_s: 1.0 / 60.0,
+};
 /// The fallback allowance for one address across all names. It does not apply if the user has logged in from
 /// that address before.
-const FALLBACK_PER_ADDRESS: Allowance = Allowance { burst: 10.0, per_s: 1.0 / 2.0 };
+const FALLBACK_PER_ADDRESS: Allowance = Allowance {
+    burst: 10.0,
+    per_s: 1.0 / 2.0,
+};
 /// The fallback allowance for one name across all addresses. It does not apply to addresses that the user has
 /// logged in from before.
-const FALLBACK_PER_USER: Allowance = Allowance { burst: 10.0, per_s: 1.0 / 30.0 };
+const FALLBACK_PER_USER: Allowance = Allowance {
+    burst: 10.0,
+    per_s: 1.0 / 30.0,
+};
 /// Wrong second-factor codes after a correct password, per user. Three codes in a million are valid at any
 /// time, so an attacker with a stolen password needs 26 years for a 50% chance.
-const CODES: Allowance = Allowance { burst: 10.0, per_s: 1.0 / 3600.0 };
+const CODES: Allowance = Allowance {
+    burst: 10.0,
+    per_s: 1.0 / 3600.0,
+};
 /// Failed attempts to join a room from one address. The allowance is generous, because receivers keep
 /// retrying the correct code after a server restart, and a code has 44 bits.
-const ROOMS_PER_ADDRESS: Allowance = Allowance { burst: 60.0, per_s: 1.0 };
+const ROOMS_PER_ADDRESS: Allowance = Allowance {
+    burst: 60.0,
+    per_s: 1.0,
+};
 /// Failed attempts to join a room from all networks of an IPv6 site.
-const ROOMS_PER_SITE: Allowance = Allowance { burst: 300.0, per_s: 5.0 };
+const ROOMS_PER_SITE: Allowance = Allowance {
+    burst: 300.0,
+    per_s: 5.0,
+};
 /// The maximum number of remembered user and address pairs. The set is cleared when it overflows.
 const MAX_KNOWN_LOGINS: usize = 10_000;
 /// The number of leading characters of a name that are used as its rate limit key.
@@ -105,7 +132,12 @@ impl LoginLimiter {
     ///
     /// # Errors
     /// If the limit is reached, counts nothing and returns the time to wait before the next attempt.
-    pub(crate) fn take(&mut self, address: IpAddr, user: &str, now: Tick) -> Result<Attempt, Duration> {
+    pub(crate) fn take(
+        &mut self,
+        address: IpAddr,
+        user: &str,
+        now: Tick,
+    ) -> Result<Attempt, Duration> {
         let address = network(address);
         let user = name_key(user);
         let is_known_address = self.known_logins.contains(&(address, user.clone()));
@@ -114,7 +146,11 @@ impl LoginLimiter {
         if !is_known_address {
             let site = Key::Site(site(address));
             keys.extend([Key::User(user.clone()), site.clone()]);
-            fallback.extend([Key::FallbackAddress(address), Key::FallbackUser(user.clone()), site]);
+            fallback.extend([
+                Key::FallbackAddress(address),
+                Key::FallbackUser(user.clone()),
+                site,
+            ]);
         }
         let keys = match self.buckets.take(&keys, now) {
             Ok(()) => keys,
@@ -123,7 +159,12 @@ impl LoginLimiter {
                 fallback
             }
         };
-        Ok(Attempt { address, user, is_known_address, keys })
+        Ok(Attempt {
+            address,
+            user,
+            is_known_address,
+            keys,
+        })
     }
 
     /// Counts an attempt to join a room. Only the address matters, so that a stranger can neither find out
@@ -131,10 +172,22 @@ impl LoginLimiter {
     ///
     /// # Errors
     /// Same as [`LoginLimiter::take`].
-    pub(crate) fn take_room_code(&mut self, address: IpAddr, now: Tick) -> Result<Attempt, Duration> {
-        let keys = vec![Key::RoomAddress(network(address)), Key::RoomSite(site(address))];
+    pub(crate) fn take_room_code(
+        &mut self,
+        address: IpAddr,
+        now: Tick,
+    ) -> Result<Attempt, Duration> {
+        let keys = vec![
+            Key::RoomAddress(network(address)),
+            Key::RoomSite(site(address)),
+        ];
         self.buckets.take(&keys, now)?;
-        Ok(Attempt { address, user: String::new(), is_known_address: false, keys })
+        Ok(Attempt {
+            address,
+            user: String::new(),
+            is_known_address: false,
+            keys,
+        })
     }
 
     /// Additionally counts a second-factor code that came with a correct password. Codes are short, so far
@@ -143,7 +196,12 @@ impl LoginLimiter {
     /// # Errors
     /// If the limit is reached, does not count the code and returns the time to wait before the next one.
     pub(crate) fn take_code(&mut self, attempt: &mut Attempt, now: Tick) -> Result<(), Duration> {
-        let Attempt { address, user, is_known_address, keys } = attempt;
+        let Attempt {
+            address,
+            user,
+            is_known_address,
+            keys,
+        } = attempt;
         let key = Key::Code(is_known_address.then_some(*address), user.clone());
         self.buckets.take(std::slice::from_ref(&key), now)?;
         keys.push(key);
@@ -177,7 +235,9 @@ impl LoginLimiter {
 
     /// Remembers addresses from which a user has logged in before.
     pub(crate) fn add_known_addresses(&mut self, user: &str, addresses: Vec<IpAddr>) {
-        addresses.into_iter().for_each(|address| self.remember(network(address), name_key(user)));
+        addresses
+            .into_iter()
+            .for_each(|address| self.remember(network(address), name_key(user)));
     }
 
     fn remember(&mut self, address: IpAddr, user: String) {
@@ -192,7 +252,10 @@ impl LoginLimiter {
 /// Returns the rate limit key of a name. It ignores case, as logins do, and is truncated, because
 /// unauthenticated clients can send names of any length.
 pub(crate) fn name_key(name: &str) -> String {
-    name.chars().take(NAME_CHARS).collect::<String>().to_lowercase()
+    name.chars()
+        .take(NAME_CHARS)
+        .collect::<String>()
+        .to_lowercase()
 }
 
 /// Returns the network that an address is counted under. An IPv6 user can pick any address in a /64, so the
@@ -210,7 +273,9 @@ pub(crate) fn site(address: IpAddr) -> IpAddr {
 /// Returns the first `length_bits` of an IPv6 address. An IPv4 address is returned whole.
 fn prefix(address: IpAddr, length_bits: u32) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() & !(u128::MAX >> length_bits))),
+        IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(
+            v6.to_bits() & !(u128::MAX >> length_bits),
+        )),
         v4 => v4,
     }
 }
@@ -223,7 +288,9 @@ mod tests {
 
     /// Makes attempts until none is left, and returns their number.
     fn exhaust(attempts: &mut LoginLimiter, address: IpAddr, user: &str) -> usize {
-        (0..1000).take_while(|_| attempts.take(address, user, Tick(0)).is_ok()).count()
+        (0..1000)
+            .take_while(|_| attempts.take(address, user, Tick(0)).is_ok())
+            .count()
     }
 
     fn from(n: u8) -> IpAddr {
@@ -233,11 +300,21 @@ mod tests {
     #[test]
     fn failed_attempts_run_out_and_refill() {
         let mut attempts = LoginLimiter::default();
-        assert_eq!(exhaust(&mut attempts, HOME, "admin"), 12, "PER_ADDRESS and FALLBACK");
-        let wait = attempts.take(HOME, "admin", Tick(0)).expect_err("no attempt is left");
-        attempts.take(HOME, "Admin", Tick(0)).expect_err("another case gives no further attempts");
+        assert_eq!(
+            exhaust(&mut attempts, HOME, "admin"),
+            12,
+            "PER_ADDRESS and FALLBACK"
+        );
+        let wait = attempts
+            .take(HOME, "admin", Tick(0))
+            .expect_err("no attempt is left");
+        attempts
+            .take(HOME, "Admin", Tick(0))
+            .expect_err("another case gives no further attempts");
         assert!(wait <= Duration::from_secs(6), "{wait:?}");
-        let _ = attempts.take(HOME, "admin", Tick(0).after(wait)).expect("an attempt is left after the wait");
+        let _ = attempts
+            .take(HOME, "admin", Tick(0).after(wait))
+            .expect("an attempt is left after the wait");
     }
 
     #[test]
@@ -253,16 +330,21 @@ mod tests {
     #[test]
     fn user_limit_applies_across_addresses() {
         let mut attempts = LoginLimiter::default();
-        let tries: usize = (1..=200).map(|n| exhaust(&mut attempts, from(n), "admin")).sum();
+        let tries: usize = (1..=200)
+            .map(|n| exhaust(&mut attempts, from(n), "admin"))
+            .sum();
         assert_eq!(tries, 30 + 10, "PER_USER and FALLBACK_PER_USER");
-        let _ = attempts.take(from(201), "other", Tick(0)).expect("other users are not limited");
+        let _ = attempts
+            .take(from(201), "other", Tick(0))
+            .expect("other users are not limited");
     }
 
     #[test]
     fn an_attacker_does_not_lock_other_users_out() {
         let mut attempts = LoginLimiter::default();
-        let correct_attempt =
-            attempts.take(from(99), "owner", Tick(0)).expect("the first attempt is accepted");
+        let correct_attempt = attempts
+            .take(from(99), "owner", Tick(0))
+            .expect("the first attempt is accepted");
         attempts.record_success(correct_attempt, Tick(0));
         for n in 1..=4 {
             exhaust(&mut attempts, from(n), "owner");
@@ -270,10 +352,13 @@ mod tests {
         let _ = attempts
             .take(from(99), "owner", Tick(0))
             .expect("an address with an earlier login is not limited");
-        let _ = attempts.take(from(100), "owner", Tick(0)).expect("new addresses are accepted at a low rate");
+        let _ = attempts
+            .take(from(100), "owner", Tick(0))
+            .expect("new addresses are accepted at a low rate");
         exhaust(&mut attempts, HOME, "owner");
-        let _ =
-            attempts.take(HOME, "viewer", Tick(0)).expect("other users of the guesser's address can log in");
+        let _ = attempts
+            .take(HOME, "viewer", Tick(0))
+            .expect("other users of the guesser's address can log in");
     }
 
     #[test]
@@ -282,19 +367,29 @@ mod tests {
         for n in 1..=200 {
             exhaust(&mut attempts, from(n), "owner");
         }
-        assert!(attempts.take(from(201), "owner", Tick(0)).is_err(), "strangers have used up all attempts");
+        assert!(
+            attempts.take(from(201), "owner", Tick(0)).is_err(),
+            "strangers have used up all attempts"
+        );
         assert!(attempts.needs_address_lookup("owner") && !attempts.needs_address_lookup("owner"));
         attempts.address_lookup_failed("owner");
-        assert!(attempts.needs_address_lookup("owner"), "the disk may work again");
+        assert!(
+            attempts.needs_address_lookup("owner"),
+            "the disk may work again"
+        );
         attempts.add_known_addresses("owner", vec![from(201)]);
-        let _ = attempts.take(from(201), "owner", Tick(0)).expect("the user has logged in from there before");
+        let _ = attempts
+            .take(from(201), "owner", Tick(0))
+            .expect("the user has logged in from there before");
     }
 
     #[test]
     fn correct_passwords_are_not_counted() {
         let mut attempts = LoginLimiter::default();
         for _ in 0..1000 {
-            let attempt = attempts.take(HOME, "admin", Tick(0)).expect("correct passwords are not counted");
+            let attempt = attempts
+                .take(HOME, "admin", Tick(0))
+                .expect("correct passwords are not counted");
             attempts.record_success(attempt, Tick(0));
         }
     }
@@ -302,8 +397,9 @@ mod tests {
     #[test]
     fn unknown_addresses_share_one_code_limit() {
         let mut attempts = LoginLimiter::default();
-        let correct_attempt =
-            attempts.take(from(1), "owner", Tick(0)).expect("the first attempt is accepted");
+        let correct_attempt = attempts
+            .take(from(1), "owner", Tick(0))
+            .expect("the first attempt is accepted");
         attempts.record_success(correct_attempt, Tick(0));
         let mut try_code = |n: u8| {
             let attempt = attempts.take(from(n), "owner", Tick(0));
@@ -317,7 +413,9 @@ mod tests {
     fn ipv6_network_counts_as_one_address() {
         let mut attempts = LoginLimiter::default();
         let from = |n: u16| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, n]);
-        let tries = (0..100).filter(|n| attempts.take(from(*n), &n.to_string(), Tick(0)).is_ok()).count();
+        let tries = (0..100)
+            .filter(|n| attempts.take(from(*n), &n.to_string(), Tick(0)).is_ok())
+            .count();
         assert_eq!(tries, 10 + 10, "PER_ADDRESS and FALLBACK_PER_ADDRESS");
     }
 
@@ -325,13 +423,20 @@ mod tests {
     fn ipv6_site_cannot_block_other_logins() {
         let mut attempts = LoginLimiter::default();
         let from = |site: u16, n: u16| IpAddr::from([0x2001, 0xdb8, site, n, 0, 0, 0, 1]);
-        let correct_attempt =
-            attempts.take(from(1, 0), "owner", Tick(0)).expect("the first attempt is accepted");
+        let correct_attempt = attempts
+            .take(from(1, 0), "owner", Tick(0))
+            .expect("the first attempt is accepted");
         attempts.record_success(correct_attempt, Tick(0));
-        let tries = (1..1000).filter(|n| attempts.take(from(1, *n), &n.to_string(), Tick(0)).is_ok()).count();
+        let tries = (1..1000)
+            .filter(|n| attempts.take(from(1, *n), &n.to_string(), Tick(0)).is_ok())
+            .count();
         assert_eq!(tries, 50, "PER_SITE");
-        let _ = attempts.take(from(1, 0), "owner", Tick(0)).expect("a user has logged in from there before");
-        let _ = attempts.take(from(2, 0), "viewer", Tick(0)).expect("other sites are not limited");
+        let _ = attempts
+            .take(from(1, 0), "owner", Tick(0))
+            .expect("a user has logged in from there before");
+        let _ = attempts
+            .take(from(2, 0), "viewer", Tick(0))
+            .expect("other sites are not limited");
     }
 
     #[test]

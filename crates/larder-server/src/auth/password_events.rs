@@ -15,18 +15,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Events about one user or link, from all addresses.
-const ALL_EVENTS: Allowance = Allowance { burst: 20.0, per_s: 1.0 / 360.0 };
+const ALL_EVENTS: Allowance = Allowance {
+    burst: 20.0,
+    per_s: 1.0 / 360.0,
+};
 /// Events about wrong passwords for one user or link from one address. These may come from one of the user's
 /// own devices that still has an old password.
-const FAILURE_EVENTS: Allowance = Allowance { burst: 3.0, per_s: 1.0 / 3600.0 };
+const FAILURE_EVENTS: Allowance = Allowance {
+    burst: 3.0,
+    per_s: 1.0 / 3600.0,
+};
 /// Events about correct passwords for one user from one address. The limit is low because applications send
 /// their password with every request.
-const SUCCESS_EVENTS: Allowance = Allowance { burst: 1.0, per_s: 1.0 / 3600.0 };
+const SUCCESS_EVENTS: Allowance = Allowance {
+    burst: 1.0,
+    per_s: 1.0 / 3600.0,
+};
 /// Log lines about one address. This is enough for fail2ban, which bans an address after five failures within
 /// ten minutes, to ban it again once the ten-minute ban has expired. Source: fail2ban's jail.conf.
-const LINES_PER_ADDRESS: Allowance = Allowance { burst: 20.0, per_s: 1.0 / 60.0 };
+const LINES_PER_ADDRESS: Allowance = Allowance {
+    burst: 20.0,
+    per_s: 1.0 / 60.0,
+};
 /// Log lines about all addresses together, which amounts to about 1 MB a day.
-const ALL_LINES: Allowance = Allowance { burst: 1000.0, per_s: 1.0 / 10.0 };
+const ALL_LINES: Allowance = Allowance {
+    burst: 1000.0,
+    per_s: 1.0 / 10.0,
+};
 
 /// How often a connection checks whether its client's password use should be recorded again.
 const USE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,7 +51,11 @@ const USE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 enum Key {
     /// Events about the user or link with this name, for either correct or wrong passwords. The address is
     /// `None` for the total over all addresses.
-    Event { is_correct: bool, name: String, address: Option<IpAddr> },
+    Event {
+        is_correct: bool,
+        name: String,
+        address: Option<IpAddr>,
+    },
     /// Log lines about one address, or about all addresses for `None`.
     Line(Option<IpAddr>),
 }
@@ -63,8 +82,9 @@ impl PasswordUse {
     /// Returns true if it may be time to record another event about the client at `address`. The address is
     /// compared because, behind a proxy, each request on a connection may come from a different client.
     pub(crate) fn is_due(&mut self, address: Option<IpAddr>, now: Tick) -> bool {
-        let is_recent =
-            self.0.is_some_and(|(last, at)| last == address && now.since(at) < USE_CHECK_INTERVAL);
+        let is_recent = self
+            .0
+            .is_some_and(|(last, at)| last == address && now.since(at) < USE_CHECK_INTERVAL);
         if !is_recent {
             self.0 = Some((address, now));
         }
@@ -81,16 +101,28 @@ pub(crate) struct PasswordEvents {
 impl PasswordEvents {
     /// Creates a recorder that writes events to the audit log of `services`.
     pub(crate) fn new(services: Arc<Services>) -> Self {
-        Self { services, buckets: Mutex::default() }
+        Self {
+            services,
+            buckets: Mutex::default(),
+        }
     }
 
     /// Records that a client has sent a wrong password, or a wrong code, for the user `name`.
-    pub(crate) fn record_login_failure(&self, name: &str, client: &Arc<RequestClient>, reason: &'static str) {
+    pub(crate) fn record_login_failure(
+        &self,
+        name: &str,
+        client: &Arc<RequestClient>,
+        reason: &'static str,
+    ) {
         self.log_rejection(client, reason);
         if self.try_acquire(&event_keys(false, name, client.address)) {
             let name = name.to_owned();
             let client = client.clone();
-            self.record(move |services| services.accounts().audit_failed_login(&name, &client, reason));
+            self.record(move |services| {
+                services
+                    .accounts()
+                    .audit_failed_login(&name, &client, reason)
+            });
         }
     }
 
@@ -114,7 +146,8 @@ impl PasswordEvents {
 
     /// Records that an application is using its user's password. Does nothing for other callers.
     pub(crate) fn record_use(&self, caller: &Caller) {
-        let (Credentials::Password(_), Some(address)) = (&caller.credentials, caller.address()) else {
+        let (Credentials::Password(_), Some(address)) = (&caller.credentials, caller.address())
+        else {
             return;
         };
         if self.try_acquire(&event_keys(true, &caller.user, address)) {
@@ -126,7 +159,11 @@ impl PasswordEvents {
     /// Logs a failure. The user name is omitted, because it could be a mistyped password.
     fn log_rejection(&self, client: &RequestClient, reason: &str) {
         if self.try_acquire(&line_keys(client.address)) {
-            let RequestClient { address, request_id, .. } = client;
+            let RequestClient {
+                address,
+                request_id,
+                ..
+            } = client;
             let request = request_id.as_str();
             tracing::warn!(%address, reason, request, "credentials refused");
         }
@@ -146,7 +183,11 @@ impl PasswordEvents {
 
 /// Returns the rate limit keys for an event. `is_correct` is true for a correct password.
 fn event_keys(is_correct: bool, name: &str, address: IpAddr) -> [Key; 2] {
-    [Some(network(address)), None].map(|address| Key::Event { is_correct, name: name_key(name), address })
+    [Some(network(address)), None].map(|address| Key::Event {
+        is_correct,
+        name: name_key(name),
+        address,
+    })
 }
 
 /// Returns the keys under which a line about `address` counts.
@@ -165,9 +206,17 @@ mod tests {
     #[test]
     fn audit_events_for_failures_are_rate_limited() {
         let mut buckets = Buckets::default();
-        let mut fail = |n: u8, name: &str| buckets.take(&event_keys(false, name, from(n)), Tick(0)).is_ok();
+        let mut fail = |n: u8, name: &str| {
+            buckets
+                .take(&event_keys(false, name, from(n)), Tick(0))
+                .is_ok()
+        };
         assert_eq!((0..5).filter(|_| fail(1, "owner")).count(), 3);
-        assert_eq!((2..=25).filter(|n| fail(*n, "owner")).count(), 17, "the rest of ALL_EVENTS");
+        assert_eq!(
+            (2..=25).filter(|n| fail(*n, "owner")).count(),
+            17,
+            "the rest of ALL_EVENTS"
+        );
         assert!(fail(26, "viewer"));
     }
 
@@ -179,9 +228,15 @@ mod tests {
             buckets.take(&line_keys(address), now).is_ok()
         };
         assert_eq!((0..100).filter(|_| log(from(1), 0)).count(), 20, "LINES");
-        assert_eq!((0..100).filter(|_| log(from(1), 605)).count(), 10, "fail2ban can block it again");
+        assert_eq!(
+            (0..100).filter(|_| log(from(1), 605)).count(),
+            10,
+            "fail2ban can block it again"
+        );
         // One request per second for a day, each from a different address.
-        let count = (0..86_400u32).filter(|n| log(n.to_be_bytes().into(), 605 + u64::from(*n))).count();
+        let count = (0..86_400u32)
+            .filter(|n| log(n.to_be_bytes().into(), 605 + u64::from(*n)))
+            .count();
         assert!((8640..=9640).contains(&count), "{count}: ALL_LINES");
     }
 
@@ -190,7 +245,9 @@ mod tests {
         let mut buckets = Buckets::default();
         let mut record_use = |n: u8, at_s: u64| {
             let now = Tick(0).after(Duration::from_secs(at_s));
-            buckets.take(&event_keys(true, "owner", from(n)), now).is_ok()
+            buckets
+                .take(&event_keys(true, "owner", from(n)), now)
+                .is_ok()
         };
         assert_eq!((0..3600).filter(|at_s| record_use(1, *at_s)).count(), 1);
         assert!(record_use(2, 0) && record_use(1, 3601));

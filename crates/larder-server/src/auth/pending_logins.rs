@@ -45,7 +45,10 @@ impl<T> PendingLogins<T> {
         let mut entries = self.0.lock();
         entries.retain(|entry| entry.is_live(now));
         let is_same_network = |entry: &Entry<T>| entry.network == network;
-        let same_network_count = entries.iter().filter(|entry| is_same_network(entry)).count();
+        let same_network_count = entries
+            .iter()
+            .filter(|entry| is_same_network(entry))
+            .count();
         let oldest = if same_network_count >= MAX_ENTRIES_PER_ADDRESS {
             entries.iter().position(is_same_network)
         } else {
@@ -54,19 +57,32 @@ impl<T> PendingLogins<T> {
         if let Some(oldest) = oldest {
             entries.remove(oldest);
         }
-        entries.push(Entry { value, network, started_at: now });
+        entries.push(Entry {
+            value,
+            network,
+            started_at: now,
+        });
     }
 
     /// Calls `visit` on each unexpired entry in turn, and returns the first result that is not `None`.
-    pub(crate) fn find<R>(&self, now: Instant, mut visit: impl FnMut(&mut T) -> Option<R>) -> Option<R> {
+    pub(crate) fn find<R>(
+        &self,
+        now: Instant,
+        mut visit: impl FnMut(&mut T) -> Option<R>,
+    ) -> Option<R> {
         let mut entries = self.0.lock();
-        entries.iter_mut().filter(|entry| entry.is_live(now)).find_map(|entry| visit(&mut entry.value))
+        entries
+            .iter_mut()
+            .filter(|entry| entry.is_live(now))
+            .find_map(|entry| visit(&mut entry.value))
     }
 
     /// Removes and returns the first entry for which `matches` returns true.
     pub(crate) fn take(&self, now: Instant, matches: impl Fn(&T) -> bool) -> Option<T> {
         let mut entries = self.0.lock();
-        let index = entries.iter().position(|entry| entry.is_live(now) && matches(&entry.value))?;
+        let index = entries
+            .iter()
+            .position(|entry| entry.is_live(now) && matches(&entry.value))?;
         Some(entries.remove(index).value)
     }
 }
@@ -87,8 +103,15 @@ mod tests {
         let from = |last: u8| IpAddr::from([10, 0, 0, last]);
         pending.add(100, from(1), now);
         (0..=MAX_ENTRIES_PER_ADDRESS).for_each(|number| pending.add(number, from(2), now));
-        let has = |number: usize, now| pending.find(now, |value| (*value == number).then_some(())).is_some();
-        assert_eq!([100, 0, 1].map(|number| has(number, now)), [true, false, true]);
+        let has = |number: usize, now| {
+            pending
+                .find(now, |value| (*value == number).then_some(()))
+                .is_some()
+        };
+        assert_eq!(
+            [100, 0, 1].map(|number| has(number, now)),
+            [true, false, true]
+        );
         assert!(!has(100, now + LOGIN_TIMEOUT));
         assert_eq!(pending.take(now, |value| *value == 100), Some(100));
         assert_eq!(pending.take(now, |value| *value == 100), None);

@@ -23,11 +23,20 @@ use std::time::Duration;
 
 /// Requests from one user, or from one address to one share link. A script that sends more is probably buggy.
 /// Here and below, the burst is ten seconds' worth of requests.
-const PER_USER: Allowance = Allowance { burst: 6000.0, per_s: 600.0 };
+const PER_USER: Allowance = Allowance {
+    burst: 6000.0,
+    per_s: 600.0,
+};
 /// Anonymous requests from one address, which may be shared by a whole office.
-const PER_ADDRESS: Allowance = Allowance { burst: 600.0, per_s: 60.0 };
+const PER_ADDRESS: Allowance = Allowance {
+    burst: 600.0,
+    per_s: 60.0,
+};
 /// Anonymous file requests from one address. Some clients first send every request without credentials.
-const FILES_PER_ADDRESS: Allowance = Allowance { burst: 6000.0, per_s: 600.0 };
+const FILES_PER_ADDRESS: Allowance = Allowance {
+    burst: 6000.0,
+    per_s: 600.0,
+};
 /// The default limit on file requests per user per second.
 pub const FILES_PER_USER: u32 = 10_000;
 /// The maximum delay for a file request. Devices consider a connection lost if a response does not start
@@ -52,7 +61,10 @@ impl BucketKey for Sender {
             Sender::User(_) | Sender::Visitor(..) => PER_USER,
             Sender::UserFiles(_, per_s) => {
                 let per_s = f64::from(*per_s);
-                Allowance { burst: 10.0 * per_s, per_s }
+                Allowance {
+                    burst: 10.0 * per_s,
+                    per_s,
+                }
             }
             Sender::Anonymous(_) => PER_ADDRESS,
             Sender::AnonymousFiles(_) => FILES_PER_ADDRESS,
@@ -71,7 +83,11 @@ impl RateLimiter {
     /// Creates a limiter that allows each user `files_per_user` file requests per second. Delayed requests
     /// are recorded in `counters`.
     pub fn new(files_per_user: u32, counters: Arc<HttpCounters>) -> Self {
-        Self { buckets: Mutex::default(), files_per_user, counters }
+        Self {
+            buckets: Mutex::default(),
+            files_per_user,
+            counters,
+        }
     }
 
     /// Counts a user's file request. If the user is over the limit, waits until the request is allowed.
@@ -79,7 +95,8 @@ impl RateLimiter {
     /// # Errors
     /// `RateLimited` if the wait would exceed one second.
     pub(crate) async fn throttle_user_files(&self, name: &str) -> Result<(), Rejection> {
-        self.delay(Sender::UserFiles(name.to_owned(), self.files_per_user)).await
+        self.delay(Sender::UserFiles(name.to_owned(), self.files_per_user))
+            .await
     }
 
     /// Counts an anonymous file request, and waits if the client is over the limit.
@@ -90,7 +107,8 @@ impl RateLimiter {
         if client.is_local {
             return Ok(());
         }
-        self.delay(Sender::AnonymousFiles(network(client.address))).await
+        self.delay(Sender::AnonymousFiles(network(client.address)))
+            .await
     }
 
     /// Counts a user's request that is not a file request.
@@ -122,14 +140,20 @@ impl RateLimiter {
         client: Client,
         sender: impl FnOnce(IpAddr) -> Sender,
     ) -> Result<(), Rejection> {
-        if client.is_local { Ok(()) } else { self.count(sender(network(client.address)), tick()) }
+        if client.is_local {
+            Ok(())
+        } else {
+            self.count(sender(network(client.address)), tick())
+        }
     }
 
     async fn delay(&self, sender: Sender) -> Result<(), Rejection> {
         let reserved = self.buckets.lock().reserve(sender, tick(), MAX_DELAY);
         let wait = reserved.map_err(|wait| Rejection::RateLimited(wait.as_secs() + 1))?;
         if !wait.is_zero() {
-            self.counters.delayed_requests.fetch_add(1, Ordering::Relaxed);
+            self.counters
+                .delayed_requests
+                .fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(wait).await;
         }
         Ok(())
@@ -157,12 +181,19 @@ mod tests {
         };
         let visitor = Sender::Visitor("0123".to_owned(), IpAddr::from([10, 0, 0, 1]));
         let files = Sender::UserFiles("ann".to_owned(), rates.files_per_user);
-        let counted = [user("ann"), files, stranger(1), visitor].map(|sender| count(&sender, Tick(0)));
+        let counted =
+            [user("ann"), files, stranger(1), visitor].map(|sender| count(&sender, Tick(0)));
         assert_eq!(counted, [6000, 200, 600, 6000]);
-        assert_eq!(rates.count(user("ann"), Tick(0)), Err(Rejection::RateLimited(1)));
+        assert_eq!(
+            rates.count(user("ann"), Tick(0)),
+            Err(Rejection::RateLimited(1))
+        );
         for other in [user("ben"), stranger(2)] {
             assert_eq!(rates.count(other, Tick(0)), Ok(()));
         }
-        assert_eq!(count(&user("ann"), Tick(0).after(Duration::from_secs(1))), 600);
+        assert_eq!(
+            count(&user("ann"), Tick(0).after(Duration::from_secs(1))),
+            600
+        );
     }
 }

@@ -5,7 +5,8 @@ use http::{HeaderValue, StatusCode, header};
 
 /// The WWW-Authenticate challenge. It names the realm, and asks for names and passwords in UTF-8. Source: RFC
 /// 7617 § 2.
-const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Larder\", charset=\"UTF-8\"");
+const CHALLENGE: HeaderValue =
+    HeaderValue::from_static("Basic realm=\"Larder\", charset=\"UTF-8\"");
 
 /// Why a request was rejected.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,15 +51,21 @@ pub(crate) fn rejection_response(rejection: &Rejection) -> Response {
         Rejection::TooManyAttempts(wait_s) => {
             format!("too many wrong passwords: try again in {wait_s} seconds\n")
         }
-        Rejection::RateLimited(wait_s) => format!("too many requests: try again in {wait_s} seconds\n"),
+        Rejection::RateLimited(wait_s) => {
+            format!("too many requests: try again in {wait_s} seconds\n")
+        }
         Rejection::Busy | Rejection::NeedsCsrfToken => format!("{status}\n"),
     };
     let mut response = (status, text).into_response();
     if status == StatusCode::UNAUTHORIZED {
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, CHALLENGE);
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, CHALLENGE);
     }
     if let Some(wait_s) = wait_s {
-        response.headers_mut().insert(header::RETRY_AFTER, wait_s.into());
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, wait_s.into());
     }
     response
 }

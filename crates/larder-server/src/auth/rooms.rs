@@ -13,9 +13,16 @@ use larder_rest_proto::ROOM_TOKEN_HEADER;
 
 /// Prefixes the path of a file transfer call with `/api`, which older clients omit.
 pub(crate) fn rewrite_legacy_path<B>(request: &mut Request<B>) {
-    let room_and_rest = request.uri().path().strip_prefix("/rooms/").and_then(|rest| rest.split_once('/'));
+    let room_and_rest = request
+        .uri()
+        .path()
+        .strip_prefix("/rooms/")
+        .and_then(|rest| rest.split_once('/'));
     if room_and_rest.is_some_and(|(_, rest)| rest.starts_with("file-transfer"))
-        && let Some(Ok(uri)) = request.uri().path_and_query().map(|path| format!("/api{path}").parse::<Uri>())
+        && let Some(Ok(uri)) = request
+            .uri()
+            .path_and_query()
+            .map(|path| format!("/api{path}").parse::<Uri>())
     {
         *request.uri_mut() = uri;
     }
@@ -35,9 +42,15 @@ pub(crate) fn is_join<B>(request: &Request<B>) -> bool {
 pub(crate) fn token<B>(request: &Request<B>, room: &str, is_secure: bool) -> Option<RoomToken> {
     let headers = request.headers();
     if let Some(secret) = headers.get(ROOM_TOKEN_HEADER) {
-        return Some(RoomToken { secret: secret.to_str().ok()?.to_owned(), is_cookie: false });
+        return Some(RoomToken {
+            secret: secret.to_str().ok()?.to_owned(),
+            is_cookie: false,
+        });
     }
     let accepts_cookie = request_guard::is_read_only(request.method()) || is_join(request);
     let secret = cookie::room_secret(headers, room, is_secure).filter(|_| accepts_cookie)?;
-    Some(RoomToken { secret, is_cookie: true })
+    Some(RoomToken {
+        secret,
+        is_cookie: true,
+    })
 }

@@ -23,7 +23,11 @@ pub(crate) struct SelectiveSyncCache(Mutex<HashMap<Key, (u64, Arc<Placements>)>>
 impl SelectiveSyncCache {
     /// Returns the drive of `project` for one request, filtered by the current rules of `device`. If the
     /// device has no rules, the drive is returned unfiltered.
-    pub(crate) fn filtered_drive(&self, project: &ProjectHandle, device: &Token) -> Result<Arc<Drive>> {
+    pub(crate) fn filtered_drive(
+        &self,
+        project: &ProjectHandle,
+        device: &Token,
+    ) -> Result<Arc<Drive>> {
         let record = rules::read(&project.drive, &device.id)?;
         if record.version == 0 {
             return Ok(project.drive.clone());

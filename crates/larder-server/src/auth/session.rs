@@ -24,10 +24,13 @@ pub(crate) fn caller<B>(
         tracing::error!(%error, "session check failed");
         Rejection::Busy
     });
-    let token = headers.get(request_guard::CSRF_TOKEN).map(HeaderValue::as_bytes);
+    let token = headers
+        .get(request_guard::CSRF_TOKEN)
+        .map(HeaderValue::as_bytes);
     let passes_csrf_check = |caller: &Caller| {
         let expected = caller.session().map(BrowserSession::csrf_token);
-        request_guard::is_read_only(request.method()) || token == expected.as_ref().map(String::as_bytes)
+        request_guard::is_read_only(request.method())
+            || token == expected.as_ref().map(String::as_bytes)
     };
     Some(match lookup {
         Ok(Some(caller)) if passes_csrf_check(&caller) => Ok(caller),

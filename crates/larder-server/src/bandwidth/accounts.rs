@@ -33,7 +33,10 @@ pub struct LimitPair {
 impl LimitPair {
     /// Creates a new pair of limits nested under these.
     pub(crate) fn child(&self) -> Self {
-        Self { up: self.up.child(), down: self.down.child() }
+        Self {
+            up: self.up.child(),
+            down: self.down.child(),
+        }
     }
 
     /// Changes the rates, with immediate effect.
@@ -68,7 +71,12 @@ pub struct AccountTree {
 impl AccountTree {
     /// Creates an empty tree of accounts below `root`.
     pub(crate) fn new(root: Arc<LimitPair>, rate_lookup: RateLookup) -> Arc<Self> {
-        Arc::new(Self { root, rate_lookup, active: Mutex::default(), rate_lock: Mutex::default() })
+        Arc::new(Self {
+            root,
+            rate_lookup,
+            active: Mutex::default(),
+            rate_lock: Mutex::default(),
+        })
     }
 
     /// Returns the top-level limits, which apply to all accounts combined.
@@ -80,9 +88,14 @@ impl AccountTree {
     pub fn refresh_rates(&self) {
         let active: Vec<_> = {
             let active = self.active.lock();
-            active.iter().filter_map(|(account, limits)| Some((account.clone(), limits.upgrade()?))).collect()
+            active
+                .iter()
+                .filter_map(|(account, limits)| Some((account.clone(), limits.upgrade()?)))
+                .collect()
         };
-        active.iter().for_each(|(account, limits)| self.refresh_rate(account, limits));
+        active
+            .iter()
+            .for_each(|(account, limits)| self.refresh_rate(account, limits));
     }
 
     fn refresh_rate(&self, account: &LimitTarget, limits: &LimitPair) {
@@ -92,7 +105,11 @@ impl AccountTree {
 
     /// Returns the limits of two nested accounts: `parent`, which is under the total, and `child`, which is
     /// under `parent`.
-    pub fn nested_limits(&self, parent: LimitTarget, child: LimitTarget) -> (Arc<LimitPair>, Arc<LimitPair>) {
+    pub fn nested_limits(
+        &self,
+        parent: LimitTarget,
+        child: LimitTarget,
+    ) -> (Arc<LimitPair>, Arc<LimitPair>) {
         let parent = self.limits(parent, &self.root);
         let child = self.limits(child, &parent);
         (parent, child)

@@ -54,7 +54,13 @@ impl RateLimits {
     /// # Errors
     /// `Invalid` for a bad rate or window, for a window without a limit, and if `down` or `total` is 0.
     pub fn parse(texts: &LimitTexts) -> Result<Self> {
-        let LimitTexts { down, up, total, window, is_own: is_self_imposed } = texts;
+        let LimitTexts {
+            down,
+            up,
+            total,
+            window,
+            is_own: is_self_imposed,
+        } = texts;
         if window.is_some() && down.is_none() && up.is_none() && total.is_none() {
             return Err(Error::invalid("--window needs --down, --up or --total"));
         }
@@ -68,10 +74,21 @@ impl RateLimits {
         let down = parse(down, Direction::Down)?;
         let up = parse(up, Direction::Up)?;
         let total = parse(total, Direction::Down)?;
-        if [&down, &total].into_iter().flatten().any(Timetable::has_pauses) {
-            return Err(Error::invalid("only --up can be 0: `larder pause --down` stops fetches"));
+        if [&down, &total]
+            .into_iter()
+            .flatten()
+            .any(Timetable::has_pauses)
+        {
+            return Err(Error::invalid(
+                "only --up can be 0: `larder pause --down` stops fetches",
+            ));
         }
-        Ok(Self { down, up, total, is_self_imposed: *is_self_imposed })
+        Ok(Self {
+            down,
+            up,
+            total,
+            is_self_imposed: *is_self_imposed,
+        })
     }
 
     /// Returns these limits, falling back to `fallback` for any that are `None`.
@@ -94,19 +111,25 @@ impl RateLimits {
 
     /// Returns true if nothing is limited at any time.
     fn is_off(&self) -> bool {
-        self.entries().iter().all(|(.., limit)| limit.as_ref().is_none_or(Timetable::is_off))
+        self.entries()
+            .iter()
+            .all(|(.., limit)| limit.as_ref().is_none_or(Timetable::is_off))
     }
 
     /// Returns true if there is nothing to save: every limit is either unset or plain `off`, without a
     /// schedule.
     fn is_empty(&self) -> bool {
         let off = Timetable::always(None);
-        self.entries().iter().all(|(.., limit)| limit.as_ref().is_none_or(|limit| *limit == off))
+        self.entries()
+            .iter()
+            .all(|(.., limit)| limit.as_ref().is_none_or(|limit| *limit == off))
     }
 
     /// Returns true if a limit is 0 at some times.
     pub fn has_pauses(&self) -> bool {
-        self.entries().iter().any(|(.., limit)| limit.as_ref().is_some_and(Timetable::has_pauses))
+        self.entries()
+            .iter()
+            .any(|(.., limit)| limit.as_ref().is_some_and(Timetable::has_pauses))
     }
 
     /// Checks that these limits are valid for a server. Only devices may have a limit of 0, because they can
@@ -116,23 +139,31 @@ impl RateLimits {
     /// `Invalid` for a limit of 0.
     pub fn check_for_server(&self) -> Result<()> {
         if self.has_pauses() {
-            let message =
-                "a server cannot have a limit of 0; only mounts and published folders on a device can";
-            return Err(Error::invalid(message).with_hint("specify a mount, or a data directory with --data"));
+            let message = "a server cannot have a limit of 0; only mounts and published folders on a device can";
+            return Err(Error::invalid(message)
+                .with_hint("specify a mount, or a data directory with --data"));
         }
         Ok(())
     }
 
     /// Returns true if any limit changes with the time of day.
     pub(crate) fn is_scheduled(&self) -> bool {
-        self.entries().iter().any(|(.., limit)| limit.as_ref().is_some_and(|limit| !limit.is_constant()))
+        self.entries()
+            .iter()
+            .any(|(.., limit)| limit.as_ref().is_some_and(|limit| !limit.is_constant()))
     }
 
     /// Formats the limits so that [`RateLimits::parse`] reads them back.
     pub fn to_texts(&self) -> LimitTexts {
         let [down, up, total] =
             [&self.down, &self.up, &self.total].map(|limit| Some(limit.as_ref()?.to_string()));
-        LimitTexts { down, up, total, window: None, is_own: self.is_self_imposed }
+        LimitTexts {
+            down,
+            up,
+            total,
+            window: None,
+            is_own: self.is_self_imposed,
+        }
     }
 }
 
@@ -187,7 +218,9 @@ impl LimitTable {
                         .map(|id| LimitTarget::Device(id.to_owned()));
                     if let Some(account) = user.or(device) {
                         let texts = serde_json::from_str(&text).map_err(corrupt)?;
-                        table.per_account.insert(account, RateLimits::parse(&texts)?);
+                        table
+                            .per_account
+                            .insert(account, RateLimits::parse(&texts)?);
                     }
                 }
             }
@@ -208,7 +241,9 @@ impl LimitTable {
             Some(account) => {
                 let old = table.per_account.remove(&account).unwrap_or_default();
                 if change.limits.is_self_imposed && !old.is_self_imposed && !old.is_off() {
-                    return Err(Error::denied("an admin has set this limit").with_hint("ask an admin"));
+                    return Err(
+                        Error::denied("an admin has set this limit").with_hint("ask an admin")
+                    );
                 }
                 let new = change.limits.or(old);
                 if !new.is_empty() {
@@ -244,15 +279,27 @@ impl LimitTable {
         let mut set_record = |key: String, value: Option<String>| {
             let key = key.into_bytes();
             let value = value.map(String::into_bytes);
-            ops.push(Op::SetRecord { table: RawTable::Settings, key, value });
+            ops.push(Op::SetRecord {
+                table: RawTable::Settings,
+                key,
+                value,
+            });
         };
-        for ((_, key, limit), (.., old)) in self.global.entries().into_iter().zip(before.global.entries()) {
+        for ((_, key, limit), (.., old)) in self
+            .global
+            .entries()
+            .into_iter()
+            .zip(before.global.entries())
+        {
             if limit != old {
                 set_record(key.to_owned(), limit.as_ref().map(ToString::to_string));
             }
         }
         if self.network_mode != before.network_mode {
-            set_record(settings::NETWORK_MODE.to_owned(), Some(json!(self.network_mode).to_string()));
+            set_record(
+                settings::NETWORK_MODE.to_owned(),
+                Some(json!(self.network_mode).to_string()),
+            );
         }
         for account in self.per_account.keys().chain(before.per_account.keys()) {
             let key = match account {
@@ -263,7 +310,9 @@ impl LimitTable {
             if self.per_account.get(account) != before.per_account.get(account) {
                 set_record(
                     key,
-                    self.per_account.get(account).map(|limits| json!(limits.to_texts()).to_string()),
+                    self.per_account
+                        .get(account)
+                        .map(|limits| json!(limits.to_texts()).to_string()),
                 );
             }
         }
@@ -271,7 +320,14 @@ impl LimitTable {
             return Ok(());
         }
         ops.extend(audit_ops);
-        drive.commit(&Actor::new(Frontend::Api, 0, 0, SERVER), Vec::new(), ops, Durability::Power).map(drop)
+        drive
+            .commit(
+                &Actor::new(Frontend::Api, 0, 0, SERVER),
+                Vec::new(),
+                ops,
+                Durability::Power,
+            )
+            .map(drop)
     }
 }
 

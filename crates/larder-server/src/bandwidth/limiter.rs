@@ -54,12 +54,18 @@ impl Limiter {
         fetch_limit: impl Fn(NodeId) -> Option<Rate> + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (shaper, total) = Shaper::start();
-        let root = Arc::new(LimitPair { up: total.child(), down: total.child() });
+        let root = Arc::new(LimitPair {
+            up: total.child(),
+            down: total.child(),
+        });
         let table = Arc::new(Mutex::new(table));
         let shared_table = table.clone();
         let rates = move |account: &LimitTarget| {
             if let LimitTarget::Fetch(file) = account {
-                return RatePair { up: None, down: fetch_limit(NodeId(*file)) };
+                return RatePair {
+                    up: None,
+                    down: fetch_limit(NodeId(*file)),
+                };
             }
             current_rates(&shared_table.lock(), account)
         };
@@ -139,7 +145,11 @@ impl Limiter {
             loop {
                 let is_scheduled = {
                     let table = self.table.lock();
-                    table.per_account.values().chain([&table.global]).any(|limits| limits.is_scheduled())
+                    table
+                        .per_account
+                        .values()
+                        .chain([&table.global])
+                        .any(|limits| limits.is_scheduled())
                 };
                 let until_next_check = clock::until_next_minute().min(CLOCK_CHECK_INTERVAL);
                 tokio::select! {
@@ -154,7 +164,13 @@ impl Limiter {
     /// Returns the time at which a device may resume sending, or `None` if its upload limit is not currently
     /// 0.
     pub fn uploads_resume_at(&self) -> Option<Timestamp> {
-        let remaining = self.table.lock().global.up.as_ref()?.pause_minutes_left(clock::week_minute())?;
+        let remaining = self
+            .table
+            .lock()
+            .global
+            .up
+            .as_ref()?
+            .pause_minutes_left(clock::week_minute())?;
         Some(clock::minutes_later(remaining))
     }
 
@@ -165,7 +181,9 @@ impl Limiter {
 
     /// Runs the limiter on a dedicated thread, for callers that may not have an async runtime.
     pub fn spawn(self: &Arc<Self>) -> Result<Worker<LimiterStop>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
         let runtime = runtime.map_err(|e| Error::io("starting a thread", e))?;
         let stop = Arc::new(LimiterStop(watch::Sender::new(false)));
         let mut is_stopped = stop.0.subscribe();
@@ -186,8 +204,8 @@ impl Limiter {
         let _guard = self.apply_lock.lock();
         let global = self.table.lock().global.clone();
         let now = clock::week_minute();
-        let [up, down, total] =
-            [global.up, global.down, global.total].map(|limit| limit.and_then(|limit| limit.rate_at(now)));
+        let [up, down, total] = [global.up, global.down, global.total]
+            .map(|limit| limit.and_then(|limit| limit.rate_at(now)));
         self.total.set_limit(total);
         let server = *self.server_limits.lock();
         let up = lower(up, server.up.map(Rate::new));
@@ -247,8 +265,13 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     fn limits(up_mib: Option<u32>, down_mib: Option<u32>) -> RateLimits {
-        let [up, down] = [up_mib, down_mib].map(|mib| Some(Timetable::always(mib.map(Rate::mib_per_s))));
-        RateLimits { up, down, ..RateLimits::default() }
+        let [up, down] =
+            [up_mib, down_mib].map(|mib| Some(Timetable::always(mib.map(Rate::mib_per_s))));
+        RateLimits {
+            up,
+            down,
+            ..RateLimits::default()
+        }
     }
 
     #[test]
@@ -266,15 +289,27 @@ mod tests {
             ..LimitTable::default()
         });
         assert!(changes.has_changed().expect("the limiter exists"));
-        assert_eq!(limiter.current("ann", "laptop"), WireLimits { up: Some(2 << 20), down: Some(2 << 20) });
+        assert_eq!(
+            limiter.current("ann", "laptop"),
+            WireLimits {
+                up: Some(2 << 20),
+                down: Some(2 << 20)
+            }
+        );
         assert_eq!(limiter.current("ben", "desk"), WireLimits::default());
     }
 
     #[test]
     fn limits_from_the_server_cap_those_of_a_device() {
-        let limiter = Limiter::new(LimitTable { global: limits(Some(1), None), ..LimitTable::default() });
+        let limiter = Limiter::new(LimitTable {
+            global: limits(Some(1), None),
+            ..LimitTable::default()
+        });
         let rates = || [limiter.root.up.limit(), limiter.root.down.limit()];
-        limiter.set_server_limits(WireLimits { up: Some(2 << 20), down: Some(2 << 20) });
+        limiter.set_server_limits(WireLimits {
+            up: Some(2 << 20),
+            down: Some(2 << 20),
+        });
         assert_eq!(rates(), [1, 2].map(|mib| Some(Rate::mib_per_s(mib))));
         limiter.set_server_limits(WireLimits::default());
         assert_eq!(rates(), [Some(Rate::mib_per_s(1)), None]);
@@ -292,8 +327,14 @@ mod tests {
             });
             let is_always_current = (0..2000).all(|number| {
                 let rate = Some(Rate::mib_per_s(1 + number % 2));
-                let global = RateLimits { down: Some(Timetable::always(rate)), ..RateLimits::default() };
-                limiter.replace_table(LimitTable { global, ..LimitTable::default() });
+                let global = RateLimits {
+                    down: Some(Timetable::always(rate)),
+                    ..RateLimits::default()
+                };
+                limiter.replace_table(LimitTable {
+                    global,
+                    ..LimitTable::default()
+                });
                 limiter.root.down.limit() == rate
             });
             is_done.store(true, Ordering::Relaxed);

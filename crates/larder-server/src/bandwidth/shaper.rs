@@ -32,10 +32,22 @@ impl Shaper {
     /// used.
     pub(crate) fn start() -> (Arc<Self>, Arc<LimitNode>) {
         let throttle = Throttle::new(None, tick());
-        let state = ShaperState { throttle, waiting: HashMap::new(), granted: HashMap::new() };
-        let shaper = Arc::new(Self { state: Mutex::new(state), changed: Notify::new() });
+        let state = ShaperState {
+            throttle,
+            waiting: HashMap::new(),
+            granted: HashMap::new(),
+        };
+        let shaper = Arc::new(Self {
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        });
         let is_limited = AtomicBool::new(false);
-        let root = LimitNode { shaper: shaper.clone(), level: LimitLevel::ROOT, parent: None, is_limited };
+        let root = LimitNode {
+            shaper: shaper.clone(),
+            level: LimitLevel::ROOT,
+            parent: None,
+            is_limited,
+        };
         (shaper, Arc::new(root))
     }
 
@@ -91,9 +103,19 @@ pub struct LimitNode {
 impl LimitNode {
     /// Creates an unlimited child of this node.
     pub(crate) fn child(self: &Arc<Self>) -> Arc<LimitNode> {
-        let level = self.shaper.state.lock().throttle.add_level(self.level, None, tick());
+        let level = self
+            .shaper
+            .state
+            .lock()
+            .throttle
+            .add_level(self.level, None, tick());
         let parent = Some(self.clone());
-        Arc::new(LimitNode { shaper: self.shaper.clone(), level, parent, is_limited: AtomicBool::new(false) })
+        Arc::new(LimitNode {
+            shaper: self.shaper.clone(),
+            level,
+            parent,
+            is_limited: AtomicBool::new(false),
+        })
     }
 
     /// Returns the rate of this node. The rates of the nodes above apply as well.
@@ -141,7 +163,11 @@ pub struct StreamShare {
 impl StreamShare {
     /// Creates a handle that requests bytes from `node`.
     pub fn new(node: Arc<LimitNode>) -> Self {
-        Self { node, pending_ticket: None, balance_bytes: 0 }
+        Self {
+            node,
+            pending_ticket: None,
+            balance_bytes: 0,
+        }
     }
 
     /// Switches the stream to another node of the same shaper.
@@ -173,7 +199,9 @@ impl StreamShare {
                 Some(ticket) => ticket,
                 None => {
                     let missing = (wanted as u64).saturating_add_signed(-self.balance_bytes);
-                    let ticket = state.throttle.request(self.node.level, class, missing, tick());
+                    let ticket = state
+                        .throttle
+                        .request(self.node.level, class, missing, tick());
                     state.process_due_grants();
                     *self.pending_ticket.insert(ticket)
                 }
@@ -184,7 +212,11 @@ impl StreamShare {
                     self.pending_ticket = None;
                 }
                 None => {
-                    if state.waiting.insert(ticket, context.waker().clone()).is_none() {
+                    if state
+                        .waiting
+                        .insert(ticket, context.waker().clone())
+                        .is_none()
+                    {
                         shaper.changed.notify_one();
                     }
                     return Poll::Pending;

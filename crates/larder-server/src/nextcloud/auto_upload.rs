@@ -19,7 +19,9 @@ const METHODS: [&str; 6] = ["GET", "HEAD", "PROPFIND", "MKCOL", "PUT", "PROPPATC
 
 /// Returns true if a mobile app sent these headers.
 pub(crate) fn is_from_phone(headers: &HeaderMap) -> bool {
-    let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+    let agent = headers
+        .get(header::USER_AGENT)
+        .and_then(|agent| agent.to_str().ok());
     agent.is_some_and(|agent| APPS.iter().any(|app| agent.contains(app)))
 }
 
@@ -35,8 +37,13 @@ pub(crate) async fn rewrite_url<B>(
     }
     let uri = request.uri().clone();
     if let Some(path) = private_path(dav, caller, files, uri.path()).await? {
-        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        *request.uri_mut() = (path + &query).parse().map_err(|_| Error::invalid("the URL is too long"))?;
+        let query = uri
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        *request.uri_mut() = (path + &query)
+            .parse()
+            .map_err(|_| Error::invalid("the URL is too long"))?;
     }
     Ok(())
 }
@@ -49,9 +56,12 @@ pub(crate) async fn rewrite_destination(
 ) -> Result<()> {
     // The iOS app does not create folders itself, and its library adds this header only to plain uploads.
     headers.insert("x-nc-webdav-auto-mkcol", HeaderValue::from_static("1"));
-    let Some((path, files)) = urls::destination(headers) else { return Ok(()) };
+    let Some((path, files)) = urls::destination(headers) else {
+        return Ok(());
+    };
     if let Some(path) = private_path(dav, caller, &files, &path).await? {
-        let path = HeaderValue::try_from(path).map_err(|_| Error::invalid("Destination: expected a path"))?;
+        let path = HeaderValue::try_from(path)
+            .map_err(|_| Error::invalid("Destination: expected a path"))?;
         headers.insert("destination", path);
     }
     Ok(())
@@ -64,8 +74,15 @@ async fn private_path(
     files: &FilesRoot,
     path: &str,
 ) -> Result<Option<String>> {
-    let Some(name) = files.names(path).and_then(|names| names.into_iter().next()) else { return Ok(None) };
-    let Some(project) = dav.fallback_project(caller, &name).await? else { return Ok(None) };
+    let Some(name) = files.names(path).and_then(|names| names.into_iter().next()) else {
+        return Ok(None);
+    };
+    let Some(project) = dav.fallback_project(caller, &name).await? else {
+        return Ok(None);
+    };
     let (prefix, rest) = path.split_at(files.prefix.len());
-    Ok(Some(format!("{prefix}/{}{rest}", percent::encoded(&project))))
+    Ok(Some(format!(
+        "{prefix}/{}{rest}",
+        percent::encoded(&project)
+    )))
 }

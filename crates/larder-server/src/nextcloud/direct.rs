@@ -66,7 +66,10 @@ impl DirectUrls {
                 .is_ok_and(|node| node.is_file())
         };
         let projects = api.enter_all(caller).await?;
-        if !api.run(caller, move |_, _| Ok(projects.iter().any(has_file))).await? {
+        if !api
+            .run(caller, move |_, _| Ok(projects.iter().any(has_file)))
+            .await?
+        {
             return Err(Error::not_found("there is no such file"));
         }
         let secret = new_secret(Random(api.settings().random));
@@ -77,13 +80,24 @@ impl DirectUrls {
     /// Rewrites a request for a direct URL to its file's URL, and adds a [`DirectCaller`]. Returns false
     /// unless the request is a GET or HEAD, the URL is current, and its credentials are still valid.
     pub(crate) fn rewrite_request<B>(&self, request: &mut Request<B>, services: &Services) -> bool {
-        let secret = request.uri().path().strip_prefix(PREFIX).unwrap_or_default();
-        let Some(DirectUrl { caller, file_id, .. }) = self.find(secret, Instant::now()) else { return false };
+        let secret = request
+            .uri()
+            .path()
+            .strip_prefix(PREFIX)
+            .unwrap_or_default();
+        let Some(DirectUrl {
+            caller, file_id, ..
+        }) = self.find(secret, Instant::now())
+        else {
+            return false;
+        };
         let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
         if !is_read || !services.callers().revalidate(&caller).unwrap_or(false) {
             return false;
         }
-        *request.uri_mut() = format!("{BY_ID_PREFIX}{file_id}").parse().expect("digits are valid in a path");
+        *request.uri_mut() = format!("{BY_ID_PREFIX}{file_id}")
+            .parse()
+            .expect("digits are valid in a path");
         request.extensions_mut().insert(DirectCaller(caller));
         true
     }
@@ -98,12 +112,21 @@ impl DirectUrls {
             urls.remove(oldest);
         }
         let secret = blake3::hash(secret.as_bytes());
-        urls.push(DirectUrl { secret, caller, file_id, expires_at: now + LIFETIME });
+        urls.push(DirectUrl {
+            secret,
+            caller,
+            file_id,
+            expires_at: now + LIFETIME,
+        });
     }
 
     fn find(&self, secret: &str, now: Instant) -> Option<DirectUrl> {
         let secret = blake3::hash(secret.as_bytes());
-        self.0.lock().iter().find(|url| url.secret == secret && now < url.expires_at).cloned()
+        self.0
+            .lock()
+            .iter()
+            .find(|url| url.secret == secret && now < url.expires_at)
+            .cloned()
     }
 }
 
@@ -119,7 +142,10 @@ mod tests {
         for number in 0..=MAX_PER_USER {
             urls.add(&number.to_string(), Caller::operator("ben"), 8, now);
         }
-        assert_eq!(["anna's", "0", "1"].map(|secret| urls.find(secret, now).is_some()), [true, false, true]);
+        assert_eq!(
+            ["anna's", "0", "1"].map(|secret| urls.find(secret, now).is_some()),
+            [true, false, true]
+        );
         assert!(urls.find("anna's", now + LIFETIME).is_none());
     }
 }

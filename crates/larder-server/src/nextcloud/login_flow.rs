@@ -58,8 +58,17 @@ struct ClientInfo {
 impl ClientInfo {
     /// Returns the token that the client asks for.
     fn requested_token(&self) -> NewToken {
-        let Self { name, kind, replaces, .. } = self.clone();
-        NewToken { kind, replaces, ..NewToken::device(name) }
+        let Self {
+            name,
+            kind,
+            replaces,
+            ..
+        } = self.clone();
+        NewToken {
+            kind,
+            replaces,
+            ..NewToken::device(name)
+        }
     }
 }
 
@@ -82,7 +91,13 @@ impl LoginFlows {
         let replaces = client.replaces.filter(|secret| looks_like_token(secret));
         let client = ClientInfo { replaces, ..client };
         self.0.add(
-            PendingClient { poll_secret, flow_secret, client, granted_by: None, started_at: now },
+            PendingClient {
+                poll_secret,
+                flow_secret,
+                client,
+                granted_by: None,
+                started_at: now,
+            },
             address,
             now,
         );
@@ -91,19 +106,26 @@ impl LoginFlows {
 
     /// Returns the client whose page has this secret.
     fn client(&self, flow: &str, now: Instant) -> Option<ClientInfo> {
-        self.0.find(now, |pending| pending.awaits_grant(flow).then(|| pending.client.clone()))
+        self.0.find(now, |pending| {
+            pending.awaits_grant(flow).then(|| pending.client.clone())
+        })
     }
 
     /// Grants the client access as `caller`. Returns false if the client is no longer waiting.
     fn grant(&self, flow: &str, caller: &Caller, now: Instant) -> bool {
         let approve = |pending: &mut PendingClient| pending.granted_by = Some(caller.clone());
-        self.0.find(now, |pending| pending.awaits_grant(flow).then(|| approve(pending))).is_some()
+        self.0
+            .find(now, |pending| {
+                pending.awaits_grant(flow).then(|| approve(pending))
+            })
+            .is_some()
     }
 
     /// If access has been granted, removes the client and returns it with the user who granted access.
     fn take(&self, poll: &str, now: Instant) -> Option<(Caller, PendingClient)> {
-        let taken =
-            self.0.take(now, |pending| pending.poll_secret == poll && pending.granted_by.is_some())?;
+        let taken = self.0.take(now, |pending| {
+            pending.poll_secret == poll && pending.granted_by.is_some()
+        })?;
         Some((taken.granted_by.clone()?, taken))
     }
 
@@ -123,15 +145,29 @@ pub(crate) async fn begin(
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let agent = request.headers().get(header::USER_AGENT).map_or(&b""[..], HeaderValue::as_bytes);
+    let agent = request
+        .headers()
+        .get(header::USER_AGENT)
+        .map_or(&b""[..], HeaderValue::as_bytes);
     let agent = String::from_utf8_lossy(agent).into_owned();
     let server = pages.guard.server_url(&request, client);
     let submitted = SubmittedForm::read(request.into_body()).await;
     let [device, replaces] = ["device", "replaces"].map(|name| submitted.as_ref()?.field(name));
-    let kind = if device.is_some() { TokenKind::Device } else { TokenKind::App };
+    let kind = if device.is_some() {
+        TokenKind::Device
+    } else {
+        TokenKind::App
+    };
     let name = token_name(&device.unwrap_or(agent));
-    let pending = ClientInfo { name, address: client.address, kind, replaces };
-    let [poll, flow] = pages.logins.begin(pending, Instant::now(), pages.auth.random);
+    let pending = ClientInfo {
+        name,
+        address: client.address,
+        kind,
+        replaces,
+    };
+    let [poll, flow] = pages
+        .logins
+        .begin(pending, Instant::now(), pages.auth.random);
     let endpoint = format!("{server}/index.php/login/v2/poll");
     let page = format!("{server}/index.php/login/v2/flow/{flow}");
     let response = json!({ "poll": { "token": poll, "endpoint": endpoint }, "login": page });
@@ -148,11 +184,16 @@ pub(crate) async fn poll(
     let Some(form) = SubmittedForm::read(request.into_body()).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
-    let granted = form.field("token").and_then(|token| pages.logins.take(&token, Instant::now()));
-    let Some((caller, pending)) = granted else { return envelope::json(StatusCode::NOT_FOUND, &json!([])) };
+    let granted = form
+        .field("token")
+        .and_then(|token| pages.logins.take(&token, Instant::now()));
+    let Some((caller, pending)) = granted else {
+        return envelope::json(StatusCode::NOT_FOUND, &json!([]));
+    };
     match new_token(&pages.api, &caller, pending.client.requested_token()).await {
         Ok(secret) => {
-            let response = json!({ "server": server, "loginName": caller.user, "appPassword": secret });
+            let response =
+                json!({ "server": server, "loginName": caller.user, "appPassword": secret });
             envelope::json(StatusCode::OK, &response)
         }
         Err(error) => {
@@ -168,7 +209,10 @@ pub(crate) async fn show(
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let Some(pending) = pages.logins.client(flow_secret(request.uri()), Instant::now()) else {
+    let Some(pending) = pages
+        .logins
+        .client(flow_secret(request.uri()), Instant::now())
+    else {
         return expired_page();
     };
     let services = pages.auth.services();
@@ -187,21 +231,38 @@ pub(crate) async fn grant(
 ) -> Response {
     let (parts, body) = request.into_parts();
     let flow = flow_secret(&parts.uri);
-    let Some(pending) = pages.logins.client(flow, Instant::now()) else { return expired_page() };
+    let Some(pending) = pages.logins.client(flow, Instant::now()) else {
+        return expired_page();
+    };
     let Some(submitted) = SubmittedForm::read(body).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
     let services = pages.auth.services();
     let rejected_with = |problem: &str| {
-        form_page(StatusCode::FORBIDDEN, &pending, problem, &alternative_logins(services, &parts.uri, None))
+        form_page(
+            StatusCode::FORBIDDEN,
+            &pending,
+            problem,
+            &alternative_logins(services, &parts.uri, None),
+        )
     };
     let caller = if let Some(token) = submitted.field("csrf_token") {
         let is_secure = pages.guard.is_secure(client, &parts.headers);
         let session_caller = session::form_caller(services, &parts.headers, is_secure, &token);
-        let Some(caller) = session_caller else { return rejected_with("you are no longer logged in") };
+        let Some(caller) = session_caller else {
+            return rejected_with("you are no longer logged in");
+        };
         caller
     } else {
-        match pages.auth.log_in(form::parse_login(&submitted), &parts.headers, client.address).await {
+        match pages
+            .auth
+            .log_in(
+                form::parse_login(&submitted),
+                &parts.headers,
+                client.address,
+            )
+            .await
+        {
             Ok(caller) => caller,
             Err(rejection) => {
                 return form::problem(&rejection)
@@ -209,20 +270,29 @@ pub(crate) async fn grant(
             }
         }
     };
-    let caller = Caller { client: Some(describe_client(client.address, &parts.headers)), ..caller };
+    let caller = Caller {
+        client: Some(describe_client(client.address, &parts.headers)),
+        ..caller
+    };
     // Check now that the token can be issued, because the user may have too many and clients do not display
     // errors.
     let token_request = pending.requested_token();
     let prepared = pages
         .api
-        .run(&caller, move |services, by| services.tokens().create(by, token_request).map(drop))
+        .run(&caller, move |services, by| {
+            services.tokens().create(by, token_request).map(drop)
+        })
         .await;
     if let Err(error) = prepared
         && error.kind() == ErrorKind::Denied
     {
         return rejected_with(&escape_html(error.message()));
     }
-    if pages.logins.grant(flow, &caller, Instant::now()) { granted(&pending) } else { expired_page() }
+    if pages.logins.grant(flow, &caller, Instant::now()) {
+        granted(&pending)
+    } else {
+        expired_page()
+    }
 }
 
 /// Creates an app password or device token for a client. The token's name is derived from the name that the
@@ -230,10 +300,23 @@ pub(crate) async fn grant(
 ///
 /// # Errors
 /// Errors from [`larder_services::Tokens::create`].
-pub(crate) async fn new_token(api: &Api, caller: &Caller, token_request: NewToken) -> Result<String> {
-    let token_request = NewToken { name: token_name(&token_request.name), ..token_request };
+pub(crate) async fn new_token(
+    api: &Api,
+    caller: &Caller,
+    token_request: NewToken,
+) -> Result<String> {
+    let token_request = NewToken {
+        name: token_name(&token_request.name),
+        ..token_request
+    };
     let create_token = move |services: &Services, by: &Caller| {
-        retry(|| services.tokens().create(by, token_request.clone())?.commit()).map(|(_, secret)| secret)
+        retry(|| {
+            services
+                .tokens()
+                .create(by, token_request.clone())?
+                .commit()
+        })
+        .map(|(_, secret)| secret)
     };
     api.run(caller, create_token).await
 }
@@ -246,10 +329,18 @@ fn flow_secret(page: &Uri) -> &str {
 /// Derives a token name from the client's self-reported name `agent`.
 fn token_name(agent: &str) -> String {
     let characters = agent.chars().filter(|character| !character.is_control());
-    let plain: String = characters.map(|character| if character == '/' { ' ' } else { character }).collect();
-    let end = (0..=plain.len().min(MAX_NAME_BYTES)).rev().find(|end| plain.is_char_boundary(*end));
+    let plain: String = characters
+        .map(|character| if character == '/' { ' ' } else { character })
+        .collect();
+    let end = (0..=plain.len().min(MAX_NAME_BYTES))
+        .rev()
+        .find(|end| plain.is_char_boundary(*end));
     let name = plain[..end.unwrap_or_default()].trim();
-    if name.is_empty() { "Nextcloud client".to_owned() } else { name.to_owned() }
+    if name.is_empty() {
+        "Nextcloud client".to_owned()
+    } else {
+        name.to_owned()
+    }
 }
 
 /// Returns the HTML for the alternatives to the password form: granting access as the user who is logged in
@@ -266,7 +357,12 @@ fn alternative_logins(services: &Services, page: &Uri, caller: Option<&Caller>) 
     session_form.unwrap_or_default() + &openid::login_link(services, page.path())
 }
 
-fn form_page(status: StatusCode, client: &ClientInfo, problem: &str, alternatives: &str) -> Response {
+fn form_page(
+    status: StatusCode,
+    client: &ClientInfo,
+    problem: &str,
+    alternatives: &str,
+) -> Response {
     let ClientInfo { name, address, .. } = client;
     let content = format!(
         "<h1>Allow access to your files?</h1>\n{}<p>An application at {address} is requesting access. It \
@@ -281,8 +377,11 @@ fn form_page(status: StatusCode, client: &ClientInfo, problem: &str, alternative
 
 fn granted(client: &ClientInfo) -> Response {
     let name = escape_html(&client.name);
-    let outcome =
-        if client.kind == TokenKind::App { "gets an app password for" } else { "is now a device on" };
+    let outcome = if client.kind == TokenKind::App {
+        "gets an app password for"
+    } else {
+        "is now a device on"
+    };
     let content = format!(
         "<h1>Access allowed</h1>\n<p><code>{name}</code> {outcome} your account. You can close this page. \
          <code>larder access list</code> shows all app passwords and devices.</p>\n"
@@ -291,7 +390,8 @@ fn granted(client: &ClientInfo) -> Response {
 }
 
 fn expired_page() -> Response {
-    let content = "<h1>This page has expired</h1>\n<p>Start the login again in your application.</p>\n";
+    let content =
+        "<h1>This page has expired</h1>\n<p>Start the login again in your application.</p>\n";
     page(StatusCode::NOT_FOUND, content)
 }
 
@@ -306,25 +406,46 @@ mod tests {
         let logins = LoginFlows::default();
         let now = Instant::now();
         let address = IpAddr::from([10, 0, 0, 1]);
-        let client = ClientInfo { name: "mirall".to_owned(), address, kind: TokenKind::App, replaces: None };
+        let client = ClientInfo {
+            name: "mirall".to_owned(),
+            address,
+            kind: TokenKind::App,
+            replaces: None,
+        };
         let [poll, flow] = logins.begin(client.clone(), now, Random(fake_random));
         assert_eq!(logins.client(&flow, now), Some(client));
         assert!(logins.take(&poll, now).is_none());
         let grant = |flow: &str, user: &str| logins.grant(flow, &Caller::operator(user), now);
-        assert!(!grant(&poll, "eve"), "the client cannot grant access to itself");
+        assert!(
+            !grant(&poll, "eve"),
+            "the client cannot grant access to itself"
+        );
         assert!(grant(&flow, "ann"));
         assert!(!grant(&flow, "eve"));
-        let (caller, pending) = logins.take(&poll, now).expect("the user has granted access");
-        assert_eq!((&*caller.user, logins.take(&poll, now).is_none()), ("ann", true));
+        let (caller, pending) = logins
+            .take(&poll, now)
+            .expect("the user has granted access");
+        assert_eq!(
+            (&*caller.user, logins.take(&poll, now).is_none()),
+            ("ann", true)
+        );
         // Simulate a failure to issue the app password.
         logins.put_back(pending);
-        assert!(logins.take(&poll, now + Duration::from_secs(20 * 60)).is_none(), "the login has expired");
+        assert!(
+            logins
+                .take(&poll, now + Duration::from_secs(20 * 60))
+                .is_none(),
+            "the login has expired"
+        );
         assert!(logins.take(&poll, now).is_some());
     }
 
     #[test]
     fn app_passwords_are_named_after_their_clients() {
-        assert_eq!(token_name("Mozilla/5.0 (Linux) mirall/3.7"), "Mozilla 5.0 (Linux) mirall 3.7");
+        assert_eq!(
+            token_name("Mozilla/5.0 (Linux) mirall/3.7"),
+            "Mozilla 5.0 (Linux) mirall 3.7"
+        );
         assert_eq!(token_name(" \n"), "Nextcloud client");
         assert_eq!(token_name(&"ä".repeat(40)), "ä".repeat(32));
     }
@@ -336,9 +457,16 @@ mod tests {
         let is_kept = |secret: String| {
             let name = "laptop".to_owned();
             let address = IpAddr::from([10, 0, 0, 1]);
-            let client = ClientInfo { name, address, kind: TokenKind::Device, replaces: Some(secret) };
+            let client = ClientInfo {
+                name,
+                address,
+                kind: TokenKind::Device,
+                replaces: Some(secret),
+            };
             let [_, flow] = logins.begin(client, now, Random(fake_random));
-            logins.client(&flow, now).is_some_and(|client| client.replaces.is_some())
+            logins
+                .client(&flow, now)
+                .is_some_and(|client| client.replaces.is_some())
         };
         assert!(is_kept("A".repeat(43)));
         assert!(!is_kept("A".repeat(8000)));

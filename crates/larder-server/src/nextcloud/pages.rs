@@ -42,7 +42,10 @@ pub fn router(pages: NextcloudPages) -> Router {
         .route("/ocs/{version}/{*call}", any(call))
         .route("/index.php/login/v2", post(login_flow::begin))
         .route("/index.php/login/v2/poll", post(login_flow::poll))
-        .route("/index.php/login/v2/flow/{token}", get(login_flow::show).post(login_flow::grant))
+        .route(
+            "/index.php/login/v2/flow/{token}",
+            get(login_flow::show).post(login_flow::grant),
+        )
         .route(push::PATH, get(push::open))
         .with_state(pages)
 }
@@ -71,17 +74,30 @@ async fn call(
     let server_url = pages.guard.server_url(&request, client);
     let (mut parts, body) = request.into_parts();
     parts.uri = envelope::with_format(&parts.uri, &parts.headers);
-    let name = parts.uri.path().splitn(4, '/').nth(3).unwrap_or_default().trim_end_matches('/');
+    let name = parts
+        .uri
+        .path()
+        .splitn(4, '/')
+        .nth(3)
+        .unwrap_or_default()
+        .trim_end_matches('/');
     if parts.method == Method::GET && name == "cloud/capabilities" {
         let has_credentials = parts.headers.contains_key(header::AUTHORIZATION);
         let may_share = has_credentials
             && sender::caller(&pages.auth, &parts.headers, client.address)
                 .await
                 .is_ok_and(|caller| caller.scopes == Scopes::Admin);
-        return response(&parts.uri, StatusCode::OK, capabilities(may_share, &server_url));
+        return response(
+            &parts.uri,
+            StatusCode::OK,
+            capabilities(may_share, &server_url),
+        );
     }
     let caller = match sender::caller(&pages.auth, &parts.headers, client.address).await {
-        Ok(caller) => Caller { client: Some(describe_client(client.address, &parts.headers)), ..caller },
+        Ok(caller) => Caller {
+            client: Some(describe_client(client.address, &parts.headers)),
+            ..caller
+        },
         Err(rejection) => return rejection_response(&rejection),
     };
     let result = match (parts.method.as_str(), name) {
@@ -91,15 +107,25 @@ async fn call(
         // Require this header, which clients send but other sites' pages cannot, so that those pages cannot
         // exhaust the user's app passwords.
         ("GET", "core/getapppassword") if parts.headers.contains_key("ocs-apirequest") => {
-            let agent = parts.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-            let token_request =
-                NewToken { kind: TokenKind::App, ..NewToken::device(agent.unwrap_or_default()) };
+            let agent = parts
+                .headers
+                .get(header::USER_AGENT)
+                .and_then(|agent| agent.to_str().ok());
+            let token_request = NewToken {
+                kind: TokenKind::App,
+                ..NewToken::device(agent.unwrap_or_default())
+            };
             let secret = login_flow::new_token(&pages.api, &caller, token_request).await;
             secret.map(|secret| json!({ "apppassword": secret }))
         }
         ("DELETE", "core/apppassword") => log_out(&pages.api, &caller).await,
         ("POST", direct::API_PATH) => match Params::read(&parts.uri, body).await {
-            Ok(params) => pages.direct_urls.create(&pages.api, &caller, &params, &server_url).await,
+            Ok(params) => {
+                pages
+                    .direct_urls
+                    .create(&pages.api, &caller, &params, &server_url)
+                    .await
+            }
             Err(error) => Err(error),
         },
         ("GET", search::PROVIDERS) => Ok(search::providers()),
@@ -107,21 +133,31 @@ async fn call(
             Ok(params) => {
                 pages
                     .api
-                    .run(&caller, move |services, by| search::files(services, by, &params, &server_url))
+                    .run(&caller, move |services, by| {
+                        search::files(services, by, &params, &server_url)
+                    })
                     .await
             }
             Err(error) => Err(error),
         },
         (method, name)
-            if name.starts_with(shares::API_PATH) && parts.headers.contains_key("ocs-apirequest") =>
+            if name.starts_with(shares::API_PATH)
+                && parts.headers.contains_key("ocs-apirequest") =>
         {
-            let link_id = name[shares::API_PATH.len()..].trim_start_matches('/').to_owned();
+            let link_id = name[shares::API_PATH.len()..]
+                .trim_start_matches('/')
+                .to_owned();
             match Params::read(&parts.uri, body).await {
                 Ok(params) => {
                     share(
                         &pages.api,
                         &caller,
-                        ShareCall { method: method.to_owned(), link_id, params, server_url },
+                        ShareCall {
+                            method: method.to_owned(),
+                            link_id,
+                            params,
+                            server_url,
+                        },
                     )
                     .await
                 }
@@ -195,7 +231,9 @@ fn capabilities(may_share: bool, server_url: &str) -> Value {
 
 /// Returns true if the call requests the caller's own user record. Other users' records are not served.
 fn is_own_user_record(name: &str, caller: &Caller) -> bool {
-    let user = name.strip_prefix("cloud/users/").and_then(|user| percent::decoded(user.as_bytes()).ok());
+    let user = name
+        .strip_prefix("cloud/users/")
+        .and_then(|user| percent::decoded(user.as_bytes()).ok());
     user.is_some_and(|user| *user == *caller.user.as_bytes())
 }
 
@@ -203,7 +241,9 @@ fn is_own_user_record(name: &str, caller: &Caller) -> bool {
 fn user(services: &Services, caller: &Caller) -> larder_core::Result<Value> {
     let name = &caller.user;
     let display_name = services.accounts().display_name(name)?;
-    let Account { email, quota_bytes, .. } = services.records().user(name)?.record;
+    let Account {
+        email, quota_bytes, ..
+    } = services.records().user(name)?.record;
     let quota = match quota_bytes {
         // Credentials that are limited to one project must not reveal anything about the others.
         Some(total_bytes) if caller.only_project.is_none() => {
@@ -245,6 +285,9 @@ fn quota(used_bytes: u64, total_bytes: u64) -> Value {
 async fn log_out(api: &Api, caller: &Caller) -> larder_core::Result<Value> {
     let token = caller.token().map(|token| token.id.clone());
     let id = token.ok_or_else(|| Error::denied("this client has no app password"))?;
-    api.run(caller, move |services, caller| services.tokens().remove(caller, &id)).await?;
+    api.run(caller, move |services, caller| {
+        services.tokens().remove(caller, &id)
+    })
+    .await?;
     Ok(json!([]))
 }

@@ -24,13 +24,21 @@ impl Params {
     /// `Invalid` if the body is too long, incomplete, or malformed JSON.
     pub(crate) async fn read(uri: &Uri, body: Body) -> Result<Self> {
         let invalid = || Error::invalid("cannot read the request body");
-        let body = to_bytes(body, MAX_BODY_BYTES).await.map_err(|_| invalid())?;
+        let body = to_bytes(body, MAX_BODY_BYTES)
+            .await
+            .map_err(|_| invalid())?;
         let query = uri.query().unwrap_or_default();
         if body.trim_ascii_start().starts_with(b"{") {
             let json = serde_json::from_slice(&body).map_err(|_| invalid())?;
-            return Ok(Self { form: query.to_owned(), json });
+            return Ok(Self {
+                form: query.to_owned(),
+                json,
+            });
         }
-        Ok(Self { form: format!("{query}&{}", String::from_utf8_lossy(&body)), json: Value::Null })
+        Ok(Self {
+            form: format!("{query}&{}", String::from_utf8_lossy(&body)),
+            json: Value::Null,
+        })
     }
 
     /// Returns a parameter as text, or `None` if it is absent.

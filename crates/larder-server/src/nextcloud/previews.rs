@@ -30,20 +30,29 @@ fn file_url(uri: &Uri) -> Option<Uri> {
     let path = uri.path().strip_prefix("/index.php").unwrap_or(uri.path());
     let query = uri.query().unwrap_or_default();
     let url = if let Some(rest) = path.strip_prefix(THUMBNAIL_PREFIX) {
-        let [width, height, file] = <[&str; 3]>::try_from(rest.splitn(3, '/').collect::<Vec<_>>()).ok()?;
+        let [width, height, file] =
+            <[&str; 3]>::try_from(rest.splitn(3, '/').collect::<Vec<_>>()).ok()?;
         format!("/remote.php/webdav/{file}?x={width}&y={height}")
     } else if CORE_PATHS.contains(&path) {
         let query_param = |name: &str| {
             let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-            pairs.find(|(key, _)| *key == name).map(|(_, query_param)| query_param)
+            pairs
+                .find(|(key, _)| *key == name)
+                .map(|(_, query_param)| query_param)
         };
         match (query_param("fileId"), query_param("file")) {
             (Some(id), _) => format!("{}{id}?{query}", urls::BY_ID_PREFIX),
             (None, Some(file)) => {
                 // As a query value, the path has its slashes percent-encoded.
                 let names = String::from_utf8(unescape_bytes(file).ok()?).ok()?;
-                let names: Vec<String> = names.split('/').map(larder_core::percent::encoded).collect();
-                format!("/remote.php/webdav/{}?{query}", names.join("/").trim_start_matches('/'))
+                let names: Vec<String> = names
+                    .split('/')
+                    .map(larder_core::percent::encoded)
+                    .collect();
+                format!(
+                    "/remote.php/webdav/{}?{query}",
+                    names.join("/").trim_start_matches('/')
+                )
             }
             (None, None) => return None,
         }
@@ -73,11 +82,20 @@ mod tests {
                 "/remote.php/webdav/home/a%20b.jpg?x=64&y=32",
             ),
         ] {
-            let mut request = Request::get(requested).body(()).expect("the request is valid");
-            assert!(matches!(resolve_target(&mut request), Some(UrlTarget::Files(_))), "{requested}");
+            let mut request = Request::get(requested)
+                .body(())
+                .expect("the request is valid");
+            assert!(
+                matches!(resolve_target(&mut request), Some(UrlTarget::Files(_))),
+                "{requested}"
+            );
             assert_eq!(request.uri().to_string(), file);
         }
-        for other in ["/index.php/core/preview", "/index.php/204", "/apps/files/api/v1/thumbnail/64"] {
+        for other in [
+            "/index.php/core/preview",
+            "/index.php/204",
+            "/apps/files/api/v1/thumbnail/64",
+        ] {
             let mut request = Request::get(other).body(()).expect("the request is valid");
             assert!(resolve_target(&mut request).is_none(), "{other}");
             assert_eq!(request.uri(), other);

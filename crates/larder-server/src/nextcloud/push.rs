@@ -78,7 +78,8 @@ pub(crate) async fn open(
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
-    let upgrade = match Upgrade::from_request(&head).and_then(|upgrade| upgrade.ok_or_else(upgrade_required))
+    let upgrade = match Upgrade::from_request(&head)
+        .and_then(|upgrade| upgrade.ok_or_else(upgrade_required))
     {
         Ok(upgrade) => upgrade,
         Err(failure) => return failure.into_response().map(Body::new),
@@ -88,7 +89,11 @@ pub(crate) async fn open(
     };
     let api = pages.api.clone();
     let serve = move |mut socket: Socket| async move {
-        let login = timeout(LOGIN_TIMEOUT, log_in(&pages, &mut socket, client, &connection)).await;
+        let login = timeout(
+            LOGIN_TIMEOUT,
+            log_in(&pages, &mut socket, client, &connection),
+        )
+        .await;
         match login.unwrap_or(Err(CloseReason::Disconnected)) {
             Ok(mut stream) => {
                 drop(permit);
@@ -112,12 +117,17 @@ async fn log_in(
     let password = receive_text(socket).await?;
     let basic = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
     let mut headers = HeaderMap::new();
-    headers.insert(header::AUTHORIZATION, HeaderValue::try_from(basic).expect("base64 is valid in a header"));
+    headers.insert(
+        header::AUTHORIZATION,
+        HeaderValue::try_from(basic).expect("base64 is valid in a header"),
+    );
     let try_later = || CloseReason::Close(CloseCode::Again);
     let caller = match sender::caller(&pages.auth, &headers, client.address).await {
         Ok(caller) => caller,
         Err(Rejection::BadCredentials | Rejection::NeedsCode) => {
-            socket.send(Message::text("err: Invalid credentials")).await?;
+            socket
+                .send(Message::text("err: Invalid credentials"))
+                .await?;
             return Err(CloseReason::Close(CloseCode::Policy));
         }
         Err(_) => return Err(try_later()),
@@ -127,7 +137,14 @@ async fn log_in(
         .charge_to(&caller.user, caller.token().map(|token| token.id.as_str()))
         .map_err(|_| try_later())?;
     let api = pages.api.clone();
-    Ok(PushStream { api, caller, slot, projects: Vec::new(), tasks: JoinSet::new(), changed: Arc::default() })
+    Ok(PushStream {
+        api,
+        caller,
+        slot,
+        projects: Vec::new(),
+        tasks: JoinSet::new(),
+        changed: Arc::default(),
+    })
 }
 
 async fn receive_text(socket: &mut Socket) -> Result<String, CloseReason> {
@@ -192,24 +209,44 @@ impl PushStream {
     /// Restarts the tasks if the caller's projects have changed or a task has failed, and returns whether it
     /// did. Fails with `Denied` if the caller's credentials are no longer valid.
     async fn follow_projects(&mut self) -> Result<bool> {
-        if !self.api.run(&self.caller, |services, caller| services.callers().revalidate(caller)).await? {
+        if !self
+            .api
+            .run(&self.caller, |services, caller| {
+                services.callers().revalidate(caller)
+            })
+            .await?
+        {
             return Err(Error::denied("the credentials are no longer valid"));
         }
         let handles = self.api.enter_all(&self.caller).await?;
-        let projects: Vec<_> =
-            handles.iter().map(|handle| (handle.number, handle.name.clone(), handle.role)).collect();
+        let projects: Vec<_> = handles
+            .iter()
+            .map(|handle| (handle.number, handle.name.clone(), handle.role))
+            .collect();
         if projects == self.projects && self.tasks.try_join_next().is_none() {
             return Ok(false);
         }
         self.projects = projects;
         self.tasks = JoinSet::new();
         for handle in handles {
-            let project = Arc::new(self.api.access(&self.caller, &handle, ProjectAction::Read).await?);
-            let cursor =
-                self.api.run(&self.caller, move |_, _| handle.drive.catalog().latest_cursor()).await?;
-            let resume = ResumePoint { cursor: Some(cursor), rules_version: None };
+            let project = Arc::new(
+                self.api
+                    .access(&self.caller, &handle, ProjectAction::Read)
+                    .await?,
+            );
+            let cursor = self
+                .api
+                .run(&self.caller, move |_, _| {
+                    handle.drive.catalog().latest_cursor()
+                })
+                .await?;
+            let resume = ResumePoint {
+                cursor: Some(cursor),
+                rules_version: None,
+            };
             let listener = Listener::new(project, self.caller.clone(), resume, self.slot.clone());
-            self.tasks.spawn(follow(listener, self.changed.clone()).in_current_span());
+            self.tasks
+                .spawn(follow(listener, self.changed.clone()).in_current_span());
         }
         Ok(true)
     }
@@ -232,7 +269,9 @@ mod tests {
     fn one_network_cannot_take_all_permits() {
         let sockets = AnonymousSockets::default();
         let take_all = |number: u8| -> Vec<_> {
-            (0..40).filter_map(|_| sockets.try_acquire(IpAddr::from([number, 0, 0, 1]))).collect()
+            (0..40)
+                .filter_map(|_| sockets.try_acquire(IpAddr::from([number, 0, 0, 1])))
+                .collect()
         };
         let held = [1, 2, 3, 4, 5].map(take_all);
         assert_eq!(held.each_ref().map(Vec::len), [8, 8, 8, 8, 0]);

@@ -33,16 +33,27 @@ pub(crate) fn providers() -> Value {
 ///
 /// # Errors
 /// `Invalid` if the term is missing; errors from [`larder_drive::Search::by_name`].
-pub(crate) fn files(services: &Services, caller: &Caller, params: &Params, server: &str) -> Result<Value> {
+pub(crate) fn files(
+    services: &Services,
+    caller: &Caller,
+    params: &Params,
+    server: &str,
+) -> Result<Value> {
     let text = params.text("term").filter(|text| !text.is_empty());
     let text = text.ok_or_else(|| Error::invalid("term: missing"))?;
-    let number = |name| params.text(name).and_then(|text| text.parse::<usize>().ok());
+    let number = |name| {
+        params
+            .text(name)
+            .and_then(|text| text.parse::<usize>().ok())
+    };
     let offset = number("cursor").unwrap_or_default().min(MAX_OFFSET);
     let end = offset + number("limit").unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
     let mut entries = Vec::new();
     let mut count = 0;
     for project in services.access().visible_projects(caller)?.iter() {
-        let project = services.access().open_project(caller, &project.id, ProjectAction::Read)?;
+        let project = services
+            .access()
+            .open_project(caller, &project.id, ProjectAction::Read)?;
         let drive = rules::filtered_drive(&project.drive, caller)?;
         let mut after = None;
         while count < end {
@@ -57,10 +68,16 @@ pub(crate) fn files(services: &Services, caller: &Caller, params: &Params, serve
         }
     }
     let cursor = (count == end && end <= MAX_OFFSET).then_some(end);
-    Ok(json!({ "name": TITLE, "isPaginated": cursor.is_some(), "entries": entries, "cursor": cursor }))
+    Ok(
+        json!({ "name": TITLE, "isPaginated": cursor.is_some(), "entries": entries, "cursor": cursor }),
+    )
 }
 
-fn entry_json(project: &ProjectHandle, SearchHit { path, node }: &SearchHit, server: &str) -> Value {
+fn entry_json(
+    project: &ProjectHandle,
+    SearchHit { path, node }: &SearchHit,
+    server: &str,
+) -> Value {
     let full_path = format!("/{}{path}", project.name);
     let (folder, name) = full_path.rsplit_once('/').unwrap_or_default();
     let segments: Vec<String> = folder.split('/').map(percent::encoded).collect();

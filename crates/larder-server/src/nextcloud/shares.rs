@@ -52,12 +52,17 @@ impl ShareCall {
             ("GET", false) => Ok(json!([self.to_json(&self.link(services, caller)?)])),
             ("PUT", false) => {
                 let Share { id, project, .. } = self.link(services, caller)?.share;
-                services.shares().change(caller, &project, &id, &self.requested_update()?)?;
+                services
+                    .shares()
+                    .change(caller, &project, &id, &self.requested_update()?)?;
                 Ok(self.to_json(&self.link(services, caller)?))
             }
             ("DELETE", false) => {
                 let Share { id, project, .. } = self.link(services, caller)?.share;
-                services.shares().remove(caller, &project, &id).map(|()| json!([]))
+                services
+                    .shares()
+                    .remove(caller, &project, &id)
+                    .map(|()| json!([]))
             }
             _ => Err(Error::not_found("there is no such call")),
         }
@@ -70,13 +75,18 @@ impl ShareCall {
         let requested_path = self.params.text("path").map(DrivePath::parse).transpose()?;
         let lists_children = self.params.is_set("subfiles");
         let is_wanted = |link: &&LinkWithPath| match &requested_path {
-            Some(folder) if lists_children => {
-                link.full_path.split().is_some_and(|(parent, _)| parent == *folder)
-            }
+            Some(folder) if lists_children => link
+                .full_path
+                .split()
+                .is_some_and(|(parent, _)| parent == *folder),
             Some(full_path) => link.full_path == *full_path,
             None => true,
         };
-        Ok(own_links(services, caller)?.iter().filter(is_wanted).map(|link| self.to_json(link)).collect())
+        Ok(own_links(services, caller)?
+            .iter()
+            .filter(is_wanted)
+            .map(|link| self.to_json(link))
+            .collect())
     }
 
     fn add(&self, services: &Services, caller: &Caller) -> Result<Value> {
@@ -86,9 +96,16 @@ impl ShareCall {
             ));
         }
         let full_path = DrivePath::parse(self.params.text("path").unwrap_or_default())?;
-        let (project, names) =
-            full_path.names().split_first().ok_or_else(|| Error::invalid("path: missing"))?;
-        let ShareUpdate { kind, expires, password, .. } = self.requested_update()?;
+        let (project, names) = full_path
+            .names()
+            .split_first()
+            .ok_or_else(|| Error::invalid("path: missing"))?;
+        let ShareUpdate {
+            kind,
+            expires,
+            password,
+            ..
+        } = self.requested_update()?;
         let new_share = NewShare {
             path: DrivePath::from(names.to_vec()).to_text(),
             kind,
@@ -96,9 +113,16 @@ impl ShareCall {
             password: password.flatten(),
             ..NewShare::default()
         };
-        let (link, _) =
-            retry(|| services.shares().create(caller, &project.to_string_lossy(), &new_share)?.commit())?;
-        Ok(self.to_json(&LinkWithPath { share: services.shares().describe(caller, link)?, full_path }))
+        let (link, _) = retry(|| {
+            services
+                .shares()
+                .create(caller, &project.to_string_lossy(), &new_share)?
+                .commit()
+        })?;
+        Ok(self.to_json(&LinkWithPath {
+            share: services.shares().describe(caller, link)?,
+            full_path,
+        }))
     }
 
     /// Returns the settings given in the request. An empty value clears a setting.
@@ -108,31 +132,55 @@ impl ShareCall {
         if self.params.is_set("hideDownload") {
             return Err(Error::invalid("downloads cannot be disabled for a link"));
         }
-        let non_empty = |name| self.params.text(name).map(|text| Some(text).filter(|text| !text.is_empty()));
-        let permissions = non_empty("permissions").flatten().map(|text| text.parse::<u8>()).transpose();
-        let kind = match permissions.map_err(|_| Error::invalid("permissions: expected a number"))? {
-            Some(bits) if bits & CREATE == 0 => Some(ShareKind::Read),
-            Some(bits) if bits & READ == 0 => Some(ShareKind::Upload),
-            Some(_) => Some(ShareKind::Both),
-            None if self.params.is_set("publicUpload") => Some(ShareKind::Both),
-            None => self.params.text("publicUpload").map(|_| ShareKind::Read),
+        let non_empty = |name| {
+            self.params
+                .text(name)
+                .map(|text| Some(text).filter(|text| !text.is_empty()))
         };
-        let expires =
-            non_empty("expireDate").map(|day| day.as_deref().map(end_of_day).transpose()).transpose()?;
-        Ok(ShareUpdate { kind, expires, password: non_empty("password"), ..ShareUpdate::default() })
+        let permissions = non_empty("permissions")
+            .flatten()
+            .map(|text| text.parse::<u8>())
+            .transpose();
+        let kind =
+            match permissions.map_err(|_| Error::invalid("permissions: expected a number"))? {
+                Some(bits) if bits & CREATE == 0 => Some(ShareKind::Read),
+                Some(bits) if bits & READ == 0 => Some(ShareKind::Upload),
+                Some(_) => Some(ShareKind::Both),
+                None if self.params.is_set("publicUpload") => Some(ShareKind::Both),
+                None => self.params.text("publicUpload").map(|_| ShareKind::Read),
+            };
+        let expires = non_empty("expireDate")
+            .map(|day| day.as_deref().map(end_of_day).transpose())
+            .transpose()?;
+        Ok(ShareUpdate {
+            kind,
+            expires,
+            password: non_empty("password"),
+            ..ShareUpdate::default()
+        })
     }
 
     /// Returns the link named in the URL.
     fn link(&self, services: &Services, caller: &Caller) -> Result<LinkWithPath> {
         let mut links = own_links(services, caller)?;
         links.retain(|link| numeric_id(&link.share).to_string() == self.link_id);
-        links.pop().filter(|_| links.is_empty()).ok_or_else(|| Error::not_found("there is no such link"))
+        links
+            .pop()
+            .filter(|_| links.is_empty())
+            .ok_or_else(|| Error::not_found("there is no such link"))
     }
 
     fn to_json(&self, LinkWithPath { share, full_path }: &LinkWithPath) -> Value {
-        let Share { kind, by, is_folder, link, .. } = share;
+        let Share {
+            kind,
+            by,
+            is_folder,
+            link,
+            ..
+        } = share;
         let secret = link.as_ref().and_then(|link| link.rsplit('/').next());
-        let permissions = u8::from(kind.allows_read()) * READ + u8::from(kind.allows_upload()) * CREATE;
+        let permissions =
+            u8::from(kind.allows_read()) * READ + u8::from(kind.allows_upload()) * CREATE;
         // Clients detect a password from the `password` and `share_with` fields.
         let password = share.password.then_some("redacted");
         json!({
@@ -164,7 +212,9 @@ impl ShareCall {
 fn own_links(services: &Services, caller: &Caller) -> Result<Vec<LinkWithPath>> {
     let projects = services.access().visible_projects(caller)?;
     let with_path = |share: Share| {
-        let project = projects.iter().find(|project| project.id == share.project)?;
+        let project = projects
+            .iter()
+            .find(|project| project.id == share.project)?;
         let path = DrivePath::from_text(share.path.as_ref()?).ok()?;
         let names = [&project.name].into_iter().chain(path.names());
         let full_path = names.cloned().collect::<Vec<Name>>().into();
@@ -173,7 +223,9 @@ fn own_links(services: &Services, caller: &Caller) -> Result<Vec<LinkWithPath>> 
     let mut links = Vec::new();
     let mut after = None;
     for _ in 0..MAX_PAGES {
-        let page = services.shares().list_own(caller, after.as_ref(), LINKS_PER_PAGE)?;
+        let page = services
+            .shares()
+            .list_own(caller, after.as_ref(), LINKS_PER_PAGE)?;
         links.extend(page.items.into_iter().filter_map(with_path));
         after = page.next;
         if after.is_none() {
@@ -192,7 +244,10 @@ fn numeric_id(share: &Share) -> u32 {
 
 /// Returns the last second of a day in UTC. Some clients append a time to the date, which is ignored.
 fn end_of_day(day: &str) -> Result<String> {
-    let end = format!("{day:.10}T23:59:59Z").parse::<jiff::Timestamp>().ok();
-    let end = end.ok_or_else(|| Error::invalid("expireDate: expected a date such as 2027-03-20"))?;
+    let end = format!("{day:.10}T23:59:59Z")
+        .parse::<jiff::Timestamp>()
+        .ok();
+    let end =
+        end.ok_or_else(|| Error::invalid("expireDate: expected a date such as 2027-03-20"))?;
     Ok(time::rfc3339(Timestamp::new(end.as_second(), 0)))
 }

@@ -24,8 +24,13 @@ const ASSEMBLED_FILE: &str = ".file";
 /// The header with the size of the whole file.
 const TOTAL_LENGTH: &str = "oc-total-length";
 /// The headers of the final request that do not describe the file.
-const MOVE_ONLY_HEADERS: [&str; 5] =
-    ["destination", "content-length", "transfer-encoding", "depth", "content-type"];
+const MOVE_ONLY_HEADERS: [&str; 5] = [
+    "destination",
+    "content-length",
+    "transfer-encoding",
+    "depth",
+    "content-type",
+];
 
 /// The maximum length of an upload's URL path when its parts are listed. It is limited because every entry of
 /// the listing repeats the path.
@@ -61,7 +66,8 @@ impl ChunkedUploads<'_> {
         let method = request.method().clone();
         let uri = request.uri().clone();
         let result = self.dispatch(url, request).await;
-        result.unwrap_or_else(|error| larder_dav::error_response(error, &method, &uri).map(Body::new))
+        result
+            .unwrap_or_else(|error| larder_dav::error_response(error, &method, &uri).map(Body::new))
     }
 
     async fn dispatch<B>(&self, url: UploadUrl, request: Request<B>) -> Result<Response>
@@ -92,17 +98,22 @@ impl ChunkedUploads<'_> {
         let size_bytes = total_length(headers)?.unwrap_or_default();
         let target = urls::destination(headers);
         let project = target.and_then(|(path, files)| files.names(&path)?.into_iter().next());
-        let start =
-            move |services: &Services, caller: &Caller| match services.uploads().find_numbered(caller, &name)
-            {
-                Ok(_) => Ok(StatusCode::METHOD_NOT_ALLOWED),
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    let started =
-                        services.uploads().start_numbered(caller, project.as_deref(), &name, size_bytes);
-                    started.map(|_| StatusCode::CREATED)
-                }
-                Err(error) => Err(error),
-            };
+        let start = move |services: &Services, caller: &Caller| match services
+            .uploads()
+            .find_numbered(caller, &name)
+        {
+            Ok(_) => Ok(StatusCode::METHOD_NOT_ALLOWED),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let started = services.uploads().start_numbered(
+                    caller,
+                    project.as_deref(),
+                    &name,
+                    size_bytes,
+                );
+                started.map(|_| StatusCode::CREATED)
+            }
+            Err(error) => Err(error),
+        };
         Ok(self.api.run(&self.caller, start).await?.into_response())
     }
 
@@ -113,9 +124,17 @@ impl ChunkedUploads<'_> {
     {
         let number = part_number(part)?;
         let id = self.find(name).await?.upload.id();
-        let part = IncomingPart { upload_id: id, number, body: larder_api_common::incoming(body) };
+        let part = IncomingPart {
+            upload_id: id,
+            number,
+            body: larder_api_common::incoming(body),
+        };
         receive_part(self.api, self.caller.clone(), part).await?;
-        Ok((StatusCode::CREATED, [(header::ETAG, format!("\"{number}\""))]).into_response())
+        Ok((
+            StatusCode::CREATED,
+            [(header::ETAG, format!("\"{number}\""))],
+        )
+            .into_response())
     }
 
     /// Lists the parts that have been received completely, so that a client can resume after them.
@@ -126,7 +145,9 @@ impl ChunkedUploads<'_> {
         }
         let parts = move |services: &Services, caller: &Caller| {
             let status = services.uploads().find_numbered(caller, &name)?;
-            services.uploads().numbered_parts(caller, &status.upload.id())
+            services
+                .uploads()
+                .numbered_parts(caller, &status.upload.id())
         };
         let parts = self.api.run(&self.caller, parts).await?;
         let path = format!("{}{}", self.base_path, uri.path());
@@ -137,7 +158,10 @@ impl ChunkedUploads<'_> {
         // Keep the memory reserved until the response has been sent, because a client that does not read the
         // response keeps it in memory.
         let text = Arc::new(reservation).attach(text);
-        let media = [(header::CONTENT_TYPE, HeaderValue::from_static("application/xml; charset=utf-8"))];
+        let media = [(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/xml; charset=utf-8"),
+        )];
         Ok((StatusCode::MULTI_STATUS, media, text).into_response())
     }
 
@@ -154,7 +178,9 @@ impl ChunkedUploads<'_> {
         let number = part_number(part)?;
         let delete = move |services: &Services, caller: &Caller| {
             let status = services.uploads().find_numbered(caller, &name)?;
-            services.uploads().remove_numbered_part(caller, &status.upload.id(), number)
+            services
+                .uploads()
+                .remove_numbered_part(caller, &status.upload.id(), number)
         };
         self.api.run(&self.caller, delete).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
@@ -164,24 +190,39 @@ impl ChunkedUploads<'_> {
     async fn publish(&self, name: String, head: Parts) -> Result<Response> {
         let (path, files) = urls::destination(&head.headers)
             .filter(|(_, files)| files.belongs_to(&self.caller.user))
-            .ok_or_else(|| Error::invalid("Destination: expected the URL of one of this user's files"))?;
+            .ok_or_else(|| {
+                Error::invalid("Destination: expected the URL of one of this user's files")
+            })?;
         let size_bytes = total_length(&head.headers)?;
         let id = self.find(name).await?.upload.id();
         let names = files.names(&path).unwrap_or_default();
         let request = Request::from_parts(to_put_request(head, &path)?, ());
         let FilesRoot { prefix, .. } = &files;
         let requested_projects = self.dav.nextcloud_projects(&request, prefix);
-        let DavHandler { service, user, account_check } =
-            self.dav.handler(self.caller.clone(), requested_projects).await?;
+        let DavHandler {
+            service,
+            user,
+            account_check,
+        } = self
+            .dav
+            .handler(self.caller.clone(), requested_projects)
+            .await?;
         self.access.depend_on(account_check.clone());
-        let service = self.dav.for_nextcloud(&service, prefix).with_base_path(self.base_path);
+        let service = self
+            .dav
+            .for_nextcloud(&service, prefix)
+            .with_base_path(self.base_path);
         let services = self.services.clone();
         let caller = self.caller.clone();
         let upload = id.clone();
         let content: AssembleUpload = Box::new(move |drive| {
-            services.uploads().concatenate_numbered(&caller, &upload, drive, size_bytes)
+            services
+                .uploads()
+                .concatenate_numbered(&caller, &upload, drive, size_bytes)
         });
-        let response = service.publish(request.into_parts().0, user, account_check, content).await;
+        let response = service
+            .publish(request.into_parts().0, user, account_check, content)
+            .await;
         if response.status().is_success() {
             let finished = self
                 .api
@@ -199,7 +240,9 @@ impl ChunkedUploads<'_> {
 
     async fn find(&self, name: String) -> Result<UploadStatus> {
         self.api
-            .run(&self.caller, move |services, caller| services.uploads().find_numbered(caller, &name))
+            .run(&self.caller, move |services, caller| {
+                services.uploads().find_numbered(caller, &name)
+            })
             .await
     }
 }
@@ -208,23 +251,39 @@ impl ChunkedUploads<'_> {
 /// final request.
 fn to_put_request(mut head: Parts, path: &str) -> Result<Parts> {
     head.method = Method::PUT;
-    head.uri = path.parse().map_err(|_| Error::invalid("Destination: expected a path"))?;
-    MOVE_ONLY_HEADERS.iter().for_each(|name| drop(head.headers.remove(*name)));
+    head.uri = path
+        .parse()
+        .map_err(|_| Error::invalid("Destination: expected a path"))?;
+    MOVE_ONLY_HEADERS
+        .iter()
+        .for_each(|name| drop(head.headers.remove(*name)));
     if let Some(hash) = head.headers.remove("x-content-hash") {
         let checksum = HeaderValue::from_bytes(&[b"SHA256:", hash.as_bytes()].concat());
         let checksum = checksum.map_err(|_| Error::invalid("X-Content-Hash: expected a hash"))?;
         head.headers.entry("oc-checksum").or_insert(checksum);
     }
-    if head.headers.remove("overwrite").is_some_and(|value| value == "F") {
-        head.headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
+    if head
+        .headers
+        .remove("overwrite")
+        .is_some_and(|value| value == "F")
+    {
+        head.headers
+            .insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
     }
     Ok(head)
 }
 
 fn total_length(headers: &HeaderMap) -> Result<Option<u64>> {
-    let Some(value) = headers.get(TOTAL_LENGTH) else { return Ok(None) };
-    let length = value.to_str().ok().and_then(|length| length.trim().parse().ok());
-    length.map(Some).ok_or_else(|| Error::invalid("OC-Total-Length: expected a number"))
+    let Some(value) = headers.get(TOTAL_LENGTH) else {
+        return Ok(None);
+    };
+    let length = value
+        .to_str()
+        .ok()
+        .and_then(|length| length.trim().parse().ok());
+    length
+        .map(Some)
+        .ok_or_else(|| Error::invalid("OC-Total-Length: expected a number"))
 }
 
 /// Parses the number at the start of a part's name. rclone names parts by their first and last byte, so
@@ -232,7 +291,10 @@ fn total_length(headers: &HeaderMap) -> Result<Option<u64>> {
 /// and a client may replace the part under either name.
 fn part_number(part: &str) -> Result<u64> {
     let digits = part.split('-').next().unwrap_or_default();
-    let number = digits.parse().ok().filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()));
+    let number = digits
+        .parse()
+        .ok()
+        .filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()));
     number.ok_or_else(|| Error::invalid(format!("{part}: expected a part number")))
 }
 
@@ -286,9 +348,12 @@ mod tests {
 
     #[test]
     fn parses_part_numbers_in_every_dialect() {
-        for (part, number) in
-            [("0000000000000003", 3), ("00001", 1), ("1", 1), ("000000010485760-000000020971519", 10_485_760)]
-        {
+        for (part, number) in [
+            ("0000000000000003", 3),
+            ("00001", 1),
+            ("1", 1),
+            ("000000010485760-000000020971519", 10_485_760),
+        ] {
             assert_eq!(part_number(part).expect(part), number);
         }
         for part in ["", "+1", "x", "-5"] {
@@ -298,11 +363,20 @@ mod tests {
 
     #[test]
     fn final_move_becomes_a_put() {
-        let request = Request::builder().method("MOVE").uri("/remote.php/dav/uploads/anna/1/.file");
-        let request = request.header("Overwrite", "F").header("X-Content-Hash", "00ff").header("Depth", "0");
+        let request = Request::builder()
+            .method("MOVE")
+            .uri("/remote.php/dav/uploads/anna/1/.file");
+        let request = request
+            .header("Overwrite", "F")
+            .header("X-Content-Hash", "00ff")
+            .header("Depth", "0");
         let (head, ()) = request.body(()).expect("the request is valid").into_parts();
-        let head = to_put_request(head, "/remote.php/dav/files/anna/home/a").expect("the path is valid");
-        assert_eq!((head.method.as_str(), head.uri.path()), ("PUT", "/remote.php/dav/files/anna/home/a"));
+        let head =
+            to_put_request(head, "/remote.php/dav/files/anna/home/a").expect("the path is valid");
+        assert_eq!(
+            (head.method.as_str(), head.uri.path()),
+            ("PUT", "/remote.php/dav/files/anna/home/a")
+        );
         assert_eq!(head.headers["oc-checksum"], "SHA256:00ff");
         assert_eq!(head.headers[header::IF_NONE_MATCH], "*");
         assert_eq!(head.headers.len(), 2);
@@ -310,7 +384,13 @@ mod tests {
 
     #[test]
     fn parts_are_listed_with_short_names_and_sizes() {
-        let text = listing("/u/a&b/", &[NumberedPart { number: 3, size_bytes: 7 }]);
+        let text = listing(
+            "/u/a&b/",
+            &[NumberedPart {
+                number: 3,
+                size_bytes: 7,
+            }],
+        );
         let expected = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<d:multistatus xmlns:d=\"DAV:\">\n\
             <d:response><d:href>/u/a&amp;b/</d:href><d:propstat><d:prop><d:resourcetype><d:collection/>\
             </d:resourcetype></d:prop><d:status>HTTP/1.1 200 OK</d:status></d:propstat></d:response>\n\
@@ -322,6 +402,9 @@ mod tests {
 
     #[test]
     fn parsing_part_names_never_panics() {
-        fuzz_text(&["0000000000000003", "000000010485760-000000020971519"], part_number);
+        fuzz_text(
+            &["0000000000000003", "000000010485760-000000020971519"],
+            part_number,
+        );
     }
 }

@@ -47,7 +47,9 @@ pub(crate) struct UploadUrl {
 impl FilesRoot {
     /// Returns true if these are the files of `user`.
     pub(crate) fn belongs_to(&self, user: &str) -> bool {
-        self.user.as_deref().is_none_or(|owner| owner.to_lowercase() == user.to_lowercase())
+        self.user
+            .as_deref()
+            .is_none_or(|owner| owner.to_lowercase() == user.to_lowercase())
     }
 
     /// Returns the segments of `path` after the prefix. The first is the project name.
@@ -59,8 +61,12 @@ impl FilesRoot {
     /// percent-encode more characters in that header, such as `@`.
     pub(crate) fn normalize_destination(&self, headers: &mut HeaderMap) {
         let same_user = |(_, files): &(String, FilesRoot)| files.user == self.user;
-        let Some((_, FilesRoot { prefix, .. })) = destination(headers).filter(same_user) else { return };
-        let written = headers.get("destination").and_then(|value| value.to_str().ok());
+        let Some((_, FilesRoot { prefix, .. })) = destination(headers).filter(same_user) else {
+            return;
+        };
+        let written = headers
+            .get("destination")
+            .and_then(|value| value.to_str().ok());
         let aligned = written.map(|text| text.replacen(&prefix, &self.prefix, 1));
         if let Some(value) = aligned.and_then(|text| HeaderValue::try_from(text).ok()) {
             headers.insert("destination", value);
@@ -70,7 +76,10 @@ impl FilesRoot {
 
 /// Returns the resource that `path` refers to, or `None` if it is not a Nextcloud WebDAV path.
 pub(crate) fn parse_target(path: &str) -> Option<UrlTarget> {
-    if path.strip_prefix(LEGACY_FILES_PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+    if path
+        .strip_prefix(LEGACY_FILES_PREFIX)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    {
         return Some(UrlTarget::Files(FilesRoot {
             prefix: LEGACY_FILES_PREFIX.to_owned(),
             user: None,
@@ -79,23 +88,36 @@ pub(crate) fn parse_target(path: &str) -> Option<UrlTarget> {
     }
     if let Some(id) = path.strip_prefix(BY_ID_PREFIX) {
         let history = Some(HistoryTarget::Current(id.parse().ok()?));
-        return Some(UrlTarget::Files(FilesRoot { prefix: path.to_owned(), user: None, history }));
+        return Some(UrlTarget::Files(FilesRoot {
+            prefix: path.to_owned(),
+            user: None,
+            history,
+        }));
     }
     let (kind, rest) = path.strip_prefix(DAV_PREFIX)?.split_once('/')?;
     let encoded = rest.split('/').next().filter(|user| !user.is_empty())?;
     let user = decode(encoded)?;
     let root = |history| {
         let prefix = path[..path.len() - rest.len() + encoded.len()].to_owned();
-        Some(UrlTarget::Files(FilesRoot { prefix, user: Some(user.clone()), history }))
+        Some(UrlTarget::Files(FilesRoot {
+            prefix,
+            user: Some(user.clone()),
+            history,
+        }))
     };
     match kind {
         "files" => root(None),
-        "trashbin" | "versions" => root(Some(history_target(kind, &names(&rest[encoded.len()..])?)?)),
+        "trashbin" | "versions" => {
+            root(Some(history_target(kind, &names(&rest[encoded.len()..])?)?))
+        }
         "uploads" => {
             let mut names = names(&rest[encoded.len()..])?.into_iter();
             let name = names.next()?;
             let part = names.next();
-            names.next().is_none().then_some(UrlTarget::Upload(UploadUrl { user, name, part }))
+            names
+                .next()
+                .is_none()
+                .then_some(UrlTarget::Upload(UploadUrl { user, name, part }))
         }
         _ => None,
     }
@@ -109,9 +131,10 @@ fn history_target(kind: &str, names: &[String]) -> Option<HistoryTarget> {
         // Each item in a deleted folder has its own ID, so only the last segment matters.
         ("trashbin", "trash", [.., id]) => Some(HistoryTarget::Deleted(id.parse().ok()?)),
         ("versions", "versions", [id]) => Some(HistoryTarget::Versions(id.parse().ok()?)),
-        ("versions", "versions", [id, version_time]) => {
-            Some(HistoryTarget::Version(id.parse().ok()?, version_time.parse().ok()?))
-        }
+        ("versions", "versions", [id, version_time]) => Some(HistoryTarget::Version(
+            id.parse().ok()?,
+            version_time.parse().ok()?,
+        )),
         _ => None,
     }
 }
@@ -128,7 +151,10 @@ pub(crate) fn destination(headers: &HeaderMap) -> Option<(String, FilesRoot)> {
 
 /// Splits and decodes a percent-encoded path. Repeated slashes are ignored.
 fn names(path: &str) -> Option<Vec<String>> {
-    path.split('/').filter(|name| !name.is_empty()).map(decode).collect()
+    path.split('/')
+        .filter(|name| !name.is_empty())
+        .map(decode)
+        .collect()
 }
 
 fn decode(encoded: &str) -> Option<String> {
@@ -144,34 +170,69 @@ mod tests {
     fn parses_file_history_and_upload_urls() {
         let root = |prefix: &str, user: Option<&str>, history| {
             let user = user.map(str::to_owned);
-            Some(UrlTarget::Files(FilesRoot { prefix: prefix.to_owned(), user, history }))
+            Some(UrlTarget::Files(FilesRoot {
+                prefix: prefix.to_owned(),
+                user,
+                history,
+            }))
         };
         let files = |prefix: &str, user: Option<&str>| root(prefix, user, None);
         let trash = |target| root("/remote.php/dav/trashbin/anna", Some("anna"), Some(target));
         let versions = |target| root("/remote.php/dav/versions/anna", Some("anna"), Some(target));
         let upload = |part: Option<&str>| {
             let part = part.map(str::to_owned);
-            Some(UrlTarget::Upload(UploadUrl { user: "anna".to_owned(), name: "17".to_owned(), part }))
+            Some(UrlTarget::Upload(UploadUrl {
+                user: "anna".to_owned(),
+                name: "17".to_owned(),
+                part,
+            }))
         };
         for (path, expected) in [
             ("/remote.php/webdav", files("/remote.php/webdav", None)),
-            ("/remote.php/webdav/home/x", files("/remote.php/webdav", None)),
+            (
+                "/remote.php/webdav/home/x",
+                files("/remote.php/webdav", None),
+            ),
             ("/remote.php/webdavx", None),
-            ("/remote.php/dav/files/anna", files("/remote.php/dav/files/anna", Some("anna"))),
-            ("/remote.php/dav/files/anna//home/x", files("/remote.php/dav/files/anna", Some("anna"))),
-            ("/remote.php/dav/files/J%C3%B6rg/", files("/remote.php/dav/files/J%C3%B6rg", Some("Jörg"))),
+            (
+                "/remote.php/dav/files/anna",
+                files("/remote.php/dav/files/anna", Some("anna")),
+            ),
+            (
+                "/remote.php/dav/files/anna//home/x",
+                files("/remote.php/dav/files/anna", Some("anna")),
+            ),
+            (
+                "/remote.php/dav/files/J%C3%B6rg/",
+                files("/remote.php/dav/files/J%C3%B6rg", Some("Jörg")),
+            ),
             ("/remote.php/dav/files/", None),
             ("/remote.php/dav/files/%zz", None),
             ("/remote.php/dav/uploads/anna/17", upload(None)),
-            ("/remote.php/dav/uploads/anna/17/.file", upload(Some(".file"))),
+            (
+                "/remote.php/dav/uploads/anna/17/.file",
+                upload(Some(".file")),
+            ),
             ("/remote.php/dav/uploads/anna/17/00001/x", None),
             ("/remote.php/dav/uploads/anna/", None),
-            ("/remote.php/dav/trashbin/anna/trash/", trash(HistoryTarget::Trash)),
-            ("/remote.php/dav/trashbin/anna/trash/12/34/", trash(HistoryTarget::Deleted(34))),
+            (
+                "/remote.php/dav/trashbin/anna/trash/",
+                trash(HistoryTarget::Trash),
+            ),
+            (
+                "/remote.php/dav/trashbin/anna/trash/12/34/",
+                trash(HistoryTarget::Deleted(34)),
+            ),
             ("/remote.php/dav/trashbin/anna/trash/x", None),
             ("/remote.php/dav/trashbin/anna/restore/12", None),
-            ("/remote.php/dav/versions/anna/versions/12", versions(HistoryTarget::Versions(12))),
-            ("/remote.php/dav/versions/anna/versions/12/-5", versions(HistoryTarget::Version(12, -5))),
+            (
+                "/remote.php/dav/versions/anna/versions/12",
+                versions(HistoryTarget::Versions(12)),
+            ),
+            (
+                "/remote.php/dav/versions/anna/versions/12/-5",
+                versions(HistoryTarget::Version(12, -5)),
+            ),
             ("/remote.php/dav/versions/anna/versions", None),
             ("/remote.php/dav/calendars/anna/", None),
             ("/dav/home/", None),
@@ -189,10 +250,16 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert("destination", text.parse().expect("the header is valid"));
             files.normalize_destination(&mut headers);
-            headers["destination"].to_str().expect("the URL is ASCII").to_owned()
+            headers["destination"]
+                .to_str()
+                .expect("the URL is ASCII")
+                .to_owned()
         };
         let files_url = "http://h/remote.php/dav/files/";
-        assert_eq!(aligned(&format!("{files_url}a%40b/home/%40")), format!("{files_url}a@b/home/%40"));
+        assert_eq!(
+            aligned(&format!("{files_url}a%40b/home/%40")),
+            format!("{files_url}a@b/home/%40")
+        );
         for other in ["/remote.php/dav/files/c/home/x", "/dav/home/x"] {
             assert_eq!(aligned(other), other);
         }
@@ -208,7 +275,10 @@ mod tests {
             )]);
             let (path, files) = destination(&headers).expect(&url);
             assert!(files.belongs_to("anna") && !files.belongs_to("ben"));
-            assert_eq!(files.names(&path), Some(vec!["home".to_owned(), "b c".to_owned()]));
+            assert_eq!(
+                files.names(&path),
+                Some(vec!["home".to_owned(), "b c".to_owned()])
+            );
         }
     }
 
@@ -221,7 +291,9 @@ mod tests {
             "/remote.php/webdav/home",
         ];
         fuzz_text(&paths, |path| {
-            let Some(UrlTarget::Files(files)) = parse_target(path) else { return };
+            let Some(UrlTarget::Files(files)) = parse_target(path) else {
+                return;
+            };
             assert!(path.starts_with(&files.prefix));
             drop(files.names(path));
         });

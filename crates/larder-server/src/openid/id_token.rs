@@ -53,7 +53,11 @@ impl TokenValidator<'_> {
 
     /// Validates a UserInfo response (§ 5.3.2), which has to be about `subject`. The response is a signed
     /// token if the client was registered that way, and plain JSON otherwise.
-    pub(super) fn validate_user_info(&self, body: &[u8], subject: &str) -> Result<Person, TokenError> {
+    pub(super) fn validate_user_info(
+        &self,
+        body: &[u8],
+        subject: &str,
+    ) -> Result<Person, TokenError> {
         let claims = match serde_json::from_slice(body) {
             Ok(claims) => claims,
             Err(_) => self.signed_claims(String::from_utf8_lossy(body).trim())?,
@@ -68,8 +72,8 @@ impl TokenValidator<'_> {
     fn signed_claims(&self, token: &str) -> Result<Value, TokenError> {
         // Steps 6 to 8.
         let payload = self.keys.verify(token)?;
-        let claims: Value =
-            serde_json::from_slice(&payload).map_err(|_| TokenError::Invalid("the claims are not JSON"))?;
+        let claims: Value = serde_json::from_slice(&payload)
+            .map_err(|_| TokenError::Invalid("the claims are not JSON"))?;
         // Step 2.
         if claims["iss"] != self.issuer {
             return Err(TokenError::Invalid("the token is from another provider"));
@@ -104,7 +108,10 @@ fn person(claims: &Value) -> Result<Person, TokenError> {
 /// Reads a time in seconds. Some providers send the number as a string, or an RFC 3339 timestamp.
 fn unix_time(claim: &Value) -> Option<i64> {
     match claim.as_str() {
-        Some(text) => text.parse().ok().or_else(|| Some(text.parse::<jiff::Timestamp>().ok()?.as_second())),
+        Some(text) => text
+            .parse()
+            .ok()
+            .or_else(|| Some(text.parse::<jiff::Timestamp>().ok()?.as_second())),
         None => claim.as_f64().map(|seconds| seconds as i64),
     }
 }
@@ -119,7 +126,11 @@ mod tests {
     const NOW_S: i64 = 1_767_225_600;
 
     fn validator(keys: &KeySet) -> TokenValidator<'_> {
-        TokenValidator { issuer: "https://id.example", keys, client_id: "larder" }
+        TokenValidator {
+            issuer: "https://id.example",
+            keys,
+            client_id: "larder",
+        }
     }
 
     /// Returns valid claims with `changes` applied. `null` removes a claim.
@@ -151,7 +162,10 @@ mod tests {
             (json!({ "aud": [] }), "another client"),
             (json!({ "aud": "other", "azp": "larder" }), "another client"),
             (json!({ "aud": ["larder", "other"] }), "another client"),
-            (json!({ "aud": ["larder", "other"], "azp": "other" }), "another client"),
+            (
+                json!({ "aud": ["larder", "other"], "azp": "other" }),
+                "another client",
+            ),
             (json!({ "azp": "other" }), "another client"),
             (json!({ "exp": NOW_S }), "expired"),
             (json!({ "exp": "2026-01-01T00:00:00Z" }), "expired"),
@@ -160,7 +174,10 @@ mod tests {
             (json!({ "nonce": "other" }), "another login"),
             (json!({ "nonce": null }), "another login"),
             (json!({ "sub": "" }), "subject"),
-            (json!({ "sub": "7".repeat(MAX_SUBJECT_BYTES + 1) }), "subject"),
+            (
+                json!({ "sub": "7".repeat(MAX_SUBJECT_BYTES + 1) }),
+                "subject",
+            ),
             (json!({ "sub": null }), "subject"),
         ] {
             let error = validate(&changes).expect_err(&changes.to_string());
@@ -180,11 +197,18 @@ mod tests {
             json!({ "exp": "2026-01-01T00:00:01Z", "iat": "2026-01-01T00:00:00Z" }),
             json!({ "phone_number": 49, "acr": 0, "email": [], "preferred_username": 1 }),
         ] {
-            assert_eq!(validate(&changes).map(|person| person.subject), Ok("7".to_owned()), "{changes}");
+            assert_eq!(
+                validate(&changes).map(|person| person.subject),
+                Ok("7".to_owned()),
+                "{changes}"
+            );
         }
-        for (claim, expected) in
-            [(json!(true), true), (json!("true"), true), (json!("false"), false), (Value::Null, false)]
-        {
+        for (claim, expected) in [
+            (json!(true), true),
+            (json!("true"), true),
+            (json!("false"), false),
+            (Value::Null, false),
+        ] {
             let person = validate(&json!({ "email_verified": claim })).expect("the token is valid");
             assert_eq!(person.is_email_verified, expected, "{claim}");
         }
@@ -194,7 +218,10 @@ mod tests {
     fn user_info_is_plain_or_signed_and_about_the_same_person() {
         let keys = key_set(1);
         let email = |body: &str, subject: &str| {
-            validator(&keys).validate_user_info(body.as_bytes(), subject).ok().and_then(|person| person.email)
+            validator(&keys)
+                .validate_user_info(body.as_bytes(), subject)
+                .ok()
+                .and_then(|person| person.email)
         };
         let info = json!({ "sub": "7", "email": "ann@id.example" });
         for body in [info.to_string(), token(1, &info)] {
@@ -202,22 +229,34 @@ mod tests {
             assert_eq!(email(&body, "8"), None);
         }
         assert_eq!(email(&token(2, &info), "7"), None);
-        assert_eq!(email(&token(1, &json!({ "email": "ann@id.example", "aud": "other" })), "7"), None);
+        assert_eq!(
+            email(
+                &token(1, &json!({ "email": "ann@id.example", "aud": "other" })),
+                "7"
+            ),
+            None
+        );
     }
 
     #[test]
     fn parsing_claims_never_panics() {
         let keys = key_set(1);
-        let inputs = [json!({}), json!({ "exp": "2026-01-01T00:00:01+01:00", "aud": ["larder"] })];
-        fuzz(&inputs.map(|changes| claims(&changes).to_string()), |json| {
-            drop(validator(&keys).validate_user_info(json, "7"));
-            if let Ok(claims) = serde_json::from_slice(json) {
-                drop(validator(&keys).validate_id_token(
-                    &sign(1, &json!({ "alg": "EdDSA" }), &claims),
-                    "n",
-                    NOW_S,
-                ));
-            }
-        });
+        let inputs = [
+            json!({}),
+            json!({ "exp": "2026-01-01T00:00:01+01:00", "aud": ["larder"] }),
+        ];
+        fuzz(
+            &inputs.map(|changes| claims(&changes).to_string()),
+            |json| {
+                drop(validator(&keys).validate_user_info(json, "7"));
+                if let Ok(claims) = serde_json::from_slice(json) {
+                    drop(validator(&keys).validate_id_token(
+                        &sign(1, &json!({ "alg": "EdDSA" }), &claims),
+                        "n",
+                        NOW_S,
+                    ));
+                }
+            },
+        );
     }
 }

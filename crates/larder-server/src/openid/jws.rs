@@ -16,7 +16,9 @@ use serde_json::Value;
 /// character.
 const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::URL_SAFE,
-    NO_PAD.with_decode_allow_trailing_bits(true).with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    NO_PAD
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
 /// Why a token is rejected.
@@ -71,14 +73,20 @@ impl KeySet {
         let (header, payload) = signed.split_once('.').ok_or(malformed)?;
         let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| malformed)?;
         let algorithm = Algorithm::from_name(&header.alg);
-        let algorithm = algorithm.ok_or(TokenError::Invalid("the token uses an unsupported algorithm"))?;
+        let algorithm = algorithm.ok_or(TokenError::Invalid(
+            "the token uses an unsupported algorithm",
+        ))?;
         // RFC 7515 § 4.1.11. Larder implements no extensions.
         if header.crit.is_some() {
             return Err(TokenError::Invalid("the token requires an extension"));
         }
         let signature = decode(signature)?;
         for key in &self.keys {
-            if header.matches_key(key) && algorithm.verify(key, signed.as_bytes(), &signature).is_some() {
+            if header.matches_key(key)
+                && algorithm
+                    .verify(key, signed.as_bytes(), &signature)
+                    .is_some()
+            {
                 return decode(payload);
             }
         }
@@ -121,17 +129,25 @@ impl Algorithm {
         match self {
             Self::Rsa(parameters) if key["kty"] == "RSA" => {
                 // Some providers add a leading zero (RFC 7518 § 6.3.1.1), which `ring` rejects.
-                let trim = |number: Vec<u8>| number.into_iter().skip_while(|byte| *byte == 0).collect();
-                let key = RsaPublicKeyComponents::<Vec<u8>> { n: trim(bytes("n")?), e: trim(bytes("e")?) };
+                let trim =
+                    |number: Vec<u8>| number.into_iter().skip_while(|byte| *byte == 0).collect();
+                let key = RsaPublicKeyComponents::<Vec<u8>> {
+                    n: trim(bytes("n")?),
+                    e: trim(bytes("e")?),
+                };
                 key.verify(parameters, message, signature).ok()
             }
             Self::Ecdsa(algorithm, curve) if key["kty"] == "EC" && key["crv"] == curve => {
                 // An uncompressed point. Source: SEC 1 § 2.3.3.
                 let point = [vec![4], bytes("x")?, bytes("y")?].concat();
-                UnparsedPublicKey::new(algorithm, point).verify(message, signature).ok()
+                UnparsedPublicKey::new(algorithm, point)
+                    .verify(message, signature)
+                    .ok()
             }
             Self::Ed25519 if key["kty"] == "OKP" && key["crv"] == "Ed25519" => {
-                UnparsedPublicKey::new(&signature::ED25519, bytes("x")?).verify(message, signature).ok()
+                UnparsedPublicKey::new(&signature::ED25519, bytes("x")?)
+                    .verify(message, signature)
+                    .ok()
             }
             _ => None,
         }
@@ -164,58 +180,114 @@ pub(super) mod tests {
 
     /// Returns a set with the key that [`sign`] uses for `seed`.
     pub(in crate::openid) fn key_set(seed: u8) -> KeySet {
-        KeySet { keys: vec![public_key(seed)] }
+        KeySet {
+            keys: vec![public_key(seed)],
+        }
     }
 
     pub(in crate::openid) fn sign(seed: u8, header: &Value, payload: &Value) -> String {
-        let signed = format!("{}.{}", base64url(header.to_string()), base64url(payload.to_string()));
-        format!("{signed}.{}", base64url(key_pair(seed).sign(signed.as_bytes())))
+        let signed = format!(
+            "{}.{}",
+            base64url(header.to_string()),
+            base64url(payload.to_string())
+        );
+        format!(
+            "{signed}.{}",
+            base64url(key_pair(seed).sign(signed.as_bytes()))
+        )
     }
 
     fn recorded() -> (KeySet, Value) {
         let all: Value = serde_json::from_str(RECORDED).expect("the file is JSON");
-        (serde_json::from_str(RECORDED).expect("the file has keys"), all["tokens"].clone())
+        (
+            serde_json::from_str(RECORDED).expect("the file has keys"),
+            all["tokens"].clone(),
+        )
     }
 
     #[test]
     fn every_algorithm_verifies_its_payload_and_no_other() {
         let (keys, tokens) = recorded();
-        for name in ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"] {
+        for name in [
+            "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
+        ] {
             let token = tokens[name].as_str().expect(name);
             assert_eq!(keys.verify(token), Ok(b"{}".to_vec()), "{name}");
-            let forged = token.replace(&format!(".{}.", base64url("{}")), &format!(".{}.", base64url("[]")));
-            assert_eq!(keys.verify(&forged), Err(TokenError::NoMatchingKey), "{name}");
+            let forged = token.replace(
+                &format!(".{}.", base64url("{}")),
+                &format!(".{}.", base64url("[]")),
+            );
+            assert_eq!(
+                keys.verify(&forged),
+                Err(TokenError::NoMatchingKey),
+                "{name}"
+            );
         }
-        let weak = tokens["RS256 with 1024 bits"].as_str().expect("the token was recorded");
+        let weak = tokens["RS256 with 1024 bits"]
+            .as_str()
+            .expect("the token was recorded");
         assert_eq!(keys.verify(weak), Err(TokenError::NoMatchingKey));
     }
 
     #[test]
     fn an_rsa_modulus_may_have_a_leading_zero_and_padding() {
         let (mut keys, tokens) = recorded();
-        let n = URL_SAFE_NO_PAD.decode(keys.keys[0]["n"].as_str().expect("the first key is for RSA"));
-        keys.keys[0]["n"] = json!(base64url([vec![0], n.expect("the modulus is valid")].concat()) + "=");
-        assert!(keys.verify(tokens["RS256"].as_str().expect("the token was recorded")).is_ok());
+        let n = URL_SAFE_NO_PAD.decode(
+            keys.keys[0]["n"]
+                .as_str()
+                .expect("the first key is for RSA"),
+        );
+        keys.keys[0]["n"] =
+            json!(base64url([vec![0], n.expect("the modulus is valid")].concat()) + "=");
+        assert!(
+            keys.verify(tokens["RS256"].as_str().expect("the token was recorded"))
+                .is_ok()
+        );
     }
 
     #[test]
     fn none_and_hmac_are_rejected() {
-        let unsupported = Err(TokenError::Invalid("the token uses an unsupported algorithm"));
+        let unsupported = Err(TokenError::Invalid(
+            "the token uses an unsupported algorithm",
+        ));
         let secret = key_pair(1).public_key().as_ref().to_vec();
-        let keys = KeySet { keys: vec![public_key(1), json!({ "kty": "oct", "k": base64url(&secret) })] };
+        let keys = KeySet {
+            keys: vec![
+                public_key(1),
+                json!({ "kty": "oct", "k": base64url(&secret) }),
+            ],
+        };
         for name in ["none", "None", "HS256"] {
-            let signed = format!("{}.{}", base64url(json!({ "alg": name }).to_string()), base64url("{}"));
-            let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), signed.as_bytes());
+            let signed = format!(
+                "{}.{}",
+                base64url(json!({ "alg": name }).to_string()),
+                base64url("{}")
+            );
+            let tag = hmac::sign(
+                &hmac::Key::new(hmac::HMAC_SHA256, &secret),
+                signed.as_bytes(),
+            );
             assert_eq!(keys.verify(&format!("{signed}.")), unsupported, "{name}");
-            assert_eq!(keys.verify(&format!("{signed}.{}", base64url(tag))), unsupported, "{name}");
+            assert_eq!(
+                keys.verify(&format!("{signed}.{}", base64url(tag))),
+                unsupported,
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn a_header_cannot_require_extensions_or_supply_its_own_key() {
         let token = sign(1, &json!({ "alg": "EdDSA", "crit": ["b64"] }), &json!({}));
-        assert_eq!(key_set(1).verify(&token), Err(TokenError::Invalid("the token requires an extension")));
-        let token = sign(2, &json!({ "alg": "EdDSA", "jwk": public_key(2) }), &json!({}));
+        assert_eq!(
+            key_set(1).verify(&token),
+            Err(TokenError::Invalid("the token requires an extension"))
+        );
+        let token = sign(
+            2,
+            &json!({ "alg": "EdDSA", "jwk": public_key(2) }),
+            &json!({}),
+        );
         assert_eq!(key_set(1).verify(&token), Err(TokenError::NoMatchingKey));
     }
 
@@ -233,14 +305,28 @@ pub(super) mod tests {
             keys.keys[0][name] = json!(right);
             assert!(keys.verify(&token).is_ok(), "{name}");
             keys.keys[0][name] = json!(wrong);
-            assert_eq!(keys.verify(&token), Err(TokenError::NoMatchingKey), "{name}");
+            assert_eq!(
+                keys.verify(&token),
+                Err(TokenError::NoMatchingKey),
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn a_rotated_key_is_found_among_old_and_malformed_ones() {
-        let rotated = KeySet { keys: vec![json!(7), json!({ "kty": "OKP" }), public_key(1), public_key(2)] };
-        for header in [json!({ "alg": "EdDSA", "kid": "2" }), json!({ "alg": "EdDSA" })] {
+        let rotated = KeySet {
+            keys: vec![
+                json!(7),
+                json!({ "kty": "OKP" }),
+                public_key(1),
+                public_key(2),
+            ],
+        };
+        for header in [
+            json!({ "alg": "EdDSA", "kid": "2" }),
+            json!({ "alg": "EdDSA" }),
+        ] {
             let token = sign(2, &header, &json!({}));
             assert_eq!(key_set(1).verify(&token), Err(TokenError::NoMatchingKey));
             assert!(rotated.verify(&token).is_ok());
@@ -252,15 +338,21 @@ pub(super) mod tests {
         let keys = key_set(1);
         let header = json!({ "alg": "EdDSA", "kid": "1", "typ": "JWT" });
         let right = sign(1, &header, &json!({}));
-        fuzz_text(&[&right], |token| assert_eq!(keys.verify(token).is_ok(), token == right));
+        fuzz_text(&[&right], |token| {
+            assert_eq!(keys.verify(token).is_ok(), token == right)
+        });
         fuzz(&[header.to_string()], |json| {
             assert!(keys.verify(&format!("{}.e30.AA", base64url(json))).is_err())
         });
 
-        let sets: Vec<String> =
-            recorded().0.keys.iter().map(|key| json!({ "keys": [key] }).to_string()).collect();
-        let tokens =
-            ["RS256", "ES256", "EdDSA"].map(|name| base64url(json!({ "alg": name }).to_string()) + ".e30.AA");
+        let sets: Vec<String> = recorded()
+            .0
+            .keys
+            .iter()
+            .map(|key| json!({ "keys": [key] }).to_string())
+            .collect();
+        let tokens = ["RS256", "ES256", "EdDSA"]
+            .map(|name| base64url(json!({ "alg": name }).to_string()) + ".e30.AA");
         fuzz(&sets, |json| {
             if let Ok(keys) = serde_json::from_slice::<KeySet>(json) {
                 assert!(tokens.iter().all(|token| keys.verify(token).is_err()));

@@ -19,7 +19,10 @@ pub(super) struct Metadata {
 impl Metadata {
     /// Returns where the provider `issuer` publishes its metadata (§ 4.1).
     pub(super) fn url(issuer: &str) -> String {
-        format!("{}/.well-known/openid-configuration", without_trailing_slash(issuer))
+        format!(
+            "{}/.well-known/openid-configuration",
+            without_trailing_slash(issuer)
+        )
     }
 
     /// Parses the metadata of the provider `issuer`.
@@ -33,14 +36,20 @@ impl Metadata {
         // and others do not, and people often configure the wrong variant. Both variants have the same
         // metadata URL, so both are accepted.
         if without_trailing_slash(&metadata.issuer) != without_trailing_slash(issuer) {
-            return Err(Error::invalid(format!("the issuer is {:?} instead of {issuer:?}", metadata.issuer)));
+            return Err(Error::invalid(format!(
+                "the issuer is {:?} instead of {issuer:?}",
+                metadata.issuer
+            )));
         }
         // Browsers are redirected to this URL. The HTTP client checks the other URLs.
         let endpoint = &metadata.authorization_endpoint;
-        let is_web =
-            endpoint.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        let is_web = endpoint
+            .parse::<Uri>()
+            .is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
         if !is_web || endpoint.contains('#') {
-            return Err(Error::invalid(format!("invalid authorization endpoint {endpoint:?}")));
+            return Err(Error::invalid(format!(
+                "invalid authorization endpoint {endpoint:?}"
+            )));
         }
         Ok(metadata)
     }
@@ -84,9 +93,13 @@ pub(super) mod tests {
     fn the_issuer_may_differ_by_a_trailing_slash_and_keeps_its_own_spelling() {
         let spellings = [ISSUER, "https://id.example/home/"];
         for configured in spellings {
-            assert_eq!(Metadata::url(configured), "https://id.example/home/.well-known/openid-configuration");
+            assert_eq!(
+                Metadata::url(configured),
+                "https://id.example/home/.well-known/openid-configuration"
+            );
             for own in spellings {
-                let metadata = Metadata::parse(document("issuer", json!(own)).as_bytes(), configured);
+                let metadata =
+                    Metadata::parse(document("issuer", json!(own)).as_bytes(), configured);
                 assert_eq!(metadata.expect("the issuer matches").issuer, own);
             }
         }
@@ -103,13 +116,19 @@ pub(super) mod tests {
             ("token_endpoint", Value::Null),
             ("jwks_uri", Value::Null),
         ] {
-            assert!(metadata_with(name, value.clone()).is_err(), "{name}: {value}");
+            assert!(
+                metadata_with(name, value.clone()).is_err(),
+                "{name}: {value}"
+            );
         }
     }
 
     #[test]
     fn parsing_never_panics() {
-        let valid = document("token_endpoint_auth_methods_supported", json!(["client_secret_post"]));
+        let valid = document(
+            "token_endpoint_auth_methods_supported",
+            json!(["client_secret_post"]),
+        );
         fuzz(&[valid], |json| {
             Metadata::parse(json, ISSUER).is_ok_and(|metadata| metadata.accepts_basic_auth())
         });

@@ -18,7 +18,9 @@ use larder_services::Services;
 /// `return_to`. Returns an empty string if no provider is configured. The path must not need escaping in a
 /// query.
 pub(crate) fn login_link(services: &Services, return_to: &str) -> String {
-    let Some(label) = services.oidc_provider_name().map(escape_html) else { return String::new() };
+    let Some(label) = services.oidc_provider_name().map(escape_html) else {
+        return String::new();
+    };
     // Link to the public host name, because the provider redirects the browser back to that host, and the
     // browser would not send it a login cookie that was set on another host.
     let url = services.url_for(PROVIDER_LOGIN_PATH);

@@ -76,7 +76,13 @@ enum LinkTarget {
 pub fn router(provider: Provider, auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Router {
     let provider = Arc::new(provider);
     let call_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CALLS));
-    let pages = ProviderPages { auth, guard, provider, logins: Arc::default(), call_permits };
+    let pages = ProviderPages {
+        auth,
+        guard,
+        provider,
+        logins: Arc::default(),
+        call_permits,
+    };
     Router::new()
         .route(PROVIDER_LOGIN_PATH, get(start))
         .route(CALLBACK_PATH, get(finish).post(link))
@@ -97,7 +103,11 @@ async fn start(
     };
     let secret = new_secret(random);
     let cookie = cookie::set_login(Some(&secret), pages.guard.is_secure(client, &headers));
-    let login = BrowserLogin { secret, return_to: return_path(&uri), stage: Stage::AtProvider(pending) };
+    let login = BrowserLogin {
+        secret,
+        return_to: return_path(&uri),
+        stage: Stage::AtProvider(pending),
+    };
     pages.logins.add(login, client.address, Instant::now());
     redirect(&url, [cookie])
 }
@@ -114,27 +124,44 @@ async fn finish(
     let secret = cookie::login_secret(&headers, is_secure).unwrap_or_default();
     let state = field(query, "state").unwrap_or_default();
     let matches_request = |login: &BrowserLogin| {
-        login.secret == secret && matches!(&login.stage, Stage::AtProvider(pending) if pending.state == state)
+        login.secret == secret
+            && matches!(&login.stage, Stage::AtProvider(pending) if pending.state == state)
     };
     let taken = pages.logins.take(Instant::now(), matches_request);
-    let Some(BrowserLogin { secret, return_to, stage: Stage::AtProvider(pending) }) = taken else {
+    let Some(BrowserLogin {
+        secret,
+        return_to,
+        stage: Stage::AtProvider(pending),
+    }) = taken
+    else {
         return expired_page();
     };
     // There is no code if the user declined the login at the provider.
-    let Some(code) = field(query, "code") else { return expired_page() };
+    let Some(code) = field(query, "code") else {
+        return expired_page();
+    };
     let links_by_email = pages.provider.settings.links_by_email;
     let client_info = describe_client(client.address, &headers);
     let identify = move |provider: &Provider, services: &Services| {
         let identity = provider.identity(&code, &pending)?;
-        let identity = VerifiedIdentity { client: Some(client_info), ..identity };
-        let session = services.logins().log_in_with_identity(&identity, links_by_email)?;
+        let identity = VerifiedIdentity {
+            client: Some(client_info),
+            ..identity
+        };
+        let session = services
+            .logins()
+            .log_in_with_identity(&identity, links_by_email)?;
         Ok((identity, session))
     };
     match pages.call(identify).await {
         Ok((_, Some((_, session)))) => pages.complete_login(&return_to, &session, is_secure),
         Ok((identity, None)) => {
             let response = pages.link_page(StatusCode::OK, &identity, "");
-            let login = BrowserLogin { secret, return_to, stage: Stage::Unlinked(identity) };
+            let login = BrowserLogin {
+                secret,
+                return_to,
+                stage: Stage::Unlinked(identity),
+            };
             pages.logins.add(login, client.address, Instant::now());
             response
         }
@@ -151,7 +178,9 @@ async fn link(
 ) -> Response {
     let (parts, body) = request.into_parts();
     let is_secure = pages.guard.is_secure(client, &parts.headers);
-    let secret = cookie::login_secret(&parts.headers, is_secure).unwrap_or_default().to_owned();
+    let secret = cookie::login_secret(&parts.headers, is_secure)
+        .unwrap_or_default()
+        .to_owned();
     let matches_browser = |login: &mut BrowserLogin| match &login.stage {
         Stage::Unlinked(identity) if login.secret == secret => {
             Some((identity.clone(), login.return_to.clone()))
@@ -164,17 +193,31 @@ async fn link(
     let Some(submitted) = SubmittedForm::read(body).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
-    let name = submitted.field("name").filter(|_| pages.provider.settings.allows_sign_up);
+    let name = submitted
+        .field("name")
+        .filter(|_| pages.provider.settings.allows_sign_up);
     let link_target = match name {
         Some(name) => LinkTarget::New(name),
         None => {
-            match pages.auth.log_in(form::parse_login(&submitted), &parts.headers, client.address).await {
+            match pages
+                .auth
+                .log_in(
+                    form::parse_login(&submitted),
+                    &parts.headers,
+                    client.address,
+                )
+                .await
+            {
                 Ok(caller) => {
                     let client_info = describe_client(client.address, &parts.headers);
-                    LinkTarget::Existing(Box::new(Caller { client: Some(client_info), ..caller }))
+                    LinkTarget::Existing(Box::new(Caller {
+                        client: Some(client_info),
+                        ..caller
+                    }))
                 }
                 Err(rejection) => {
-                    let show_form = |problem| pages.link_page(StatusCode::FORBIDDEN, &identity, problem);
+                    let show_form =
+                        |problem| pages.link_page(StatusCode::FORBIDDEN, &identity, problem);
                     return form::problem(&rejection)
                         .map_or_else(|| rejection_response(&rejection), show_form);
                 }
@@ -184,18 +227,30 @@ async fn link(
     let linked_identity = identity.clone();
     let link_and_log_in = move |_: &Provider, services: &Services| {
         match &link_target {
-            LinkTarget::Existing(caller) => services.logins().link_identity(caller, &linked_identity)?,
-            LinkTarget::New(name) => services.logins().sign_up_with_identity(&linked_identity, name)?,
+            LinkTarget::Existing(caller) => {
+                services.logins().link_identity(caller, &linked_identity)?
+            }
+            LinkTarget::New(name) => services
+                .logins()
+                .sign_up_with_identity(&linked_identity, name)?,
         }
-        services.logins().log_in_with_identity(&linked_identity, false)
+        services
+            .logins()
+            .log_in_with_identity(&linked_identity, false)
     };
     match pages.call(link_and_log_in).await {
         Ok(Some((_, session))) => {
-            pages.logins.take(Instant::now(), |login| login.secret == secret);
+            pages
+                .logins
+                .take(Instant::now(), |login| login.secret == secret);
             pages.complete_login(&return_to, &session, is_secure)
         }
         Ok(None) => expired_page(),
-        Err(error) => pages.link_page(StatusCode::CONFLICT, &identity, &escape_html(error.message())),
+        Err(error) => pages.link_page(
+            StatusCode::CONFLICT,
+            &identity,
+            &escape_html(error.message()),
+        ),
     }
 }
 
@@ -209,8 +264,11 @@ impl ProviderPages {
         call: impl FnOnce(&Provider, &Services) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let busy = || Error::unavailable("too many people are logging in right now");
-        let permit =
-            tokio::time::timeout(CALL_QUEUE_TIMEOUT, self.call_permits.clone().acquire_owned()).await;
+        let permit = tokio::time::timeout(
+            CALL_QUEUE_TIMEOUT,
+            self.call_permits.clone().acquire_owned(),
+        )
+        .await;
         let permit = permit.map_err(|_| busy())?.map_err(|_| busy())?;
         let provider = self.provider.clone();
         let services = self.auth.services().clone();
@@ -219,20 +277,38 @@ impl ProviderPages {
             let _permit = permit;
             call(&provider, &services)
         });
-        called.await.unwrap_or_else(|_| Err(Error::internal("login through the provider failed")))
+        called
+            .await
+            .unwrap_or_else(|_| Err(Error::internal("login through the provider failed")))
     }
 
     /// Sets the session cookie and redirects the browser to a path on this server.
     fn complete_login(&self, return_to: &str, session: &str, is_secure: bool) -> Response {
-        let cookies = [cookie::set(Some(session), is_secure), cookie::set_login(None, is_secure)];
+        let cookies = [
+            cookie::set(Some(session), is_secure),
+            cookie::set_login(None, is_secure),
+        ];
         redirect(&self.auth.services().url_for(return_to), cookies)
     }
 
     /// Shows the form that links an identity to a user. Untrusted text in `problem` must be escaped.
-    fn link_page(&self, status: StatusCode, identity: &VerifiedIdentity, problem: &str) -> Response {
-        let ProviderSettings { label, allows_sign_up, .. } = &self.provider.settings;
+    fn link_page(
+        &self,
+        status: StatusCode,
+        identity: &VerifiedIdentity,
+        problem: &str,
+    ) -> Response {
+        let ProviderSettings {
+            label,
+            allows_sign_up,
+            ..
+        } = &self.provider.settings;
         let [label, name] = [label, &identity.label].map(|text| escape_html(text));
-        let sign_up = if *allows_sign_up { include_str!("sign_up.html") } else { "" };
+        let sign_up = if *allows_sign_up {
+            include_str!("sign_up.html")
+        } else {
+            ""
+        };
         let content = format!(
             "<h1>Link {label} to your account here</h1>\n{}<p>{label} knows you as <code>{name}</code>, \
              which is not linked to a user on this server yet. Enter your name and password for this \
@@ -248,9 +324,16 @@ impl ProviderPages {
         let provider = &self.provider.settings.label;
         tracing::warn!(%error, provider, "login failed");
         let is_denied = error.kind() == ErrorKind::Denied;
-        let status = if is_denied { StatusCode::FORBIDDEN } else { StatusCode::SERVICE_UNAVAILABLE };
+        let status = if is_denied {
+            StatusCode::FORBIDDEN
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
         let problem = form::alert(&escape_html(error.message()));
-        page(status, &format!("<h1>Login failed</h1>\n{problem}<p>Go back and try again.</p>\n"))
+        page(
+            status,
+            &format!("<h1>Login failed</h1>\n{problem}<p>Go back and try again.</p>\n"),
+        )
     }
 }
 
@@ -258,8 +341,9 @@ impl ProviderPages {
 /// another site.
 fn return_path(start: &Uri) -> String {
     let return_to = field(start.query().unwrap_or_default(), "to");
-    let is_path =
-        |return_to: &String| return_to.starts_with('/') && return_to.parse::<PathAndQuery>().is_ok();
+    let is_path = |return_to: &String| {
+        return_to.starts_with('/') && return_to.parse::<PathAndQuery>().is_ok()
+    };
     return_to
         .filter(|return_to| return_to.len() <= MAX_RETURN_PATH_BYTES && is_path(return_to))
         .unwrap_or_else(|| "/".to_owned())
@@ -268,7 +352,10 @@ fn return_path(start: &Uri) -> String {
 /// Returns a redirect that sets cookies.
 fn redirect<const N: usize>(url: &str, cookies: [HeaderValue; N]) -> Response {
     let url = HeaderValue::try_from(url).unwrap_or(HeaderValue::from_static("/"));
-    let fixed = [(header::LOCATION, url), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
+    let fixed = [
+        (header::LOCATION, url),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ];
     let mut response = (StatusCode::SEE_OTHER, fixed).into_response();
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -277,7 +364,8 @@ fn redirect<const N: usize>(url: &str, cookies: [HeaderValue; N]) -> Response {
 }
 
 fn expired_page() -> Response {
-    let content = "<h1>This login has expired</h1>\n<p>Start again from the page you came from.</p>\n";
+    let content =
+        "<h1>This login has expired</h1>\n<p>Start again from the page you came from.</p>\n";
     page(StatusCode::BAD_REQUEST, content)
 }
 
@@ -288,14 +376,33 @@ mod tests {
     #[test]
     fn login_redirects_only_to_this_server() {
         let return_path = |return_to: &str| {
-            return_path(&format!("/oidc/start?to={return_to}").parse().expect("the URL is valid"))
+            return_path(
+                &format!("/oidc/start?to={return_to}")
+                    .parse()
+                    .expect("the URL is valid"),
+            )
         };
         assert_eq!(return_path("/dav/home/a%2520b?x"), "/dav/home/a%20b?x");
-        assert_eq!(return_path(&"/x".repeat(MAX_RETURN_PATH_BYTES)), "/", "an overlong target is ignored");
-        for foreign in ["", "https://evil.example", "//evil.example", "/%5Cevil.example", "@evil.example"] {
-            let url: Uri =
-                format!("https://drive.example{}", return_path(foreign)).parse().expect("the URL is valid");
-            assert_eq!(url.authority().map(|host| host.as_str()), Some("drive.example"), "{foreign}");
+        assert_eq!(
+            return_path(&"/x".repeat(MAX_RETURN_PATH_BYTES)),
+            "/",
+            "an overlong target is ignored"
+        );
+        for foreign in [
+            "",
+            "https://evil.example",
+            "//evil.example",
+            "/%5Cevil.example",
+            "@evil.example",
+        ] {
+            let url: Uri = format!("https://drive.example{}", return_path(foreign))
+                .parse()
+                .expect("the URL is valid");
+            assert_eq!(
+                url.authority().map(|host| host.as_str()),
+                Some("drive.example"),
+                "{foreign}"
+            );
         }
     }
 }

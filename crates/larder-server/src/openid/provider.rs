@@ -134,7 +134,11 @@ impl Provider {
     /// `Invalid` if the URL has no host.
     pub fn new(settings: ProviderSettings) -> Result<Self> {
         let http = HttpClient::confined(&settings.issuer, Vec::new())?;
-        Ok(Self { settings, http, cache: Mutex::default() })
+        Ok(Self {
+            settings,
+            http,
+            cache: Mutex::default(),
+        })
     }
 
     /// Starts a login. Returns the URL to redirect the browser to, and the state needed to complete the
@@ -149,7 +153,11 @@ impl Provider {
             nonce: new_secret(random),
             verifier: new_secret(random),
         };
-        Ok((self.settings.authorization_url(&discovered.metadata, &pending), pending))
+        Ok((
+            self.settings
+                .authorization_url(&discovered.metadata, &pending),
+            pending,
+        ))
     }
 
     /// Completes a login and returns the confirmed identity. `code` is the authorization code that the
@@ -175,7 +183,8 @@ impl Provider {
             discovered = self.discovered(true)?;
             validated = validate(&discovered);
         }
-        let mut person = validated.map_err(|error| unconfirmed_error().with_source(error.reason()))?;
+        let mut person =
+            validated.map_err(|error| unconfirmed_error().with_source(error.reason()))?;
         // Some providers leave the email address out of the ID token, so request it from the UserInfo
         // endpoint. A failure is not fatal, because a user who is already linked does not need an address to
         // log in.
@@ -187,20 +196,39 @@ impl Provider {
                 .map_err(|_| Error::denied("the identity provider sent an invalid access token"))?;
             let request = Request::get(endpoint).header(header::AUTHORIZATION, bearer);
             match self.user_info(&discovered, request, &person.subject) {
-                Ok(info) => (person.email, person.is_email_verified) = (info.email, info.is_email_verified),
+                Ok(info) => {
+                    (person.email, person.is_email_verified) = (info.email, info.is_email_verified)
+                }
                 Err(error) => tracing::warn!(%error, "logging in without an email address"),
             }
         }
-        let Person { subject, email, is_email_verified, name } = person;
-        let label = name.or_else(|| email.clone()).unwrap_or_else(|| subject.clone());
+        let Person {
+            subject,
+            email,
+            is_email_verified,
+            name,
+        } = person;
+        let label = name
+            .or_else(|| email.clone())
+            .unwrap_or_else(|| subject.clone());
         let email = email.filter(|_| is_email_verified);
         let issuer = discovered.metadata.issuer.clone();
-        Ok(VerifiedIdentity { issuer, subject, email, label, client: None })
+        Ok(VerifiedIdentity {
+            issuer,
+            subject,
+            email,
+            label,
+            client: None,
+        })
     }
 
     fn validator<'a>(&'a self, discovered: &'a Discovered) -> TokenValidator<'a> {
         let Discovered { metadata, keys } = discovered;
-        TokenValidator { issuer: &metadata.issuer, keys, client_id: &self.settings.client_id }
+        TokenValidator {
+            issuer: &metadata.issuer,
+            keys,
+            client_id: &self.settings.client_id,
+        }
     }
 
     /// Exchanges an authorization code for tokens.
@@ -211,7 +239,12 @@ impl Provider {
             .map_err(|_| Error::invalid("invalid token response"))
     }
 
-    fn user_info(&self, discovered: &Discovered, request: request::Builder, subject: &str) -> Result<Person> {
+    fn user_info(
+        &self,
+        discovered: &Discovered,
+        request: request::Builder,
+        subject: &str,
+    ) -> Result<Person> {
         let body = self.send(request, String::new())?;
         self.validator(discovered)
             .validate_user_info(&body, subject)
@@ -228,19 +261,23 @@ impl Provider {
         // clients cannot force a refresh.
         if !force_refresh && !cache.is_due(Instant::now()) {
             let cached = cache.discovered.clone();
-            return cached.ok_or_else(|| Error::unavailable("the provider was unreachable a moment ago"));
+            return cached
+                .ok_or_else(|| Error::unavailable("the provider was unreachable a moment ago"));
         }
-        let outcome = self
-            .discover()
-            .map_err(|error| Error::unavailable("cannot fetch the provider's metadata").with_source(error));
+        let outcome = self.discover().map_err(|error| {
+            Error::unavailable("cannot fetch the provider's metadata").with_source(error)
+        });
         cache.record(outcome, Instant::now())
     }
 
     fn discover(&self) -> Result<Discovered> {
         let issuer = &self.settings.issuer;
-        let metadata =
-            Metadata::parse(&self.send(Request::get(Metadata::url(issuer)), String::new())?, issuer)?;
-        let keys = serde_json::from_slice(&self.send(Request::get(&metadata.jwks_uri), String::new())?);
+        let metadata = Metadata::parse(
+            &self.send(Request::get(Metadata::url(issuer)), String::new())?,
+            issuer,
+        )?;
+        let keys =
+            serde_json::from_slice(&self.send(Request::get(&metadata.jwks_uri), String::new())?);
         let keys = keys.map_err(|error| Error::invalid("invalid key set").with_source(error))?;
         Ok(Discovered { metadata, keys })
     }
@@ -248,8 +285,11 @@ impl Provider {
     /// Sends a request, and returns the body of a successful response. Must run on a blocking thread of the
     /// runtime.
     fn send(&self, request: request::Builder, body: String) -> Result<Bytes> {
-        let request = request.header(header::ACCEPT, "application/json").body(Bytes::from(body));
-        let request = request.map_err(|error| Error::invalid("invalid endpoint").with_source(error))?;
+        let request = request
+            .header(header::ACCEPT, "application/json")
+            .body(Bytes::from(body));
+        let request =
+            request.map_err(|error| Error::invalid("invalid endpoint").with_source(error))?;
         let url = request.uri().clone();
         let response = Handle::current().block_on(self.http.fetch(request, REQUEST_TIMEOUT))?;
         if response.status() == StatusCode::OK {
@@ -289,7 +329,12 @@ impl ProviderSettings {
     }
 
     /// Returns the head and the body of a token request (Core § 3.1.3.1, RFC 7636 § 4.5).
-    fn token_request(&self, metadata: &Metadata, code: &str, verifier: &str) -> (request::Builder, String) {
+    fn token_request(
+        &self,
+        metadata: &Metadata,
+        code: &str,
+        verifier: &str,
+    ) -> (request::Builder, String) {
         let mut request = Request::post(&metadata.token_endpoint)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut fields: Vec<(&str, &str)> = vec![
@@ -302,10 +347,15 @@ impl ProviderSettings {
         // joined.
         match &self.client_secret {
             Some(ClientSecret(secret)) if metadata.accepts_basic_auth() => {
-                let credentials =
-                    format!("{}:{}", percent::encoded(&self.client_id), percent::encoded(secret));
-                request =
-                    request.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
+                let credentials = format!(
+                    "{}:{}",
+                    percent::encoded(&self.client_id),
+                    percent::encoded(secret)
+                );
+                request = request.header(
+                    header::AUTHORIZATION,
+                    format!("Basic {}", STANDARD.encode(credentials)),
+                );
             }
             Some(ClientSecret(secret)) => {
                 fields.push(("client_id", &self.client_id));
@@ -319,8 +369,10 @@ impl ProviderSettings {
 
 /// Encodes fields as a query or as the body of a form.
 fn form(fields: &[(&str, &str)]) -> String {
-    let fields: Vec<String> =
-        fields.iter().map(|(name, value)| format!("{name}={}", percent::encoded(value))).collect();
+    let fields: Vec<String> = fields
+        .iter()
+        .map(|(name, value)| format!("{name}={}", percent::encoded(value)))
+        .collect();
     fields.join("&")
 }
 
@@ -352,7 +404,11 @@ mod tests {
     fn authorization_url_has_a_pkce_challenge_and_keeps_the_query() {
         let metadata = metadata_with("authorization_endpoint", json!("https://id.example/a?p=1"));
         let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk".to_owned();
-        let pending = PendingLogin { state: "s".to_owned(), nonce: "n".to_owned(), verifier };
+        let pending = PendingLogin {
+            state: "s".to_owned(),
+            nonce: "n".to_owned(),
+            verifier,
+        };
         assert_eq!(
             settings(None).authorization_url(&metadata.expect("the metadata is valid"), &pending),
             "https://id.example/a?p=1&response_type=code&client_id=a%3Ab\
@@ -368,14 +424,27 @@ mod tests {
         let basic = format!("Basic {}", STANDARD.encode("a%3Ab:s%26t"));
         for (methods, secret, authorization, fields) in [
             (Value::Null, Some("s&t"), Some(basic.as_str()), ""),
-            (json!(["client_secret_post", "client_secret_basic"]), Some("s&t"), Some(basic.as_str()), ""),
-            (json!(["client_secret_post"]), Some("s&t"), None, "&client_id=a%3Ab&client_secret=s%26t"),
+            (
+                json!(["client_secret_post", "client_secret_basic"]),
+                Some("s&t"),
+                Some(basic.as_str()),
+                "",
+            ),
+            (
+                json!(["client_secret_post"]),
+                Some("s&t"),
+                None,
+                "&client_id=a%3Ab&client_secret=s%26t",
+            ),
             (Value::Null, None, None, "&client_id=a%3Ab"),
         ] {
-            let metadata =
-                metadata_with("token_endpoint_auth_methods_supported", methods).expect("it is valid");
+            let metadata = metadata_with("token_endpoint_auth_methods_supported", methods)
+                .expect("it is valid");
             let (request, body) = settings(secret).token_request(&metadata, "x&y", "v");
-            let sent = request.headers_ref().expect("the request is valid").get(header::AUTHORIZATION);
+            let sent = request
+                .headers_ref()
+                .expect("the request is valid")
+                .get(header::AUTHORIZATION);
             assert_eq!(sent.and_then(|value| value.to_str().ok()), authorization);
             assert_eq!(body, format!("{common}{fields}"));
         }
@@ -383,16 +452,21 @@ mod tests {
 
     #[test]
     fn a_failed_refresh_keeps_the_old_keys_and_is_retried_soon() {
-        let metadata = metadata_with("userinfo_endpoint", Value::Null).expect("the metadata is valid");
+        let metadata =
+            metadata_with("userinfo_endpoint", Value::Null).expect("the metadata is valid");
         let keys = serde_json::from_str(r#"{"keys":[]}"#).expect("the key set is valid");
         let mut cache = DiscoveryCache::default();
         let start = Instant::now();
-        let first = cache.record(Ok(Discovered { metadata, keys }), start).expect("the attempt succeeded");
+        let first = cache
+            .record(Ok(Discovered { metadata, keys }), start)
+            .expect("the attempt succeeded");
         assert!(!cache.is_due(start + REFRESH_RETRY_INTERVAL));
 
         let expired = start + DISCOVERY_TTL;
         assert!(cache.is_due(expired));
-        let kept = cache.record(Err(Error::unavailable("down")), expired).expect("the old keys are used");
+        let kept = cache
+            .record(Err(Error::unavailable("down")), expired)
+            .expect("the old keys are used");
         assert!(Arc::ptr_eq(&kept, &first));
         assert!(!cache.is_due(expired + MIN_DISCOVERY_INTERVAL));
         assert!(cache.is_due(expired + REFRESH_RETRY_INTERVAL));
@@ -405,8 +479,11 @@ mod tests {
 
     #[test]
     fn parsing_token_responses_never_panics() {
-        let valid = r#"{"access_token":"a","token_type":"Bearer","expires_in":"300","id_token":"a.b.c"}"#;
+        let valid =
+            r#"{"access_token":"a","token_type":"Bearer","expires_in":"300","id_token":"a.b.c"}"#;
         assert!(serde_json::from_str::<Tokens>(valid).is_ok());
-        fuzz(&[valid], |json| serde_json::from_slice::<Tokens>(json).is_ok());
+        fuzz(&[valid], |json| {
+            serde_json::from_slice::<Tokens>(json).is_ok()
+        });
     }
 }

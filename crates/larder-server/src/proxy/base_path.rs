@@ -65,12 +65,19 @@ impl FromStr for BasePath {
             let is_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
             !matches!(name, "" | "." | "..") && name.bytes().all(is_char)
         };
-        let names = path.strip_prefix('/').filter(|names| names.split('/').all(is_plain));
-        let names = names.ok_or_else(|| Error::invalid(format!("invalid path {text:?}: expected /drive")))?;
-        match names.split('/').next().filter(|first| RESERVED_SEGMENTS.contains(first)) {
-            Some(reserved) => {
-                Err(Error::invalid(format!("{text:?}: Larder itself uses paths under /{reserved}")))
-            }
+        let names = path
+            .strip_prefix('/')
+            .filter(|names| names.split('/').all(is_plain));
+        let names = names
+            .ok_or_else(|| Error::invalid(format!("invalid path {text:?}: expected /drive")))?;
+        match names
+            .split('/')
+            .next()
+            .filter(|first| RESERVED_SEGMENTS.contains(first))
+        {
+            Some(reserved) => Err(Error::invalid(format!(
+                "{text:?}: Larder itself uses paths under /{reserved}"
+            ))),
             None => Ok(Self(path.to_owned())),
         }
     }
@@ -78,7 +85,8 @@ impl FromStr for BasePath {
 
 /// Returns true if `path` is `prefix` or a path under it.
 pub(crate) fn is_under(path: &str, prefix: &str) -> bool {
-    path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    path.strip_prefix(prefix)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 #[cfg(test)]
@@ -87,10 +95,17 @@ mod tests {
 
     #[test]
     fn rejects_unusual_and_reserved_base_paths() {
-        for (text, path) in [("", ""), ("/", ""), ("/drive/", "/drive"), ("/a.b/c~d", "/a.b/c~d")] {
+        for (text, path) in [
+            ("", ""),
+            ("/", ""),
+            ("/drive/", "/drive"),
+            ("/a.b/c~d", "/a.b/c~d"),
+        ] {
             assert_eq!(text.parse::<BasePath>().expect(text).as_str(), path);
         }
-        for wrong in ["drive", "//drive", "/a/../b", "/a//b", "/a%20b", "/a<b", "/dav", "/s/x"] {
+        for wrong in [
+            "drive", "//drive", "/a/../b", "/a//b", "/a%20b", "/a<b", "/dav", "/s/x",
+        ] {
             assert!(wrong.parse::<BasePath>().is_err(), "{wrong}");
         }
     }

@@ -23,9 +23,15 @@ pub(crate) fn addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
     let mut listed = entries(headers, FORWARDED_FOR);
     if listed.is_empty() {
         let elements = entries(headers, FORWARDED);
-        listed = elements.iter().map(|element| parameter(element, "for").unwrap_or_default()).collect();
+        listed = elements
+            .iter()
+            .map(|element| parameter(element, "for").unwrap_or_default())
+            .collect();
     }
-    listed.into_iter().rev().map_while(|text| parse_address(&text))
+    listed
+        .into_iter()
+        .rev()
+        .map_while(|text| parse_address(&text))
 }
 
 /// Returns the host that the client requested. `proxies` is the number of trusted proxies that the request
@@ -58,13 +64,21 @@ fn client_entry(headers: &HeaderMap, name: &str, key: &str, proxies: usize) -> O
 
 /// Returns the entries of a comma-separated header, which may be spread over several header lines.
 fn entries(headers: &HeaderMap, name: &str) -> Vec<String> {
-    let values = headers.get_all(name).into_iter().map(|value| value.to_str().unwrap_or_default());
-    values.flat_map(|value| value.split(',')).map(|entry| entry.trim().to_owned()).collect()
+    let values = headers
+        .get_all(name)
+        .into_iter()
+        .map(|value| value.to_str().unwrap_or_default());
+    values
+        .flat_map(|value| value.split(','))
+        .map(|entry| entry.trim().to_owned())
+        .collect()
 }
 
 /// Returns the value of the parameter `key` in one element of a Forwarded header. Source: RFC 7239 § 4.
 fn parameter(element: &str, key: &str) -> Option<String> {
-    let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
+    let mut pairs = element
+        .split(';')
+        .filter_map(|pair| pair.trim().split_once('='));
     let found = pairs.find(|(name, _)| name.eq_ignore_ascii_case(key));
     found.map(|(_, value)| value.trim_matches('"').to_owned())
 }
@@ -76,11 +90,20 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     }
     if let Some(rest) = text.strip_prefix('[') {
         let (inside, port) = rest.split_once(']')?;
-        let is_port =
-            port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
-        return is_port.then(|| inside.parse::<Ipv6Addr>().ok().map(|v6| IpAddr::V6(v6).to_canonical()))?;
+        let is_port = port.is_empty()
+            || port
+                .strip_prefix(':')
+                .is_some_and(|port| port.parse::<u16>().is_ok());
+        return is_port.then(|| {
+            inside
+                .parse::<Ipv6Addr>()
+                .ok()
+                .map(|v6| IpAddr::V6(v6).to_canonical())
+        })?;
     }
-    text.parse::<SocketAddrV4>().ok().map(|socket| IpAddr::V4(*socket.ip()))
+    text.parse::<SocketAddrV4>()
+        .ok()
+        .map(|socket| IpAddr::V4(*socket.ip()))
 }
 
 #[cfg(test)]
@@ -90,7 +113,9 @@ mod tests {
     use larder_testkit::fuzz;
 
     fn headers(all: &[(&str, &str)]) -> HeaderMap {
-        all.iter().map(|(name, value)| (name.parse().expect(name), value.parse().expect(value))).collect()
+        all.iter()
+            .map(|(name, value)| (name.parse().expect(name), value.parse().expect(value)))
+            .collect()
     }
 
     #[test]
@@ -98,7 +123,11 @@ mod tests {
         for (name, value, expected) in [
             ("x-forwarded-proto", "https", Some(true)),
             ("x-forwarded-proto", "http", Some(false)),
-            ("forwarded", "for=192.0.2.60;Proto=https;by=203.0.113.43", Some(true)),
+            (
+                "forwarded",
+                "for=192.0.2.60;Proto=https;by=203.0.113.43",
+                Some(true),
+            ),
             ("forwarded", "for=192.0.2.60;proto=http", Some(false)),
             ("forwarded", "for=192.0.2.60", None),
         ] {
@@ -111,12 +140,30 @@ mod tests {
         let both = ["x-forwarded-host", "forwarded"];
         for (listed, proxies, expected) in [
             (["drive.example", "host=drive.example"], 1, "drive.example"),
-            (["evil.example, drive.example", "host=evil.example, host=drive.example"], 1, "drive.example"),
-            (["drive.example, inner:80", "host=drive.example, host=\"inner:80\""], 2, "drive.example"),
+            (
+                [
+                    "evil.example, drive.example",
+                    "host=evil.example, host=drive.example",
+                ],
+                1,
+                "drive.example",
+            ),
+            (
+                [
+                    "drive.example, inner:80",
+                    "host=drive.example, host=\"inner:80\"",
+                ],
+                2,
+                "drive.example",
+            ),
             (["drive.example", "host=drive.example"], 2, "drive.example"),
         ] {
             for (name, value) in both.into_iter().zip(listed) {
-                assert_eq!(host(&headers(&[(name, value)]), proxies).as_deref(), Some(expected), "{value}");
+                assert_eq!(
+                    host(&headers(&[(name, value)]), proxies).as_deref(),
+                    Some(expected),
+                    "{value}"
+                );
             }
         }
     }
@@ -124,13 +171,24 @@ mod tests {
     #[test]
     fn parsing_never_panics() {
         let forwarded = "for=192.0.2.60;Proto=https;host=\"h:80\", For=\"[2001:db8::17]:4711\"";
-        fuzz(&[forwarded, "192.0.2.60:4711, [::1], 198.51.100.7"], |value| {
-            let Ok(value) = HeaderValue::from_bytes(value) else { return };
-            for name in [FORWARDED, FORWARDED_FOR, "x-forwarded-host", "x-forwarded-proto"] {
-                let headers = HeaderMap::from_iter([(HeaderName::from_static(name), value.clone())]);
-                assert!(addresses(&headers).count() <= value.len() + 1);
-                drop((host(&headers, 2), is_https(&headers, 1)));
-            }
-        });
+        fuzz(
+            &[forwarded, "192.0.2.60:4711, [::1], 198.51.100.7"],
+            |value| {
+                let Ok(value) = HeaderValue::from_bytes(value) else {
+                    return;
+                };
+                for name in [
+                    FORWARDED,
+                    FORWARDED_FOR,
+                    "x-forwarded-host",
+                    "x-forwarded-proto",
+                ] {
+                    let headers =
+                        HeaderMap::from_iter([(HeaderName::from_static(name), value.clone())]);
+                    assert!(addresses(&headers).count() <= value.len() + 1);
+                    drop((host(&headers, 2), is_https(&headers, 1)));
+                }
+            },
+        );
     }
 }

@@ -58,18 +58,31 @@ impl FromStr for Network {
 
     fn from_str(text: &str) -> Result<Self> {
         let invalid = || {
-            Error::invalid(format!("invalid address or network {text:?}: expected 127.0.0.1 or 10.0.0.0/8"))
+            Error::invalid(format!(
+                "invalid address or network {text:?}: expected 127.0.0.1 or 10.0.0.0/8"
+            ))
         };
-        let (address, prefix_len) =
-            text.split_once('/').map_or((text, None), |(address, prefix_len)| (address, Some(prefix_len)));
-        let address = address.trim().parse::<IpAddr>().map_err(|_| invalid())?.to_canonical();
+        let (address, prefix_len) = text
+            .split_once('/')
+            .map_or((text, None), |(address, prefix_len)| {
+                (address, Some(prefix_len))
+            });
+        let address = address
+            .trim()
+            .parse::<IpAddr>()
+            .map_err(|_| invalid())?
+            .to_canonical();
         let max_bits = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_len =
-            prefix_len.map_or(Ok(max_bits), |prefix_len| prefix_len.trim().parse().map_err(|_| invalid()))?;
+        let prefix_len = prefix_len.map_or(Ok(max_bits), |prefix_len| {
+            prefix_len.trim().parse().map_err(|_| invalid())
+        })?;
         if prefix_len > max_bits {
             return Err(invalid());
         }
-        Ok(Self { address, prefix_len })
+        Ok(Self {
+            address,
+            prefix_len,
+        })
     }
 }
 
@@ -109,14 +122,30 @@ impl TrustedProxies {
     pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> Client {
         let peer = peer.to_canonical();
         if !self.contains(peer) {
-            let is_forwarded = || ADDED_BY_PROXIES.iter().any(|name| headers.contains_key(name));
+            let is_forwarded = || {
+                ADDED_BY_PROXIES
+                    .iter()
+                    .any(|name| headers.contains_key(name))
+            };
             let is_local = peer.is_loopback() && !is_forwarded();
-            return Client { address: peer, proxy_count: 0, is_local };
+            return Client {
+                address: peer,
+                proxy_count: 0,
+                is_local,
+            };
         }
         // If the list contains trusted proxies only, the first of them sent the request itself.
-        let mut client = Client { address: peer, proxy_count: 1, is_local: false };
+        let mut client = Client {
+            address: peer,
+            proxy_count: 1,
+            is_local: false,
+        };
         for (index, address) in forwarded::addresses(headers).enumerate() {
-            client = Client { address, proxy_count: index + 1, is_local: false };
+            client = Client {
+                address,
+                proxy_count: index + 1,
+                is_local: false,
+            };
             if !self.contains(address) {
                 break;
             }
@@ -137,7 +166,12 @@ mod tests {
     use super::*;
 
     fn proxies(networks: &[&str]) -> TrustedProxies {
-        TrustedProxies::new(networks.iter().map(|text| text.parse().expect(text)).collect())
+        TrustedProxies::new(
+            networks
+                .iter()
+                .map(|text| text.parse().expect(text))
+                .collect(),
+        )
     }
 
     fn ip(text: &str) -> IpAddr {
@@ -166,13 +200,22 @@ mod tests {
             ("192.168.4.7/24", "192.168.4.200", "192.168.5.7"),
         ] {
             let network: Network = network.parse().expect(network);
-            assert!(network.contains(ip(inside)) && !network.contains(ip(outside)), "{network}");
+            assert!(
+                network.contains(ip(inside)) && !network.contains(ip(outside)),
+                "{network}"
+            );
         }
         assert!(
             proxies(&["10.0.0.0/8"]).contains(ip("::ffff:10.1.2.3")),
             "IPv4 addresses in IPv6 form are recognized"
         );
-        for wrong in ["", "proxy.example", "10.0.0.0/33", "fd00::/129", "10.0.0.0/x"] {
+        for wrong in [
+            "",
+            "proxy.example",
+            "10.0.0.0/33",
+            "fd00::/129",
+            "10.0.0.0/x",
+        ] {
             assert!(wrong.parse::<Network>().is_err(), "{wrong}");
         }
     }
@@ -198,9 +241,19 @@ mod tests {
                 "{forwarded_for}"
             );
         }
-        let two = [("x-forwarded-for", "192.0.2.1"), ("x-forwarded-for", "198.51.100.7")];
-        assert_eq!(from("10.0.0.1", &two).address, ip("198.51.100.7"), "repeated headers form one list");
-        let standard = [("forwarded", "for=192.0.2.60;proto=http, For=\"[2001:db8::17]:4711\"")];
+        let two = [
+            ("x-forwarded-for", "192.0.2.1"),
+            ("x-forwarded-for", "198.51.100.7"),
+        ];
+        assert_eq!(
+            from("10.0.0.1", &two).address,
+            ip("198.51.100.7"),
+            "repeated headers form one list"
+        );
+        let standard = [(
+            "forwarded",
+            "for=192.0.2.60;proto=http, For=\"[2001:db8::17]:4711\"",
+        )];
         assert_eq!(from("10.0.0.1", &standard).address, ip("2001:db8::17"));
     }
 
@@ -209,8 +262,19 @@ mod tests {
         let none = TrustedProxies::default();
         assert!(none.client(ip("127.0.0.1"), &headers(&[])).is_local);
         assert!(none.client(ip("::1"), &headers(&[])).is_local);
-        assert!(!none.client(ip("127.0.0.1"), &headers(&[("x-forwarded-for", "127.0.0.1")])).is_local);
+        assert!(
+            !none
+                .client(
+                    ip("127.0.0.1"),
+                    &headers(&[("x-forwarded-for", "127.0.0.1")])
+                )
+                .is_local
+        );
         assert!(!none.client(ip("10.0.0.1"), &headers(&[])).is_local);
-        assert!(!proxies(&["127.0.0.1"]).client(ip("127.0.0.1"), &headers(&[])).is_local);
+        assert!(
+            !proxies(&["127.0.0.1"])
+                .client(ip("127.0.0.1"), &headers(&[]))
+                .is_local
+        );
     }
 }

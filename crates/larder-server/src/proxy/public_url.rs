@@ -38,9 +38,14 @@ impl FromStr for PublicUrl {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let invalid = || Error::invalid(format!("invalid URL {text:?}: expected https://drive.example"));
+        let invalid = || {
+            Error::invalid(format!(
+                "invalid URL {text:?}: expected https://drive.example"
+            ))
+        };
         let uri: Uri = text.parse().map_err(|_| invalid())?;
-        let (Some(scheme @ ("http" | "https")), Some(host)) = (uri.scheme_str(), uri.authority()) else {
+        let (Some(scheme @ ("http" | "https")), Some(host)) = (uri.scheme_str(), uri.authority())
+        else {
             return Err(invalid());
         };
         if text.contains(['@', '?', '#']) {
@@ -48,7 +53,11 @@ impl FromStr for PublicUrl {
         }
         let base_path: BasePath = uri.path().parse()?;
         let url = format!("{scheme}://{host}{}", base_path.as_str());
-        Ok(Self { url, host: host.clone(), base_path })
+        Ok(Self {
+            url,
+            host: host.clone(),
+            base_path,
+        })
     }
 }
 
@@ -61,9 +70,17 @@ impl fmt::Display for PublicUrl {
 /// Returns true if `origin`, such as `https://drive.example`, refers to `host`. The scheme is ignored,
 /// because a proxy may terminate TLS.
 pub(crate) fn origin_matches_host(origin: &str, host: &Authority) -> bool {
-    let authority = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
-    let Some(origin) = authority.and_then(|text| text.parse::<Authority>().ok()) else { return false };
-    let port = |authority: &Authority| authority.port_u16().filter(|port| !matches!(port, 80 | 443));
+    let authority = origin
+        .strip_prefix("https://")
+        .or_else(|| origin.strip_prefix("http://"));
+    let Some(origin) = authority.and_then(|text| text.parse::<Authority>().ok()) else {
+        return false;
+    };
+    let port = |authority: &Authority| {
+        authority
+            .port_u16()
+            .filter(|port| !matches!(port, 80 | 443))
+    };
     origin.host().eq_ignore_ascii_case(host.host()) && port(&origin) == port(host)
 }
 
@@ -75,13 +92,15 @@ pub fn is_this_machine(host: &str) -> bool {
 
 /// Returns true if a URL only works on this machine.
 pub fn is_loopback_url(url: &str) -> bool {
-    url.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(is_this_machine))
+    url.parse::<Uri>()
+        .is_ok_and(|uri| uri.host().is_some_and(is_this_machine))
 }
 
 /// Returns a warning if the URL's host is an unqualified name, which other networks may be unable to resolve.
 pub fn unqualified_name_warning(url: &str) -> Option<&'static str> {
     let uri: http::Uri = url.parse().ok()?;
-    let warning = "phones and other networks may not know this host name: give the server a --public-url";
+    let warning =
+        "phones and other networks may not know this host name: give the server a --public-url";
     let is_bare = !uri.host()?.contains(['.', ':']);
     is_bare.then_some(warning)
 }
@@ -95,11 +114,22 @@ mod tests {
     fn public_url_has_a_host_and_an_optional_path() {
         for (text, url, base) in [
             ("https://drive.example", "https://drive.example", ""),
-            ("http://drive.example:8080/", "http://drive.example:8080", ""),
-            ("https://example.org/drive/", "https://example.org/drive", "/drive"),
+            (
+                "http://drive.example:8080/",
+                "http://drive.example:8080",
+                "",
+            ),
+            (
+                "https://example.org/drive/",
+                "https://example.org/drive",
+                "/drive",
+            ),
         ] {
             let parsed: PublicUrl = text.parse().expect(text);
-            assert_eq!((parsed.to_string().as_str(), parsed.base_path().as_str()), (url, base));
+            assert_eq!(
+                (parsed.to_string().as_str(), parsed.base_path().as_str()),
+                (url, base)
+            );
             assert_eq!(parsed.is_https(), text.starts_with("https"));
         }
         for invalid in [
@@ -117,9 +147,19 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_and_round_trips() {
-        fuzz_text(&["https://example.org:8443/drive/", "http://[::1]"], |text| {
-            let Ok(url) = text.parse::<PublicUrl>() else { return };
-            assert_eq!(url.to_string().parse::<PublicUrl>().expect("its own output is valid"), url);
-        });
+        fuzz_text(
+            &["https://example.org:8443/drive/", "http://[::1]"],
+            |text| {
+                let Ok(url) = text.parse::<PublicUrl>() else {
+                    return;
+                };
+                assert_eq!(
+                    url.to_string()
+                        .parse::<PublicUrl>()
+                        .expect("its own output is valid"),
+                    url
+                );
+            },
+        );
     }
 }

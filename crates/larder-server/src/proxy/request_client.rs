@@ -25,7 +25,11 @@ pub(crate) fn new_request_id() -> HeaderValue {
 pub(crate) fn describe_client(address: IpAddr, headers: &HeaderMap) -> Arc<RequestClient> {
     let bytes = |name: &HeaderName| headers.get(name).map_or(&b""[..], HeaderValue::as_bytes);
     let request_id = String::from_utf8_lossy(bytes(&REQUEST_ID));
-    Arc::new(RequestClient::new(address, bytes(&header::USER_AGENT), &request_id))
+    Arc::new(RequestClient::new(
+        address,
+        bytes(&header::USER_AGENT),
+        &request_id,
+    ))
 }
 
 #[cfg(test)]
@@ -39,11 +43,22 @@ mod tests {
             u64::from_str_radix(id.to_str().expect("the header is text"), 16)
                 .expect("the digits are hexadecimal")
         });
-        assert!(numbers[0].abs_diff(numbers[1]) > 1 << 32, "{numbers:?} reveal the number of requests");
-        let long = HeaderValue::try_from(format!("\"curl\\\"/8.5 {}", "x".repeat(200))).expect("it is valid");
+        assert!(
+            numbers[0].abs_diff(numbers[1]) > 1 << 32,
+            "{numbers:?} reveal the number of requests"
+        );
+        let long = HeaderValue::try_from(format!("\"curl\\\"/8.5 {}", "x".repeat(200)))
+            .expect("it is valid");
         let headers = HeaderMap::from_iter([(header::USER_AGENT, long), (REQUEST_ID, id.clone())]);
         let client = describe_client(IpAddr::from([192, 0, 2, 7]), &headers);
-        assert_eq!((client.request_id.as_bytes(), client.request_id.len()), (id.as_bytes(), 16));
-        assert!(client.name.starts_with("curl/8.5 x") && client.name.len() == 100, "{}", client.name);
+        assert_eq!(
+            (client.request_id.as_bytes(), client.request_id.len()),
+            (id.as_bytes(), 16)
+        );
+        assert!(
+            client.name.starts_with("curl/8.5 x") && client.name.len() == 100,
+            "{}",
+            client.name
+        );
     }
 }

@@ -9,7 +9,11 @@ use http::{HeaderValue, Request, Uri};
 /// Strips `base` from a request's URLs, unless the proxy already has, and stores it for
 /// [`BasePath::from_request`]. The public host is also removed from URLs in headers, because they are
 /// compared against Host, which the proxy may have rewritten.
-pub(crate) fn strip_base_path<B>(request: &mut Request<B>, base: BasePath, public_url: Option<&PublicUrl>) {
+pub(crate) fn strip_base_path<B>(
+    request: &mut Request<B>,
+    base: BasePath,
+    public_url: Option<&PublicUrl>,
+) {
     if let Some(uri) = strip_from_uri(request.uri(), &base) {
         *request.uri_mut() = uri;
     }
@@ -17,10 +21,14 @@ pub(crate) fn strip_base_path<B>(request: &mut Request<B>, base: BasePath, publi
         if name != "destination" && name != "if" {
             continue;
         }
-        let Ok(text) = std::str::from_utf8(value.as_bytes()) else { continue };
+        let Ok(text) = std::str::from_utf8(value.as_bytes()) else {
+            continue;
+        };
         // In an If header, each `<` is followed by a URL or a lock token.
-        let urls: Vec<String> =
-            text.split('<').map(|url| strip_from_header_url(url, &base, public_url)).collect();
+        let urls: Vec<String> = text
+            .split('<')
+            .map(|url| strip_from_header_url(url, &base, public_url))
+            .collect();
         if let Ok(converted) = HeaderValue::from_bytes(urls.join("<").as_bytes()) {
             *value = converted;
         }
@@ -33,9 +41,16 @@ pub(crate) fn strip_base_path<B>(request: &mut Request<B>, base: BasePath, publi
 /// Reduces the slashes at the start of the path to one. Clients send `//dav/` if they append a path to a URL
 /// that ends with a slash.
 pub(crate) fn merge_leading_slashes(uri: &mut Uri) {
-    let Some(target) = uri.path_and_query().filter(|target| target.path().starts_with("//")) else { return };
+    let Some(target) = uri
+        .path_and_query()
+        .filter(|target| target.path().starts_with("//"))
+    else {
+        return;
+    };
     let mut parts = uri.clone().into_parts();
-    parts.path_and_query = format!("/{}", target.as_str().trim_start_matches('/')).parse().ok();
+    parts.path_and_query = format!("/{}", target.as_str().trim_start_matches('/'))
+        .parse()
+        .ok();
     if let Ok(merged) = Uri::from_parts(parts) {
         *uri = merged;
     }
@@ -58,7 +73,11 @@ fn strip_from_header_url(text: &str, base: &BasePath, public_url: Option<&Public
     let (origin, path) = split_origin(text);
     let path = base.strip_from(path).unwrap_or_else(|| path.to_owned());
     let is_public = public_url.is_some_and(|url| origin_matches_host(origin, url.host()));
-    if is_public { path } else { format!("{origin}{path}") }
+    if is_public {
+        path
+    } else {
+        format!("{origin}{path}")
+    }
 }
 
 /// Splits a URL into its origin and its path. A bare path has an empty origin. Newer Nextcloud desktop
@@ -82,11 +101,24 @@ mod tests {
     /// stripped.
     fn converted(public_url: &str, url: &str, destination: &str) -> [String; 2] {
         let public_url: PublicUrl = public_url.parse().expect("the URL is valid");
-        let request = Request::builder().method("MOVE").uri(url).header("Destination", destination);
+        let request = Request::builder()
+            .method("MOVE")
+            .uri(url)
+            .header("Destination", destination);
         let mut request = request.body(()).expect("the request is valid");
-        strip_base_path(&mut request, public_url.base_path().clone(), Some(&public_url));
-        assert_eq!(BasePath::from_request(request.extensions()), public_url.base_path().as_str());
-        let destination = request.headers()["destination"].to_str().expect("the header is text").to_owned();
+        strip_base_path(
+            &mut request,
+            public_url.base_path().clone(),
+            Some(&public_url),
+        );
+        assert_eq!(
+            BasePath::from_request(request.extensions()),
+            public_url.base_path().as_str()
+        );
+        let destination = request.headers()["destination"]
+            .to_str()
+            .expect("the header is text")
+            .to_owned();
         [request.uri().to_string(), destination]
     }
 
@@ -110,38 +142,100 @@ mod tests {
     #[test]
     fn destination_header_is_rewritten() {
         for (public, destination, inner) in [
-            ("https://drive.example/drive", "https://drive.example/drive/dav/home/c", "/dav/home/c"),
-            ("https://drive.example/drive", "http://DRIVE.example:80/drive/dav/home/c", "/dav/home/c"),
-            ("https://drive.example/drive", "https://drive.example/dav/home/c", "/dav/home/c"),
-            ("https://drive.example/drive", "/drive/dav/home/c", "/dav/home/c"),
-            ("https://drive.example/drive", "http://10.0.0.1/drive/dav/home/c", "http://10.0.0.1/dav/home/c"),
-            ("https://drive.example/drive", "https%3A//10.0.0.1/drive/dav/c", "https%3A//10.0.0.1/dav/c"),
-            ("https://drive.example", "https://drive.example/dav/home/c", "/dav/home/c"),
-            ("https://drive.example", "https://evil.example/dav/home/c", "https://evil.example/dav/home/c"),
+            (
+                "https://drive.example/drive",
+                "https://drive.example/drive/dav/home/c",
+                "/dav/home/c",
+            ),
+            (
+                "https://drive.example/drive",
+                "http://DRIVE.example:80/drive/dav/home/c",
+                "/dav/home/c",
+            ),
+            (
+                "https://drive.example/drive",
+                "https://drive.example/dav/home/c",
+                "/dav/home/c",
+            ),
+            (
+                "https://drive.example/drive",
+                "/drive/dav/home/c",
+                "/dav/home/c",
+            ),
+            (
+                "https://drive.example/drive",
+                "http://10.0.0.1/drive/dav/home/c",
+                "http://10.0.0.1/dav/home/c",
+            ),
+            (
+                "https://drive.example/drive",
+                "https%3A//10.0.0.1/drive/dav/c",
+                "https%3A//10.0.0.1/dav/c",
+            ),
+            (
+                "https://drive.example",
+                "https://drive.example/dav/home/c",
+                "/dav/home/c",
+            ),
+            (
+                "https://drive.example",
+                "https://evil.example/dav/home/c",
+                "https://evil.example/dav/home/c",
+            ),
         ] {
-            assert_eq!(converted(public, "/dav/home/a", destination)[1], inner, "{public}");
+            assert_eq!(
+                converted(public, "/dav/home/a", destination)[1],
+                inner,
+                "{public}"
+            );
         }
     }
 
     #[test]
     fn if_header_keeps_its_tokens() {
-        let public_url: PublicUrl = "https://drive.example/drive".parse().expect("the URL is valid");
-        let condition = "<https://drive.example/drive/dav/a> (<urn:uuid:1> [\"x\"]) </drive> (Not <urn:x>)";
-        let request = Request::builder().uri("/drive/dav/").header("If", condition);
+        let public_url: PublicUrl = "https://drive.example/drive"
+            .parse()
+            .expect("the URL is valid");
+        let condition =
+            "<https://drive.example/drive/dav/a> (<urn:uuid:1> [\"x\"]) </drive> (Not <urn:x>)";
+        let request = Request::builder()
+            .uri("/drive/dav/")
+            .header("If", condition);
         let mut request = request.body(()).expect("the request is valid");
-        strip_base_path(&mut request, public_url.base_path().clone(), Some(&public_url));
-        assert_eq!(request.headers()["if"], "</dav/a> (<urn:uuid:1> [\"x\"]) </> (Not <urn:x>)");
+        strip_base_path(
+            &mut request,
+            public_url.base_path().clone(),
+            Some(&public_url),
+        );
+        assert_eq!(
+            request.headers()["if"],
+            "</dav/a> (<urn:uuid:1> [\"x\"]) </> (Not <urn:x>)"
+        );
     }
 
     #[test]
     fn rewriting_headers_never_panics() {
-        let public_url: PublicUrl = "https://drive.example/drive".parse().expect("the URL is valid");
-        let condition = "<https://drive.example/drive/dav/a> (<urn:uuid:1> [\"x\"]) </drive> (Not <urn:x>)";
-        fuzz(&["https://drive.example/drive/dav/home/c", condition], |value| {
-            let request =
-                Request::builder().uri("/drive/dav/").header("If", value).header("Destination", value);
-            let Ok(mut request) = request.body(()) else { return };
-            strip_base_path(&mut request, public_url.base_path().clone(), Some(&public_url));
-        });
+        let public_url: PublicUrl = "https://drive.example/drive"
+            .parse()
+            .expect("the URL is valid");
+        let condition =
+            "<https://drive.example/drive/dav/a> (<urn:uuid:1> [\"x\"]) </drive> (Not <urn:x>)";
+        fuzz(
+            &["https://drive.example/drive/dav/home/c", condition],
+            |value| {
+                let request = Request::builder()
+                    .uri("/drive/dav/")
+                    .header("If", value)
+                    .header("Destination", value);
+                let Ok(mut request) = request.body(()) else {
+                    return;
+                };
+                strip_base_path(
+                    &mut request,
+                    public_url.base_path().clone(),
+                    Some(&public_url),
+                );
+            },
+        );
     }
 }

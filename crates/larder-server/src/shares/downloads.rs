@@ -51,25 +51,41 @@ pub(crate) struct DownloadCounter {
 }
 
 /// Returns the download that a response belongs to, or `None` for a page.
-pub(crate) fn download_key(link: &ShareLink, client: IpAddr, headers: &HeaderMap) -> Option<DownloadKey> {
+pub(crate) fn download_key(
+    link: &ShareLink,
+    client: IpAddr,
+    headers: &HeaderMap,
+) -> Option<DownloadKey> {
     // Only responses for files and archives have a Content-Disposition header.
     headers.get(header::CONTENT_DISPOSITION)?;
-    let etag = headers.get(header::ETAG).map_or(&b""[..], HeaderValue::as_bytes);
+    let etag = headers
+        .get(header::ETAG)
+        .map_or(&b""[..], HeaderValue::as_bytes);
     Some(DownloadKey::new(&link.key, etag, client))
 }
 
 /// Returns the full size of the file in a response, or 0 if the headers do not give it.
 pub(crate) fn file_size(headers: &HeaderMap) -> u64 {
-    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let text = |name| {
+        headers
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+    };
     let total_size = text(header::CONTENT_RANGE).and_then(|range| range.rsplit('/').next());
-    total_size.or_else(|| text(header::CONTENT_LENGTH)).and_then(|size| size.parse().ok()).unwrap_or_default()
+    total_size
+        .or_else(|| text(header::CONTENT_LENGTH))
+        .and_then(|size| size.parse().ok())
+        .unwrap_or_default()
 }
 
 impl DownloadKey {
     fn new(link: &[u8], etag: &[u8], client: IpAddr) -> Self {
         let content = *blake3::hash(&[link, etag].concat()).as_bytes();
         let client = network(client).to_string();
-        Self { content, client: *blake3::hash(&[&content, client.as_bytes()].concat()).as_bytes() }
+        Self {
+            content,
+            client: *blake3::hash(&[&content, client.as_bytes()].concat()).as_bytes(),
+        }
     }
 }
 
@@ -90,10 +106,15 @@ impl DownloadCounter {
         let next = move |(mut body, mut count): (Body, Option<C>)| {
             let downloads = self.clone();
             async move {
-                let Some(frame) = body.frame().await else { return Ok(None) };
-                let Ok(bytes) = frame?.into_data() else { return Ok(None) };
+                let Some(frame) = body.frame().await else {
+                    return Ok(None);
+                };
+                let Ok(bytes) = frame?.into_data() else {
+                    return Ok(None);
+                };
                 let is_over_half = !downloads.is_counted(&download)
-                    && downloads.add_sent_bytes(download.content, bytes.len() as u64) > size_bytes / 2;
+                    && downloads.add_sent_bytes(download.content, bytes.len() as u64)
+                        > size_bytes / 2;
                 if let Some(count) = count.take_if(|_| is_over_half)
                     && !count().await?
                 {
@@ -115,7 +136,9 @@ impl DownloadCounter {
         on_complete: impl Fn() + Send + 'static,
     ) -> Body {
         let size_bytes = file_size(headers);
-        let length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        let length = headers
+            .get(header::CONTENT_LENGTH)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
         let mut remaining_bytes: u64 = length.unwrap_or(size_bytes);
         if size_bytes == 0 {
             on_complete();
@@ -143,7 +166,10 @@ impl DownloadCounter {
 
     /// Returns true if this download was counted within the last day.
     pub(crate) fn is_counted(&self, download: &DownloadKey) -> bool {
-        self.counted_at.lock().get(&download.client).is_some_and(|at| tick().since(*at) < RESUME_WINDOW)
+        self.counted_at
+            .lock()
+            .get(&download.client)
+            .is_some_and(|at| tick().since(*at) < RESUME_WINDOW)
     }
 
     /// Counts a download for the link `link_id` by calling `count`, unless it has already been counted.
@@ -184,36 +210,58 @@ mod tests {
         let downloads = DownloadCounter::default();
         let left = AtomicU64::new(1);
         let count = || {
-            let taken = left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            let taken = left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+                left.checked_sub(1)
+            });
             Ok(taken.is_ok())
         };
         let key = |content: u8| DownloadKey::new(b"link", &[content], IpAddr::from([10, 0, 0, 1]));
-        let start_download =
-            |content: u8| downloads.count_once("0123", key(content), count).expect("it is counted");
+        let start_download = |content: u8| {
+            downloads
+                .count_once("0123", key(content), count)
+                .expect("it is counted")
+        };
         let results: Vec<bool> = std::thread::scope(|scope| {
             let parts: Vec<_> = (0..8).map(|_| scope.spawn(|| start_download(1))).collect();
-            parts.into_iter().map(|part| part.join().expect("no panic")).collect()
+            parts
+                .into_iter()
+                .map(|part| part.join().expect("no panic"))
+                .collect()
         });
         assert_eq!(results, [true; 8]);
-        assert!(!start_download(2) && start_download(1), "no download is left for other content");
+        assert!(
+            !start_download(2) && start_download(1),
+            "no download is left for other content"
+        );
     }
 
     #[test]
     fn partial_transfers_add_up_across_addresses() {
         let downloads = Arc::new(DownloadCounter::default());
         let counted = Arc::new(AtomicU64::new(0));
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("the runtime starts");
         let fetch = |address: u8, bytes: usize| {
             let key = DownloadKey::new(b"link", b"content", IpAddr::from([10, 0, 0, address]));
             let (counter, counted) = (downloads.clone(), counted.clone());
             let count = move || async move {
-                counter.count_once("0123", key, || Ok(counted.fetch_add(1, Ordering::SeqCst) == 0))
+                counter.count_once("0123", key, || {
+                    Ok(counted.fetch_add(1, Ordering::SeqCst) == 0)
+                })
             };
-            let body = downloads.clone().counting_body(Body::from(vec![0_u8; bytes]), key, 100, count);
+            let body =
+                downloads
+                    .clone()
+                    .counting_body(Body::from(vec![0_u8; bytes]), key, 100, count);
             runtime.block_on(body.collect()).is_ok()
         };
         assert!(fetch(1, 50));
-        assert_eq!(counted.load(Ordering::SeqCst), 0, "a preview does not count");
+        assert_eq!(
+            counted.load(Ordering::SeqCst),
+            0,
+            "a preview does not count"
+        );
         assert!(fetch(2, 50) && fetch(2, 100));
         assert_eq!(counted.load(Ordering::SeqCst), 1);
         assert!(fetch(1, 50) && !fetch(3, 50), "no download is left");

@@ -56,10 +56,18 @@ impl Shares {
     /// Creates the service for the share links on the server that `auth` belongs to. It uses the WebDAV
     /// settings `dav`, except for the prefix and the number of threads.
     pub fn new(auth: Arc<Auth>, dav: DavSettings, guard: Arc<RequestGuard>) -> Self {
-        let service =
-            ShareService::new(DavSettings { prefix: PREFIX.to_owned(), max_threads: MAX_THREADS, ..dav });
+        let service = ShareService::new(DavSettings {
+            prefix: PREFIX.to_owned(),
+            max_threads: MAX_THREADS,
+            ..dav
+        });
         let passwords = LinkPasswords::new(auth.clone(), guard);
-        Self { auth, service, passwords, downloads: Arc::default() }
+        Self {
+            auth,
+            service,
+            passwords,
+            downloads: Arc::default(),
+        }
     }
 
     /// Looks up the link in a path under [`PREFIX`] or [`API_PREFIX`]. This reads a few records and never
@@ -68,7 +76,10 @@ impl Shares {
     /// # Errors
     /// `NotFound` if the link is not valid; errors from the catalog.
     pub(crate) fn link(&self, path: &str) -> Result<ShareLink> {
-        self.auth.services().shares().find_by_secret(secret_in_path(path))
+        self.auth
+            .services()
+            .shares()
+            .find_by_secret(secret_in_path(path))
     }
 
     /// Handles a request from `client` for `link`. Its traffic is charged to the link.
@@ -108,14 +119,18 @@ impl Shares {
             Ok(link) if link.downloads_left != Some(0) => Arc::new(link),
             other => {
                 let failure = Failure::from(other.err().unwrap_or_else(unknown_link)).for_guests();
-                return failure.into_logged_response(&request.into_parts().0).map(Body::new);
+                return failure
+                    .into_logged_response(&request.into_parts().0)
+                    .map(Body::new);
             }
         };
         let guest = Caller::guest(link.clone());
         Span::current().record("user", guest.user.as_str());
         let is_admitted = match connection.charge_to(&guest.user, None) {
             Ok(()) if link.password_hash.is_some() => {
-                self.passwords.is_admitted(&link, request.headers(), client.address).await
+                self.passwords
+                    .is_admitted(&link, request.headers(), client.address)
+                    .await
             }
             charged => charged.map(|()| true),
         };
@@ -126,8 +141,14 @@ impl Shares {
         };
         let account_check = self.account_check(&link);
         connection.access.depend_on(account_check.clone());
-        request.extensions_mut().insert(self.service.queue(&link.id).with_account_check(account_check));
-        rest.handle(request.map(larder_api_common::incoming), caller).await.map(Body::new)
+        request.extensions_mut().insert(
+            self.service
+                .queue(&link.id)
+                .with_account_check(account_check),
+        );
+        rest.handle(request.map(larder_api_common::incoming), caller)
+            .await
+            .map(Body::new)
     }
 
     /// Returns a check that passes for as long as the link works.
@@ -167,7 +188,11 @@ impl Shares {
             queue.call(open).await?
         };
         if link.password_hash.is_some() {
-            match self.passwords.is_admitted(&link, request.headers(), client.address).await {
+            match self
+                .passwords
+                .is_admitted(&link, request.headers(), client.address)
+                .await
+            {
                 // If the user navigates back to the password form, the browser submits it again even though
                 // it is already admitted. The arm with `prompt` handles that submission.
                 Ok(true) if !is_password_submission(&request) => {}
@@ -189,7 +214,13 @@ impl Shares {
             };
             queue.call(record_visit).await?;
         }
-        let ShareTarget { drive, id_offset, node, name, upload_bytes_left } = share_target;
+        let ShareTarget {
+            drive,
+            id_offset,
+            node,
+            name,
+            upload_bytes_left,
+        } = share_target;
         let shared = SharedNode {
             id: link.id.clone(),
             secret: Name::new(&secret)?,
@@ -217,7 +248,9 @@ impl Shares {
         };
         let services = self.auth.services().clone();
         let publish = move |content, actor: &Actor, target| {
-            services.shares().publish_upload(&link, content, actor, target)
+            services
+                .shares()
+                .publish_upload(&link, content, actor, target)
         };
         upload_page::response(&self.service, request, shared, Arc::new(publish), meter).await
     }
@@ -269,17 +302,27 @@ impl Shares {
         let link = link.clone();
         let queue = self.service.queue(&link.id);
         let (parts, body) = response.into_parts();
-        let body = self.downloads.clone().notify_when_complete(body, download, &parts.headers, move || {
-            let services = services.clone();
-            let link = link.clone();
-            // If this fails, the parcel still expires at its regular time.
-            queue.spawn_detached(move || drop(services.shares().expire_parcel(&link)));
-        });
+        let body = self.downloads.clone().notify_when_complete(
+            body,
+            download,
+            &parts.headers,
+            move || {
+                let services = services.clone();
+                let link = link.clone();
+                // If this fails, the parcel still expires at its regular time.
+                queue.spawn_detached(move || drop(services.shares().expire_parcel(&link)));
+            },
+        );
         Response::from_parts(parts, body)
     }
 
     /// Returns a response that counts as a download once more than half of the file was sent.
-    fn count_download(&self, response: Response, download: DownloadKey, link: &Arc<ShareLink>) -> Response {
+    fn count_download(
+        &self,
+        response: Response,
+        download: DownloadKey,
+        link: &Arc<ShareLink>,
+    ) -> Response {
         let services = self.auth.services().clone();
         let downloads = self.downloads.clone();
         let link = link.clone();
@@ -287,7 +330,9 @@ impl Shares {
         let count = move || async move {
             queue
                 .call(move || {
-                    downloads.count_once(&link.id, download, || services.shares().count_download(&link))
+                    downloads.count_once(&link.id, download, || {
+                        services.shares().count_download(&link)
+                    })
                 })
                 .await
         };
@@ -299,20 +344,32 @@ impl Shares {
 
 /// Returns a sentence that says who shared the link and when it expires.
 fn describe_link(link: &ShareLink, sender: &str) -> String {
-    let expiry = link.expires.map(|expiry| format!(" until {}", format_day(expiry))).unwrap_or_default();
+    let expiry = link
+        .expires
+        .map(|expiry| format!(" until {}", format_day(expiry)))
+        .unwrap_or_default();
     format!("{sender} shares this with you{expiry}")
 }
 
 /// Returns true if the request is for the link's top-level page, rather than for something in it.
 fn is_visit<B>(request: &Request<B>) -> bool {
-    let is_link_root = request.uri().path().trim_end_matches('/').split('/').count() == 3;
+    let is_link_root = request
+        .uri()
+        .path()
+        .trim_end_matches('/')
+        .split('/')
+        .count()
+        == 3;
     request.method() == Method::GET && is_link_root && request.uri().query().is_none()
 }
 
 /// Returns the secret in the path of a link.
 fn secret_in_path(path: &str) -> &str {
-    let rest = path.strip_prefix(API_PREFIX).or_else(|| path.strip_prefix(PREFIX));
-    rest.and_then(|rest| rest.split('/').nth(1)).unwrap_or_default()
+    let rest = path
+        .strip_prefix(API_PREFIX)
+        .or_else(|| path.strip_prefix(PREFIX));
+    rest.and_then(|rest| rest.split('/').nth(1))
+        .unwrap_or_default()
 }
 
 /// Returns the page for any invalid link or path. It is always the same, so it does not reveal which links
@@ -329,9 +386,13 @@ mod tests {
 
     #[test]
     fn paths_contain_the_secret_after_the_prefix() {
-        for (path, secret) in
-            [("/s/abc", "abc"), ("/s/abc/x/y", "abc"), ("/api/guest/abc/tus", "abc"), ("/s/", ""), ("/s", "")]
-        {
+        for (path, secret) in [
+            ("/s/abc", "abc"),
+            ("/s/abc/x/y", "abc"),
+            ("/api/guest/abc/tus", "abc"),
+            ("/s/", ""),
+            ("/s", ""),
+        ] {
             assert_eq!(secret_in_path(path), secret, "{path}");
         }
     }

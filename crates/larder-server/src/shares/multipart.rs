@@ -33,7 +33,11 @@ impl MultipartForm {
     /// `Invalid` if the content type is not a multipart form.
     pub(crate) fn new(content_type: &str, body: RequestBody) -> Result<Self> {
         let form = Multipart::new(content_type)?;
-        Ok(Self(Arc::new(Mutex::new(FormReader { body, form, is_at_part_start: false }))))
+        Ok(Self(Arc::new(Mutex::new(FormReader {
+            body,
+            form,
+            is_at_part_start: false,
+        }))))
     }
 
     /// Returns the name of the next file, or `None` at the end. The name is empty if the user did not choose
@@ -80,10 +84,16 @@ impl FormReader {
                     }
                 }
                 Some(Err(error)) => {
-                    return Poll::Ready(Err(Error::invalid("failed to receive the form").with_source(error)));
+                    return Poll::Ready(Err(
+                        Error::invalid("failed to receive the form").with_source(error)
+                    ));
                 }
                 None if self.form.is_complete() => return Poll::Ready(Ok(None)),
-                None => return Poll::Ready(Err(Error::invalid("the form ends in the middle of a part"))),
+                None => {
+                    return Poll::Ready(Err(Error::invalid(
+                        "the form ends in the middle of a part",
+                    )));
+                }
             }
         }
     }

@@ -50,7 +50,12 @@ pub(crate) struct LinkPasswords {
 impl LinkPasswords {
     /// Creates a password checker that rate limits attempts through `auth`.
     pub(crate) fn new(auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Self {
-        Self { key: auth.random.array(), auth, guard, verified: Mutex::default() }
+        Self {
+            key: auth.random.array(),
+            auth,
+            guard,
+            verified: Mutex::default(),
+        }
     }
 
     /// Returns true if the request has a valid cookie or the correct password for the link, and false if it
@@ -68,9 +73,12 @@ impl LinkPasswords {
         if has_cookie(self.auth.services(), link, headers) {
             return Ok(true);
         }
-        let credentials =
-            headers.get(header::AUTHORIZATION).and_then(|value| parse_credentials(value.as_bytes()));
-        let Some((_, password)) = credentials else { return Ok(false) };
+        let credentials = headers
+            .get(header::AUTHORIZATION)
+            .and_then(|value| parse_credentials(value.as_bytes()));
+        let Some((_, password)) = credentials else {
+            return Ok(false);
+        };
         self.check(link, password, headers, client).await?;
         Ok(true)
     }
@@ -91,10 +99,14 @@ impl LinkPasswords {
             return StatusCode::BAD_REQUEST.into_response();
         };
         let password = form.field("password").unwrap_or_default();
-        let checked = self.check(link, password, &parts.headers, client.address).await;
+        let checked = self
+            .check(link, password, &parts.headers, client.address)
+            .await;
         match checked.and_then(|()| self.cookie_value(link)) {
             Ok(value) => self.admit(&parts, client, &value),
-            Err(Rejection::BadCredentials) => password_page("<p role=\"alert\">Wrong password.</p>\n"),
+            Err(Rejection::BadCredentials) => {
+                password_page("<p role=\"alert\">Wrong password.</p>\n")
+            }
             Err(rejection) => rejection_response(&rejection),
         }
     }
@@ -109,17 +121,28 @@ impl LinkPasswords {
     ) -> Result<(), Rejection> {
         // Include the stored hash, so that changing the password invalidates the cache entry.
         let link_hash = link.password_hash.as_deref().unwrap_or_default();
-        let cache_key = blake3::keyed_hash(&self.key, &[link_hash.as_bytes(), password.as_bytes()].concat());
+        let cache_key = blake3::keyed_hash(
+            &self.key,
+            &[link_hash.as_bytes(), password.as_bytes()].concat(),
+        );
         if self.verified.lock().contains(cache_key.as_bytes()) {
             return Ok(());
         }
         let link_clone = link.clone();
         let check = move |services: &Services| {
-            Ok(services.shares().check_password(&link_clone, &password)?.then_some(()))
+            Ok(services
+                .shares()
+                .check_password(&link_clone, &password)?
+                .then_some(()))
         };
-        let checked = self.auth.check_other_password(&format!("link {}", link.id), client, check).await;
+        let checked = self
+            .auth
+            .check_other_password(&format!("link {}", link.id), client, check)
+            .await;
         if matches!(checked, Err(Rejection::BadCredentials)) {
-            self.auth.events().record_share_failure(link, &describe_client(client, headers));
+            self.auth
+                .events()
+                .record_share_failure(link, &describe_client(client, headers));
         }
         checked?;
         let mut cache = self.verified.lock();
@@ -132,7 +155,10 @@ impl LinkPasswords {
 
     /// Returns a cookie value that proves knowledge of the link's password.
     fn cookie_value(&self, link: &ShareLink) -> Result<String, Rejection> {
-        let expiry = Clock::system().now().secs().saturating_add(COOKIE_LIFETIME_S);
+        let expiry = Clock::system()
+            .now()
+            .secs()
+            .saturating_add(COOKIE_LIFETIME_S);
         match self.auth.services().cipher() {
             Ok(cipher) => Ok(cipher.encrypt(&cookie_context(link), &expiry.to_le_bytes())),
             Err(error) => {
@@ -147,7 +173,11 @@ impl LinkPasswords {
         let base = BasePath::from_request(&request.extensions);
         let path = request.uri.path();
         let secret = secret_in_path(path);
-        let secure = if self.guard.is_secure(client, &request.headers) { "; Secure" } else { "" };
+        let secure = if self.guard.is_secure(client, &request.headers) {
+            "; Secure"
+        } else {
+            ""
+        };
         let cookies = [PREFIX, API_PREFIX].map(|prefix| {
             let cookie = format!(
                 "{COOKIE}={value}; Path={base}{prefix}/{secret}; Max-Age={COOKIE_LIFETIME_S}; HttpOnly; \
@@ -173,9 +203,13 @@ fn has_cookie(services: &Services, link: &ShareLink, headers: &HeaderMap) -> boo
     let now = Clock::system().now();
     cookie::values(headers, COOKIE).any(|value| {
         // If the key is unavailable, the browser has to send the password again.
-        let decrypted =
-            services.cipher().ok().and_then(|cipher| cipher.decrypt(&cookie_context(link), value));
-        let expiry = decrypted.and_then(|expiry| expiry.try_into().ok()).map(i64::from_le_bytes);
+        let decrypted = services
+            .cipher()
+            .ok()
+            .and_then(|cipher| cipher.decrypt(&cookie_context(link), value));
+        let expiry = decrypted
+            .and_then(|expiry| expiry.try_into().ok())
+            .map(i64::from_le_bytes);
         expiry.is_some_and(|expiry| now < Timestamp::new(expiry, 0))
     })
 }
@@ -183,7 +217,11 @@ fn has_cookie(services: &Services, link: &ShareLink, headers: &HeaderMap) -> boo
 /// Returns the context under which a link's cookie is encrypted. It changes with the password, and differs
 /// from the context of any pagination cursor.
 fn cookie_context(link: &ShareLink) -> String {
-    format!("password of link {} {}", link.id, link.password_hash.as_deref().unwrap_or_default())
+    format!(
+        "password of link {} {}",
+        link.id,
+        link.password_hash.as_deref().unwrap_or_default()
+    )
 }
 
 /// Returns the form that asks for the password, below `problem`.

@@ -32,22 +32,39 @@ pub(crate) async fn response(
     let is_link_root = head.uri.path().trim_end_matches('/').split('/').count() == 3;
     let is_put = match head.method {
         Method::GET | Method::HEAD if is_link_root => {
-            let added = head.uri.query().and_then(|query| query.strip_prefix(ADDED_PARAM)?.parse().ok());
+            let added = head
+                .uri
+                .query()
+                .and_then(|query| query.strip_prefix(ADDED_PARAM)?.parse().ok());
             return Ok(render(&shared.name, added));
         }
         Method::POST if is_link_root => false,
         Method::PUT => true,
         Method::GET | Method::HEAD | Method::POST => return Err(Error::not_found("not found")),
-        _ => return Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, ALLOWED_METHODS)]).into_response()),
+        _ => {
+            return Ok((
+                StatusCode::METHOD_NOT_ALLOWED,
+                [(header::ALLOW, ALLOWED_METHODS)],
+            )
+                .into_response());
+        }
     };
     // Reject partial and encoded bodies, because storing them as they are would not produce the file that the
     // client intends.
-    if [header::CONTENT_RANGE, header::CONTENT_ENCODING].iter().any(|name| head.headers.contains_key(name)) {
-        return Ok((StatusCode::BAD_REQUEST, "expected a complete file without a content encoding\n")
+    if [header::CONTENT_RANGE, header::CONTENT_ENCODING]
+        .iter()
+        .any(|name| head.headers.contains_key(name))
+    {
+        return Ok((
+            StatusCode::BAD_REQUEST,
+            "expected a complete file without a content encoding\n",
+        )
             .into_response());
     }
-    let content_type =
-        head.headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok());
+    let content_type = head
+        .headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|content_type| content_type.to_str().ok());
     let content_type = content_type.unwrap_or_default().to_owned();
     let folder = match service.drop_folder(head, shared, publisher, meter).await {
         Ok(folder) => folder,
@@ -57,9 +74,11 @@ pub(crate) async fn response(
         return Ok(receive_form(&folder, &content_type, body).await);
     }
     let Some(name) = folder.name().cloned() else {
-        return Ok(
-            (StatusCode::BAD_REQUEST, "the URL must end with / or with the file name\n").into_response()
-        );
+        return Ok((
+            StatusCode::BAD_REQUEST,
+            "the URL must end with / or with the file name\n",
+        )
+            .into_response());
     };
     Ok(match folder.add(name, body).await {
         Ok(name) => (StatusCode::CREATED, format!("{name}\n")).into_response(),
@@ -76,7 +95,8 @@ pub(crate) fn limit_reached_page() -> Response {
 
 /// Stores the files in a form one by one, then redirects back to the page.
 async fn receive_form(folder: &DropFolder, content_type: &str, body: RequestBody) -> Response {
-    let bad_request = |error: Error| (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
+    let bad_request =
+        |error: Error| (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
     let form = match MultipartForm::new(content_type, body) {
         Ok(form) => form,
         Err(error) => return bad_request(error),
@@ -96,7 +116,11 @@ async fn receive_form(folder: &DropFolder, content_type: &str, body: RequestBody
         }
         added += 1;
     }
-    (StatusCode::SEE_OTHER, [(header::LOCATION, format!("?{ADDED_PARAM}{added}"))]).into_response()
+    (
+        StatusCode::SEE_OTHER,
+        [(header::LOCATION, format!("?{ADDED_PARAM}{added}"))],
+    )
+        .into_response()
 }
 
 /// Returns the page for a form in which the file `name` was rejected, after `added` files had been stored.
@@ -104,7 +128,9 @@ fn rejected_form_page(status: StatusCode, name: &str, added: u32) -> Response {
     let name = escape_html(&larder_core::name_text::sanitize_for_display(name));
     let reason = match status {
         StatusCode::INSUFFICIENT_STORAGE => "There is not enough space.",
-        StatusCode::PAYLOAD_TOO_LARGE | StatusCode::FORBIDDEN => "The link's upload limit does not allow it.",
+        StatusCode::PAYLOAD_TOO_LARGE | StatusCode::FORBIDDEN => {
+            "The link's upload limit does not allow it."
+        }
         _ => "Try again later.",
     };
     let content = format!(
@@ -122,7 +148,9 @@ fn stored_name(client_name: &str) -> Name {
 }
 
 fn render(name: &Name, added: Option<u32>) -> Response {
-    let name = escape_html(&larder_core::name_text::sanitize_for_display(&name.to_string_lossy()));
+    let name = escape_html(&larder_core::name_text::sanitize_for_display(
+        &name.to_string_lossy(),
+    ));
     let note = added.map(|added| format!("<p role=\"status\">Files added: {added}</p>\n"));
     let note = note.unwrap_or_default();
     let content = format!(

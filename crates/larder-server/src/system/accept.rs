@@ -48,13 +48,21 @@ mod tests {
 
     #[test]
     fn keeps_accepting_after_an_error() {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("the runtime starts");
         let calls = Cell::new(0);
         let accept = || {
             calls.set(calls.get() + 1);
             let call = calls.get();
-            async move { if call < 2 { Err(io::Error::other("no descriptors are left")) } else { Ok(call) } }
+            async move {
+                if call < 2 {
+                    Err(io::Error::other("no descriptors are left"))
+                } else {
+                    Ok(call)
+                }
+            }
         };
         assert_eq!(runtime.block_on(next_connection(accept)), 2);
     }
@@ -64,7 +72,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let path = folder.path().join("socket");
         let listener = UnixListener::bind(&path).expect("the socket is created");
-        listener.set_nonblocking(true).expect("the socket does not block");
+        listener
+            .set_nonblocking(true)
+            .expect("the socket does not block");
         let clients = [(); 2].map(|()| UnixStream::connect(&path).expect("the kernel accepts"));
         let waiting: Vec<UnixStream> = close(listener);
         assert_eq!(waiting.len(), clients.len());
@@ -73,7 +83,9 @@ mod tests {
         }
         for mut client in clients {
             let mut response = Vec::new();
-            client.read_to_end(&mut response).expect("the response is read");
+            client
+                .read_to_end(&mut response)
+                .expect("the response is read");
             assert_eq!(response, b"x");
         }
         assert!(UnixStream::connect(&path).is_err(), "the socket is closed");

@@ -23,5 +23,8 @@ pub(crate) fn fake_random(bytes: &mut [u8]) {
     use std::sync::atomic::{AtomicU64, Ordering};
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(bytes);
+    blake3::Hasher::new()
+        .update(&number.to_le_bytes())
+        .finalize_xof()
+        .fill(bytes);
 }

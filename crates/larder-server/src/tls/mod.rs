@@ -73,7 +73,11 @@ impl Tls {
     pub fn load(files: TlsFiles) -> Result<Self> {
         let challenges = Arc::<Challenges>::default();
         let current = RwLock::new(read(&files, &challenges)?);
-        Ok(Self { files, current, challenges })
+        Ok(Self {
+            files,
+            current,
+            challenges,
+        })
     }
 
     /// Reloads the certificate and the key. On failure, the old ones stay in use.
@@ -113,7 +117,9 @@ pub fn certificates(file: &Path, setting: &str) -> Result<Vec<CertificateDer<'st
         .and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>)
         .map_err(|e| Error::invalid(format!("{setting}: {path}: {e}")))?;
     if chain.is_empty() {
-        return Err(Error::invalid(format!("{setting}: {path} contains no certificate")));
+        return Err(Error::invalid(format!(
+            "{setting}: {path} contains no certificate"
+        )));
     }
     Ok(chain)
 }
@@ -121,22 +127,35 @@ pub fn certificates(file: &Path, setting: &str) -> Result<Vec<CertificateDer<'st
 fn read(files: &TlsFiles, challenges: &Arc<Challenges>) -> Result<LoadedCertificate> {
     let invalid = |setting: &str, reason: String| Error::invalid(format!("{setting}: {reason}"));
     let chain = certificates(&files.cert, &files.cert_setting)?;
-    let fingerprint = format!("{FINGERPRINT_PREFIX}{}", hex::encode(&Sha256::digest(&chain[0])[..]));
+    let fingerprint = format!(
+        "{FINGERPRINT_PREFIX}{}",
+        hex::encode(&Sha256::digest(&chain[0])[..])
+    );
     let validity = Validity::parse(&chain[0]);
     let key = PrivateKeyDer::from_pem_file(&files.key)
         .map_err(|e| invalid(&files.key_setting, format!("{}: {e}", files.key.display())))?;
-    #[expect(deprecated, reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes")]
+    #[expect(
+        deprecated,
+        reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes"
+    )]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let certified_key = CertifiedKey::from_der(chain, key, &provider).map_err(|e| {
         let [cert, key] = [&files.cert, &files.key].map(|file| file.display());
         invalid(&files.cert_setting, format!("{cert} and {key}: {e}"))
     })?;
-    let certificates = Certificates { server: Arc::new(certified_key), challenges: challenges.clone() };
+    let certificates = Certificates {
+        server: Arc::new(certified_key),
+        challenges: challenges.clone(),
+    };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| invalid(&files.cert_setting, e.to_string()))?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(certificates));
     config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME_ALPN_PROTOCOL.to_vec()];
-    Ok(LoadedCertificate { config: Arc::new(config), fingerprint, validity })
+    Ok(LoadedCertificate {
+        config: Arc::new(config),
+        fingerprint,
+        validity,
+    })
 }

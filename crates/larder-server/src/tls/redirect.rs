@@ -17,9 +17,13 @@ pub(crate) async fn is_plain_http(socket: &TcpStream) -> bool {
 /// redirect, and the server may run without TLS the next time.
 pub(crate) fn to_https<B>(request: &Request<B>) -> Response {
     let text = "this server uses TLS: use https:// in its URL\n";
-    let Some(host) = host(request, 0) else { return (StatusCode::BAD_REQUEST, text).into_response() };
+    let Some(host) = host(request, 0) else {
+        return (StatusCode::BAD_REQUEST, text).into_response();
+    };
     let target = request.uri().path_and_query().map(|target| target.as_str());
-    let target = target.filter(|target| target.starts_with('/')).unwrap_or("/");
+    let target = target
+        .filter(|target| target.starts_with('/'))
+        .unwrap_or("/");
     let location = [(header::LOCATION, format!("https://{host}{target}"))];
     (StatusCode::TEMPORARY_REDIRECT, location, text).into_response()
 }
@@ -31,11 +35,24 @@ mod tests {
     #[test]
     fn redirect_changes_only_the_scheme() {
         let respond = |host: &str, target: &str| {
-            to_https(&Request::get(target).header(header::HOST, host).body(()).expect("the request is valid"))
+            to_https(
+                &Request::get(target)
+                    .header(header::HOST, host)
+                    .body(())
+                    .expect("the request is valid"),
+            )
         };
         for (host, target, location) in [
-            ("127.0.0.1:4918", "/p/a%20b?c=d", "https://127.0.0.1:4918/p/a%20b?c=d"),
-            ("[::1]:4918", "//other.example", "https://[::1]:4918//other.example"),
+            (
+                "127.0.0.1:4918",
+                "/p/a%20b?c=d",
+                "https://127.0.0.1:4918/p/a%20b?c=d",
+            ),
+            (
+                "[::1]:4918",
+                "//other.example",
+                "https://[::1]:4918//other.example",
+            ),
             ("box:4918", "*", "https://box:4918/"),
         ] {
             let response = respond(host, target);

@@ -15,8 +15,10 @@ pub const CERT_FILE: &str = "tls-cert.pem";
 pub const KEY_FILE: &str = "tls-key.pem";
 /// Addresses that are reserved for documentation, and are therefore outside any local network. See RFC 5737
 /// and RFC 3849.
-pub const EXTERNAL_ADDRESSES: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+pub const EXTERNAL_ADDRESSES: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
+];
 
 /// Returns the certificate files in the data directory, generating them if they do not exist. The certificate
 /// covers the host names and addresses in `extra_names`, the loopback names and this machine's own addresses.
@@ -27,7 +29,9 @@ pub fn load_or_generate(data_dir: &Path, extra_names: Vec<String>) -> Result<Tls
 /// Like [`load_or_generate`], for a device's peer listener. Peers pin the certificate, so it has no names,
 /// which would reveal the addresses of the network where it was generated.
 pub fn load_or_generate_for_peers(data_dir: &Path) -> Result<TlsFiles> {
-    load_or_store(data_dir, ["peer-cert.pem", "peer-key.pem"], || sign(Vec::new()).map_err(signing_error))
+    load_or_store(data_dir, ["peer-cert.pem", "peer-key.pem"], || {
+        sign(Vec::new()).map_err(signing_error)
+    })
 }
 
 fn load_or_store(
@@ -44,7 +48,12 @@ fn load_or_store(
         folder.replace(cert_file, generated.cert.as_bytes())?;
     }
     let origin = || "--tls-self-signed".to_owned();
-    Ok(TlsFiles { cert, key, cert_setting: origin(), key_setting: origin() })
+    Ok(TlsFiles {
+        cert,
+        key,
+        cert_setting: origin(),
+        key_setting: origin(),
+    })
 }
 
 /// A certificate and its key, in PEM.
@@ -79,19 +88,27 @@ fn sign(names: Vec<String>) -> std::result::Result<NewCertificate, rcgen::Error>
     // Some clients require this in a server certificate.
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let cert = params.self_signed(&key)?;
-    Ok(NewCertificate { cert: cert.pem(), key: key.serialize_pem() })
+    Ok(NewCertificate {
+        cert: cert.pem(),
+        key: key.serialize_pem(),
+    })
 }
 
 /// Returns this machine's source addresses for outbound traffic.
 fn source_addresses() -> Vec<String> {
-    let own = EXTERNAL_ADDRESSES.into_iter().filter_map(|outside| source_address((outside, 9).into()));
+    let own = EXTERNAL_ADDRESSES
+        .into_iter()
+        .filter_map(|outside| source_address((outside, 9).into()));
     own.map(|address| address.to_string()).collect()
 }
 
 /// Returns the source address that this machine would use to reach `destination`. No packets are sent.
 pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr =
-        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if destination.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(destination).ok()?;
     Some(socket.local_addr().ok()?.ip())
@@ -106,9 +123,11 @@ mod tests {
     fn certificate_is_generated_once() {
         let data_dir = tempfile::tempdir().expect("the temporary folder is created");
         let load = |name: &str| {
-            let tls_files =
-                load_or_generate(data_dir.path(), vec![name.to_owned()]).expect("the files are there");
-            Tls::load(tls_files).expect("the certificate and the key are valid").fingerprint()
+            let tls_files = load_or_generate(data_dir.path(), vec![name.to_owned()])
+                .expect("the files are there");
+            Tls::load(tls_files)
+                .expect("the certificate and the key are valid")
+                .fingerprint()
         };
         let first = load("box");
         assert_eq!(first.len(), "sha256:".len() + 64, "{first}");

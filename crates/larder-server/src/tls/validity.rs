@@ -38,7 +38,10 @@ impl Validity {
         // Skip the signature algorithm and the issuer.
         signed.nth(1)?;
         let mut validity = signed.sequence()?;
-        Some(Self { start: validity.time()?, end: validity.time()? })
+        Some(Self {
+            start: validity.time()?,
+            end: validity.time()?,
+        })
     }
 
     /// Returns the time until the certificate should be renewed, or `None` once less than a third of its
@@ -46,7 +49,10 @@ impl Validity {
     pub fn time_until_due(&self, now: Timestamp) -> Option<Duration> {
         let third = self.end.0.saturating_sub(self.start.0) / 3;
         let remaining_ns = self.end.0.saturating_sub(third).saturating_sub(now.0);
-        u64::try_from(remaining_ns).ok().filter(|remaining_ns| *remaining_ns > 0).map(Duration::from_nanos)
+        u64::try_from(remaining_ns)
+            .ok()
+            .filter(|remaining_ns| *remaining_ns > 0)
+            .map(Duration::from_nanos)
     }
 }
 
@@ -66,7 +72,8 @@ impl<'a> Iterator for DerValues<'a> {
         } else {
             rest.split_at_checked(usize::from(*first - LONG_LENGTH))?
         };
-        let add = |length: usize, digit: &u8| length.checked_mul(256)?.checked_add(usize::from(*digit));
+        let add =
+            |length: usize, digit: &u8| length.checked_mul(256)?.checked_add(usize::from(*digit));
         let (content, rest) = rest.split_at_checked(digits.iter().try_fold(0, add)?)?;
         self.0 = rest;
         Some((*tag, content))
@@ -84,7 +91,9 @@ impl<'a> DerValues<'a> {
     /// checked first because the parser panics on some others.
     fn time(&mut self) -> Option<Timestamp> {
         let (tag, text) = self.next()?;
-        let digits = text.strip_suffix(b"Z").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
+        let digits = text
+            .strip_suffix(b"Z")
+            .filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
         let seconds = match (tag, digits.len()) {
             (UTC_TIME, 12) => UTCTime::parse(text)?.datetime().unix_timestamp(),
             (GENERALIZED_TIME, 14) => GeneralizedTime::parse(text)?.datetime().unix_timestamp(),
@@ -103,14 +112,19 @@ mod tests {
     #[test]
     fn parses_the_validity_period() {
         let key = KeyPair::generate().expect("the key is made");
-        let mut params = CertificateParams::new(vec!["drive.example".to_owned()]).expect("the name is valid");
+        let mut params =
+            CertificateParams::new(vec!["drive.example".to_owned()]).expect("the name is valid");
         params.not_before = date_time_ymd(2026, 12, 20);
         // Years from 2050 on use a different encoding.
         for (year, seconds) in [(2027, 1_798_761_600), (2060, 2_840_140_800)] {
             params.not_after = date_time_ymd(year, 1, 1);
             let certificate = params.self_signed(&key).expect("the certificate is signed");
             let [start, end] = [1_797_724_800, seconds].map(|seconds| Timestamp::new(seconds, 0));
-            assert_eq!(Validity::parse(certificate.der()), Some(Validity { start, end }), "{year}");
+            assert_eq!(
+                Validity::parse(certificate.der()),
+                Some(Validity { start, end }),
+                "{year}"
+            );
         }
         assert_eq!(Validity::parse(b"no certificate"), None);
     }
@@ -118,9 +132,18 @@ mod tests {
     #[test]
     fn renewal_is_due_when_a_third_of_the_lifetime_remains() {
         let day = |days: i64| Timestamp::new(days * 86_400, 0);
-        let validity = Validity { start: day(0), end: day(90) };
-        assert_eq!(validity.time_until_due(day(0)), Some(Duration::from_secs(60 * 86_400)));
-        assert_eq!(validity.time_until_due(day(59)), Some(Duration::from_secs(86_400)));
+        let validity = Validity {
+            start: day(0),
+            end: day(90),
+        };
+        assert_eq!(
+            validity.time_until_due(day(0)),
+            Some(Duration::from_secs(60 * 86_400))
+        );
+        assert_eq!(
+            validity.time_until_due(day(59)),
+            Some(Duration::from_secs(86_400))
+        );
         for due in [60, 89, 90, 1000] {
             assert_eq!(validity.time_until_due(day(due)), None, "{due}");
         }
@@ -137,6 +160,8 @@ mod tests {
         let out_of_range_time = b"\x30\x22\x30\x20\x02\x01\x07\x30\x00\x30\x00\
             \x30\x17\x18\x1399991231235959-0100\x18\x00";
         let inputs: [&[u8]; 3] = [valid, overflowing_length, out_of_range_time];
-        fuzz(&inputs, |der| Validity::parse(der).map(|validity| validity.time_until_due(validity.start)));
+        fuzz(&inputs, |der| {
+            Validity::parse(der).map(|validity| validity.time_until_due(validity.start))
+        });
     }
 }

@@ -46,19 +46,67 @@ enum RequestBody {
 const EXPECTED: [(&str, RequestBody, Row); 24] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
-    ("GET /projects/PROJECT/nodes/ID/entries", RequestBody::Nothing, READ),
-    ("GET /projects/PROJECT/nodes/ID/lookup?path=letter", RequestBody::Nothing, READ),
-    ("POST /projects/PROJECT/tree", RequestBody::Json(r#"{"folders":["1"]}"#), READ),
-    ("POST /projects/PROJECT/nodes/ID/chunks", RequestBody::ChunkId, READ),
-    ("GET /projects/PROJECT/nodes/ID/chunks/HASH", RequestBody::Nothing, READ),
-    ("POST /projects/PROJECT/chunks/read", RequestBody::FileChunk, READ),
-    ("GET /projects/PROJECT/changes?after=CURSOR", RequestBody::Nothing, READ),
-    ("GET /projects/PROJECT/news?after=CURSOR", RequestBody::Nothing, READ),
-    ("POST /projects/PROJECT/nodes/1/chunks", RequestBody::ChunkId, WRITE),
-    ("POST /projects/PROJECT/chunks/missing", RequestBody::ChunkId, WRITE),
+    (
+        "GET /projects/PROJECT/nodes/ID/entries",
+        RequestBody::Nothing,
+        READ,
+    ),
+    (
+        "GET /projects/PROJECT/nodes/ID/lookup?path=letter",
+        RequestBody::Nothing,
+        READ,
+    ),
+    (
+        "POST /projects/PROJECT/tree",
+        RequestBody::Json(r#"{"folders":["1"]}"#),
+        READ,
+    ),
+    (
+        "POST /projects/PROJECT/nodes/ID/chunks",
+        RequestBody::ChunkId,
+        READ,
+    ),
+    (
+        "GET /projects/PROJECT/nodes/ID/chunks/HASH",
+        RequestBody::Nothing,
+        READ,
+    ),
+    (
+        "POST /projects/PROJECT/chunks/read",
+        RequestBody::FileChunk,
+        READ,
+    ),
+    (
+        "GET /projects/PROJECT/changes?after=CURSOR",
+        RequestBody::Nothing,
+        READ,
+    ),
+    (
+        "GET /projects/PROJECT/news?after=CURSOR",
+        RequestBody::Nothing,
+        READ,
+    ),
+    (
+        "POST /projects/PROJECT/nodes/1/chunks",
+        RequestBody::ChunkId,
+        WRITE,
+    ),
+    (
+        "POST /projects/PROJECT/chunks/missing",
+        RequestBody::ChunkId,
+        WRITE,
+    ),
     ("POST /projects/PROJECT/chunks", RequestBody::Chunk, WRITE),
-    ("POST /projects/PROJECT/commits", RequestBody::Json(r#"{"entries":[]}"#), WRITE),
-    ("POST /projects/PROJECT/ranges", RequestBody::Json("{}"), WRITE),
+    (
+        "POST /projects/PROJECT/commits",
+        RequestBody::Json(r#"{"entries":[]}"#),
+        WRITE,
+    ),
+    (
+        "POST /projects/PROJECT/ranges",
+        RequestBody::Json("{}"),
+        WRITE,
+    ),
     // These requests lack the required contents or the WebSocket handshake, so even authorized callers get an
     // error.
     (
@@ -86,13 +134,21 @@ const EXPECTED: [(&str, RequestBody, Row); 24] = [
         RequestBody::Json(r#"{"text":"","version":0}"#),
         [401, 200, 200, 200, 404, 404, 401, 401, 403, 403, 200],
     ),
-    ("GET /api/devices", RequestBody::Nothing, [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 200]),
+    (
+        "GET /api/devices",
+        RequestBody::Nothing,
+        [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 200],
+    ),
     (
         "POST /api/devices",
         RequestBody::Json(r#"{"name":"laptop"}"#),
         [401, 403, 403, 403, 403, 403, 401, 401, 403, 403, 201],
     ),
-    ("DELETE /api/devices/ID", RequestBody::Nothing, [401, 404, 404, 404, 404, 404, 401, 401, 403, 404, 404]),
+    (
+        "DELETE /api/devices/ID",
+        RequestBody::Nothing,
+        [401, 404, 404, 404, 404, 404, 401, 401, 403, 404, 404],
+    ),
     (
         "PUT /api/me/password",
         RequestBody::Json(r#"{"password":"another one"}"#),
@@ -127,10 +183,22 @@ impl PhotosProject {
             mtime: None,
             mode: 0o644,
         };
-        let file = upload.finish(&actor(), target).expect("the file is published").id;
+        let file = upload
+            .finish(&actor(), target)
+            .expect("the file is published")
+            .id;
         let line = format!("GET /projects/{project}");
-        let project_info = world.response(send_unread(world, Ok(&owner), &line, "", Vec::new())).json();
-        Self { file, cursor: project_info["cursor"].as_str().expect("there is a cursor").to_owned(), device }
+        let project_info = world
+            .response(send_unread(world, Ok(&owner), &line, "", Vec::new()))
+            .json();
+        Self {
+            file,
+            cursor: project_info["cursor"]
+                .as_str()
+                .expect("there is a cursor")
+                .to_owned(),
+            device,
+        }
     }
 
     /// Fills in the placeholders of a request line for `caller` and `project`.
@@ -140,9 +208,17 @@ impl PhotosProject {
             Ok(caller) if caller.token().is_none() => self.device.as_str(),
             _ => "current",
         };
-        let node = if line.contains("chunks") { self.file } else { NodeId::ROOT };
-        let line = line.replace("PROJECT", project).replace("devices/ID", &format!("devices/{device}"));
-        let line = line.replace("nodes/ID", &format!("nodes/{node}")).replace("CURSOR", &self.cursor);
+        let node = if line.contains("chunks") {
+            self.file
+        } else {
+            NodeId::ROOT
+        };
+        let line = line
+            .replace("PROJECT", project)
+            .replace("devices/ID", &format!("devices/{device}"));
+        let line = line
+            .replace("nodes/ID", &format!("nodes/{node}"))
+            .replace("CURSOR", &self.cursor);
         line.replace("HASH", &ChunkId::from_body(CONTENT).to_string())
     }
 
@@ -153,16 +229,30 @@ impl PhotosProject {
             RequestBody::Nothing => ("", Vec::new()),
             RequestBody::Json(text) => ("application/json", text.into()),
             RequestBody::ChunkId => (BYTES, id.0.to_vec()),
-            RequestBody::FileChunk => (BYTES, FileChunk { node: self.file, id }.encode().to_vec()),
-            RequestBody::Chunk => (BYTES, [&(CONTENT.len() as u32).to_le_bytes()[..], CONTENT].concat()),
+            RequestBody::FileChunk => (
+                BYTES,
+                FileChunk {
+                    node: self.file,
+                    id,
+                }
+                .encode()
+                .to_vec(),
+            ),
+            RequestBody::Chunk => (
+                BYTES,
+                [&(CONTENT.len() as u32).to_le_bytes()[..], CONTENT].concat(),
+            ),
         }
     }
 }
 
 /// Registers a device for a user who authenticated with the password. Returns the device's id and its caller.
 fn add_device(world: &World, user: &Caller) -> (String, Caller) {
-    let created =
-        world.services.tokens().create(user, NewToken::device("laptop")).and_then(|created| created.commit());
+    let created = world
+        .services
+        .tokens()
+        .create(user, NewToken::device("laptop"))
+        .and_then(|created| created.commit());
     let (token, secret) = created.expect("the device is added");
     (
         token.id,
@@ -184,30 +274,70 @@ fn send_unread(
     media: &str,
     body: Vec<u8>,
 ) -> Response<Body> {
-    let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-    let uri = if path.starts_with("/api/") { path.to_owned() } else { format!("/api/v1{path}") };
-    let request = Request::builder().method(method).uri(uri).header("Content-Type", media);
-    let request = request.body(Full::new(Bytes::from(body))).expect("the request is valid");
-    world.runtime.block_on(world.api.handle(request, caller.cloned()))
+    let (method, path) = line
+        .split_once(' ')
+        .expect("the line has a method and a path");
+    let uri = if path.starts_with("/api/") {
+        path.to_owned()
+    } else {
+        format!("/api/v1{path}")
+    };
+    let request = Request::builder()
+        .method(method)
+        .uri(uri)
+        .header("Content-Type", media);
+    let request = request
+        .body(Full::new(Bytes::from(body)))
+        .expect("the request is valid");
+    world
+        .runtime
+        .block_on(world.api.handle(request, caller.cloned()))
 }
 
 #[test]
 fn every_endpoint_matches_the_access_table() {
     let world = World::new();
-    let People { project, viewer, editor, owner, admin, other_owner, tokens } = People::new(&world);
+    let People {
+        project,
+        viewer,
+        editor,
+        owner,
+        admin,
+        other_owner,
+        tokens,
+    } = People::new(&world);
     let photos = PhotosProject::new(&world, &project, &owner);
-    let devices = [&viewer, &editor, &owner, &admin, &other_owner].map(|user| add_device(&world, user).1);
+    let devices =
+        [&viewer, &editor, &owner, &admin, &other_owner].map(|user| add_device(&world, user).1);
     let [viewer, editor, owner_device, admin, other] = devices.each_ref().map(Ok);
-    let [reader, writer, expired, removed] =
-        tokens.each_ref().map(|caller| caller.as_ref().map_err(|rejection| *rejection));
+    let [reader, writer, expired, removed] = tokens
+        .each_ref()
+        .map(|caller| caller.as_ref().map_err(|rejection| *rejection));
     let anonymous = Err(AuthError::Unknown);
-    let callers =
-        [anonymous, viewer, editor, owner_device, admin, other, expired, removed, reader, writer, Ok(&owner)];
+    let callers = [
+        anonymous,
+        viewer,
+        editor,
+        owner_device,
+        admin,
+        other,
+        expired,
+        removed,
+        reader,
+        writer,
+        Ok(&owner),
+    ];
     for (line, body_kind, expected) in EXPECTED {
         let status_for = |caller: Result<&Caller, AuthError>| {
             let send = |project: &str| {
                 let (media, body) = photos.body(body_kind);
-                send_unread(&world, caller, &photos.line(line, caller, project), media, body)
+                send_unread(
+                    &world,
+                    caller,
+                    &photos.line(line, caller, project),
+                    media,
+                    body,
+                )
             };
             let response = send(&project);
             let status = response.status().as_u16();
@@ -228,8 +358,15 @@ fn every_endpoint_matches_the_access_table() {
         assert_eq!(callers.map(status_for), expected, "{line}");
     }
 
-    let is_listed = |call: &str| EXPECTED.iter().any(|(line, ..)| line.split('?').next() == Some(call));
-    for call in PROTOCOL.lines().filter_map(|line| line.strip_prefix("### `")?.split(['`', '?']).next()) {
+    let is_listed = |call: &str| {
+        EXPECTED
+            .iter()
+            .any(|(line, ..)| line.split('?').next() == Some(call))
+    };
+    for call in PROTOCOL
+        .lines()
+        .filter_map(|line| line.strip_prefix("### `")?.split(['`', '?']).next())
+    {
         assert!(is_listed(call), "{call} is not listed");
     }
 }
@@ -240,9 +377,22 @@ fn the_root_serves_only_the_chunks_of_its_own_project() {
     let People { project, owner, .. } = People::new(&world);
     PhotosProject::new(&world, &project, &owner);
     world.put(NodeId::ROOT, "secret", b"in another project");
-    let ids = [ChunkId::from_body(CONTENT), ChunkId::from_body(b"in another project"), ChunkId::HOLE];
+    let ids = [
+        ChunkId::from_body(CONTENT),
+        ChunkId::from_body(b"in another project"),
+        ChunkId::HOLE,
+    ];
     let line = format!("POST /projects/{project}/nodes/1/chunks");
     let device = add_device(&world, &owner).1;
-    let response = send_unread(&world, Ok(&device), &line, BYTES, ids.map(|id| id.0).concat());
-    assert_eq!(crate::support::frames(&world.response(response).body), [Some(CONTENT.to_vec()), None, None]);
+    let response = send_unread(
+        &world,
+        Ok(&device),
+        &line,
+        BYTES,
+        ids.map(|id| id.0).concat(),
+    );
+    assert_eq!(
+        crate::support::frames(&world.response(response).body),
+        [Some(CONTENT.to_vec()), None, None]
+    );
 }

@@ -3,7 +3,9 @@
 use crate::support::World;
 use larder_api_common::AuthError;
 use larder_core::{Role, Timestamp};
-use larder_services::{Caller, NewMember, NewProject, NewToken, NewUser, Scopes, ServerRole, TokenKind};
+use larder_services::{
+    Caller, NewMember, NewProject, NewToken, NewUser, Scopes, ServerRole, TokenKind,
+};
 
 /// One second in nanoseconds.
 const SECOND: i64 = 1_000_000_000;
@@ -33,9 +35,16 @@ impl People {
         let project = add_project(world, &owner, "photos");
         add_project(world, &other_owner, "photos");
         for (user, role) in [("vic", Role::Viewer), ("ed", Role::Editor)] {
-            let member = NewMember { user: user.to_owned(), role };
+            let member = NewMember {
+                user: user.to_owned(),
+                role,
+            };
             let operator = Caller::operator(&owner.user);
-            let set = world.services.members().set(&operator, &project, member).and_then(|set| set.commit());
+            let set = world
+                .services
+                .members()
+                .set(&operator, &project, member)
+                .and_then(|set| set.commit());
             set.expect("the member is added");
         }
         let tokens = token_callers(world, &owner);
@@ -48,7 +57,15 @@ impl People {
                 .expect("the password is right")
         };
         let [viewer, editor, admin] = ["vic", "ed", "ann"].map(log_in);
-        Self { project, viewer, editor, owner, admin, other_owner, tokens }
+        Self {
+            project,
+            viewer,
+            editor,
+            owner,
+            admin,
+            other_owner,
+            tokens,
+        }
     }
 }
 
@@ -63,7 +80,9 @@ fn add_user(world: &World, name: &str) -> Caller {
         quota: None,
     };
     let added = world.services.accounts().add(&Caller::operator(""), new);
-    added.and_then(|added| added.commit()).expect("the user is added");
+    added
+        .and_then(|added| added.commit())
+        .expect("the user is added");
     world
         .services
         .accounts()
@@ -73,22 +92,48 @@ fn add_user(world: &World, name: &str) -> Caller {
 }
 
 fn add_project(world: &World, owner: &Caller, label: &str) -> String {
-    let new = NewProject { name: label.to_owned(), quota: None, history_days: None };
-    let added = world.services.projects().add(owner, new).and_then(|added| added.commit());
+    let new = NewProject {
+        name: label.to_owned(),
+        quota: None,
+        history_days: None,
+    };
+    let added = world
+        .services
+        .projects()
+        .add(owner, new)
+        .and_then(|added| added.commit());
     added.expect("the project is added").id
 }
 
 /// Creates the tokens of `owner`. See [`People::tokens`].
 fn token_callers(world: &World, owner: &Caller) -> [Result<Caller, AuthError>; 4] {
     let soon = Some(Timestamp(world.clock.now().0 + SECOND));
-    let tokens = [(Scopes::Read, None), (Scopes::Write, None), (Scopes::Admin, soon), (Scopes::Admin, None)];
+    let tokens = [
+        (Scopes::Read, None),
+        (Scopes::Write, None),
+        (Scopes::Admin, soon),
+        (Scopes::Admin, None),
+    ];
     let created = tokens.map(|(scopes, expires)| {
-        let new = NewToken { kind: TokenKind::App, scopes, expires, ..NewToken::device("program") };
-        let created = world.services.tokens().create(owner, new).and_then(|created| created.commit());
+        let new = NewToken {
+            kind: TokenKind::App,
+            scopes,
+            expires,
+            ..NewToken::device("program")
+        };
+        let created = world
+            .services
+            .tokens()
+            .create(owner, new)
+            .and_then(|created| created.commit());
         created.expect("the token is created")
     });
     world.clock.advance(SECOND);
-    world.services.tokens().remove(owner, &created[3].0.id).expect("the token is removed");
+    world
+        .services
+        .tokens()
+        .remove(owner, &created[3].0.id)
+        .expect("the token is removed");
     created.map(|(_, secret)| {
         world
             .services

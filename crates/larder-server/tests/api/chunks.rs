@@ -19,11 +19,25 @@ fn chunks_are_sent_in_the_requested_order() {
     ids.reverse();
     ids.push(ids[0]);
     let response = world.chunks(&vic, file.id, &ids);
-    assert_eq!((response.status, response.header("content-type")), (200, Some("application/octet-stream")));
-    assert_eq!(response.header("content-length"), Some(response.body.len().to_string().as_str()));
-    let bodies: Vec<Vec<u8>> =
-        frames(&response.body).into_iter().map(|body| body.expect("the chunk is available")).collect();
-    assert_eq!(bodies.iter().map(|body| ChunkId::from_body(body)).collect::<Vec<_>>(), ids);
+    assert_eq!(
+        (response.status, response.header("content-type")),
+        (200, Some("application/octet-stream"))
+    );
+    assert_eq!(
+        response.header("content-length"),
+        Some(response.body.len().to_string().as_str())
+    );
+    let bodies: Vec<Vec<u8>> = frames(&response.body)
+        .into_iter()
+        .map(|body| body.expect("the chunk is available"))
+        .collect();
+    assert_eq!(
+        bodies
+            .iter()
+            .map(|body| ChunkId::from_body(body))
+            .collect::<Vec<_>>(),
+        ids
+    );
     let reassembled: Vec<u8> = bodies.iter().rev().skip(1).flatten().copied().collect();
     assert!(reassembled == body);
 }
@@ -35,7 +49,11 @@ fn small_chunks_are_compressed_if_they_shrink() {
     for (body, max_bytes) in [(b"a line of text\n".repeat(100), 50), (random(1500), 1504)] {
         let file = world.put(NodeId::ROOT, "small", &body);
         let response = world.chunks(&vic, file.id, &world.chunk_ids(&file));
-        assert!(response.body.len() <= max_bytes, "{} bytes", response.body.len());
+        assert!(
+            response.body.len() <= max_bytes,
+            "{} bytes",
+            response.body.len()
+        );
         assert_eq!(frames(&response.body), [Some(body)]);
     }
 }
@@ -51,18 +69,28 @@ fn a_chunk_of_another_file_is_not_available() {
     let b = world.chunk_ids(&other)[0];
     let never = ChunkId::from_body(b"never");
     let response = world.chunks(&ann, mine.id, &[b, a, never, ChunkId::HOLE]);
-    assert_eq!(frames(&response.body), [None, Some(b"mine".to_vec()), None, None]);
+    assert_eq!(
+        frames(&response.body),
+        [None, Some(b"mine".to_vec()), None, None]
+    );
     assert_eq!(response.header("content-length"), Some("20"));
     assert_eq!(frames(&world.chunks(&ann, folder.id, &[a]).body), [None]);
-    for (node, id, status) in
-        [(mine.id, a, 200), (mine.id, b, 404), (folder.id, a, 404), (NodeId(99), a, 404)]
-    {
+    for (node, id, status) in [
+        (mine.id, a, 200),
+        (mine.id, b, 404),
+        (folder.id, a, 404),
+        (NodeId(99), a, 404),
+    ] {
         let response = world.get(&ann, &format!("/nodes/{node}/chunks/{id}"));
         assert_eq!(response.status, status, "{}", response.text());
     }
-    world.chunks(&ann, NodeId(99), &[a]).assert_problem(404, "not-found");
+    world
+        .chunks(&ann, NodeId(99), &[a])
+        .assert_problem(404, "not-found");
     let draft = world.draft(NodeId::ROOT, "draft");
-    world.chunks(&ann, draft, &[a]).assert_problem(404, "not-found");
+    world
+        .chunks(&ann, draft, &[a])
+        .assert_problem(404, "not-found");
 }
 
 #[test]
@@ -75,8 +103,12 @@ fn unreadable_file_is_not_reported_as_missing() {
     assert_eq!(world.chunks(&ann, file.id, &ids).status, 200);
     // The response must not be "not found", which makes a device give up on anything that it cannot read from
     // its own disk.
-    world.faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Unavailable);
-    world.chunks(&ann, file.id, &ids).assert_problem(503, "unavailable");
+    world
+        .faults
+        .fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Unavailable);
+    world
+        .chunks(&ann, file.id, &ids)
+        .assert_problem(503, "unavailable");
 }
 
 #[test]
@@ -84,15 +116,30 @@ fn chunks_of_many_files_arrive_in_one_response() {
     let world = World::new();
     let vic = world.device("vic");
     let files = ["a", "b"].map(|name| world.put(NodeId::ROOT, name, name.as_bytes()));
-    let [a, b] = files.each_ref().map(|file| FileChunk { node: file.id, id: world.chunk_ids(file)[0] });
+    let [a, b] = files.each_ref().map(|file| FileChunk {
+        node: file.id,
+        id: world.chunk_ids(file)[0],
+    });
     // A chunk that is not in the file, and a file that does not exist.
-    let wrong = [FileChunk { node: a.node, id: b.id }, FileChunk { node: NodeId(99), id: a.id }];
+    let wrong = [
+        FileChunk {
+            node: a.node,
+            id: b.id,
+        },
+        FileChunk {
+            node: NodeId(99),
+            id: a.id,
+        },
+    ];
     let read = |wanted: &[FileChunk]| {
         let body: Vec<u8> = wanted.iter().flat_map(FileChunk::encode).collect();
         world.post(&vic, "/chunks/read", "application/octet-stream", &body)
     };
     let response = read(&[b, wrong[0], a, wrong[1]]);
-    assert_eq!(frames(&response.body), [Some(b"b".to_vec()), None, Some(b"a".to_vec()), None]);
+    assert_eq!(
+        frames(&response.body),
+        [Some(b"b".to_vec()), None, Some(b"a".to_vec()), None]
+    );
     assert_eq!(response.header("content-length"), Some("18"));
     for count in [0, 257] {
         let status = if count == 0 { 400 } else { 413 };
@@ -110,7 +157,11 @@ fn pages_of_a_long_manifest_can_be_read_as_chunks() {
     for _ in 0..200 {
         let body = random(100);
         let id = ChunkId::from_body(&body);
-        world.drive.chunks().put(&lease, &id, &body).expect("the content is stored");
+        world
+            .drive
+            .chunks()
+            .put(&lease, &id, &body)
+            .expect("the content is stored");
         manifest.push(id, 100);
     }
     let put = |id, body: &[u8]| world.drive.chunks().put(&lease, &id, body).map(drop);
@@ -128,12 +179,18 @@ fn pages_of_a_long_manifest_can_be_read_as_chunks() {
     }]);
     // The second request uses the list of the file's chunks that the first request cached.
     for _ in 0..2 {
-        let wanted: Vec<ChunkId> = manifest.extents()[100..].iter().map(|extent| extent.id).collect();
+        let wanted: Vec<ChunkId> = manifest.extents()[100..]
+            .iter()
+            .map(|extent| extent.id)
+            .collect();
         let wanted = [&[page][..], &wanted, &[short, ChunkId::from_body(b"never")]].concat();
         let got = frames(&world.chunks(&ann, file.id, &wanted).body);
         assert_eq!(got.len(), wanted.len());
         for (id, body) in wanted.iter().zip(&got).take(102) {
-            assert_eq!(body.as_ref().map(|body| ChunkId::from_body(body)), Some(*id));
+            assert_eq!(
+                body.as_ref().map(|body| ChunkId::from_body(body)),
+                Some(*id)
+            );
         }
         assert_eq!(got.last(), Some(&None));
     }
@@ -157,16 +214,28 @@ fn a_damaged_page_hides_only_its_own_chunks() {
     assert_eq!(root.extents.len(), 2);
     let file = world.put(NodeId::ROOT, "long", b"").id;
     let mtime = Timestamp(5);
-    world.commit(vec![Op::SetContent { node: file, root, mtime, interim: None, base: None }]);
+    world.commit(vec![Op::SetContent {
+        node: file,
+        root,
+        mtime,
+        interim: None,
+        base: None,
+    }]);
     let read = |at: usize| world.chunks(&ann, file, &[manifest.extents()[at].id]);
     let read_damaged = |at: usize| {
         // The first page is intact, and the second one is damaged.
         world.faults.fail(StoreCall::Get, 1, 1, ErrorKind::Corrupt);
         read(at)
     };
-    assert_eq!(frames(&read_damaged(0).body), [Some(0_u32.to_le_bytes().to_vec())]);
+    assert_eq!(
+        frames(&read_damaged(0).body),
+        [Some(0_u32.to_le_bytes().to_vec())]
+    );
     read_damaged(1099).assert_problem(500, "corrupt");
-    assert_eq!(frames(&read(1099).body), [Some(1099_u32.to_le_bytes().to_vec())]);
+    assert_eq!(
+        frames(&read(1099).body),
+        [Some(1099_u32.to_le_bytes().to_vec())]
+    );
 }
 
 #[test]
@@ -181,16 +250,28 @@ fn chunks_in_the_history_can_be_read() {
     let both = [Some(b"old".to_vec()), Some(b"new".to_vec())];
     assert_eq!(frames(&world.chunks(&ann, new.id, &ids).body), both);
     let name = name("f");
-    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name, mode: Unlink::File }]);
+    world.commit(vec![Op::Unlink {
+        parent: NodeId::ROOT,
+        name,
+        mode: Unlink::File,
+    }]);
     assert_eq!(
         frames(&world.chunks(&ann, new.id, &ids).body),
         both,
         "the history keeps chunks of deleted files"
     );
-    world.get(&ann, &format!("/nodes/{}", new.id)).assert_problem(404, "not-found");
+    world
+        .get(&ann, &format!("/nodes/{}", new.id))
+        .assert_problem(404, "not-found");
     world.clock.advance(40 * 24 * 3_600_000_000_000);
-    world.drive.retention().purge_history().expect("the history is purged");
-    world.chunks(&ann, new.id, &ids).assert_problem(404, "not-found");
+    world
+        .drive
+        .retention()
+        .purge_history()
+        .expect("the history is purged");
+    world
+        .chunks(&ann, new.id, &ids)
+        .assert_problem(404, "not-found");
 }
 
 #[test]
@@ -201,17 +282,34 @@ fn chunks_of_purged_files_are_not_available() {
     let inner = world.folder(top.id, "inner");
     let file = world.put(inner.id, "f", b"secret");
     let ids = world.chunk_ids(&file);
-    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("top"), mode: Unlink::Tree }]);
-    assert_eq!(frames(&world.chunks(&ann, file.id, &ids).body), [Some(b"secret".to_vec())]);
+    world.commit(vec![Op::Unlink {
+        parent: NodeId::ROOT,
+        name: name("top"),
+        mode: Unlink::Tree,
+    }]);
+    assert_eq!(
+        frames(&world.chunks(&ann, file.id, &ids).body),
+        [Some(b"secret".to_vec())]
+    );
     let root = DrivePath::parse("").expect("the path is valid");
-    let deleted = world.drive.history().deleted_in(&root, None, 1).expect("the folder is readable").entries;
+    let deleted = world
+        .drive
+        .history()
+        .deleted_in(&root, None, 1)
+        .expect("the folder is readable")
+        .entries;
     world
         .drive
         .history()
         .purge_deleted(&actor(), &deleted[0].deletion)
         .expect("the folder is permanently deleted");
-    world.chunks(&ann, file.id, &ids).assert_problem(404, "not-found");
-    for path in [format!("/nodes/{}", file.id), format!("/nodes/{}/entries", inner.id)] {
+    world
+        .chunks(&ann, file.id, &ids)
+        .assert_problem(404, "not-found");
+    for path in [
+        format!("/nodes/{}", file.id),
+        format!("/nodes/{}/entries", inner.id),
+    ] {
         world.get(&ann, &path).assert_problem(404, "not-found");
     }
 }
@@ -226,8 +324,15 @@ fn chunks_are_searched_in_the_newest_versions_only() {
     let file = world.put(NodeId::ROOT, "f", &body(last));
     // Only the 256 newest earlier versions are searched.
     let wanted = [last, last - 256, last - 257];
-    let response = world.chunks(&ann, file.id, &wanted.map(|number| ChunkId::from_body(&body(number))));
-    assert_eq!(frames(&response.body), [Some(body(last)), Some(body(last - 256)), None]);
+    let response = world.chunks(
+        &ann,
+        file.id,
+        &wanted.map(|number| ChunkId::from_body(&body(number))),
+    );
+    assert_eq!(
+        frames(&response.body),
+        [Some(body(last)), Some(body(last - 256)), None]
+    );
 }
 
 #[test]
@@ -240,12 +345,22 @@ fn a_single_chunk_is_sent_plain_and_cacheable() {
     let response = world.get(&ann, &path);
     assert_eq!((response.status, &response.body[..]), (200, &b"body"[..]));
     assert_eq!(response.header("etag"), Some(format!("\"{id}\"").as_str()));
-    assert_eq!(response.header("cache-control"), Some("private, immutable, max-age=31536000"));
+    assert_eq!(
+        response.header("cache-control"),
+        Some("private, immutable, max-age=31536000")
+    );
     let path = format!("/api/v1/projects/home{path}");
     let tag = format!("\"{id}\"");
     // A request from a client that already has the chunk does not read the store.
-    world.faults.fail(StoreCall::Get, 0, u64::MAX, ErrorKind::Corrupt);
-    let again = world.send("GET", &path, &[("Authorization", &ann), ("If-None-Match", &tag)], b"");
+    world
+        .faults
+        .fail(StoreCall::Get, 0, u64::MAX, ErrorKind::Corrupt);
+    let again = world.send(
+        "GET",
+        &path,
+        &[("Authorization", &ann), ("If-None-Match", &tag)],
+        b"",
+    );
     assert_eq!((again.status, again.body.len()), (304, 0));
 }
 
@@ -255,16 +370,35 @@ fn invalid_lists_of_ids_are_rejected() {
     let ann = world.device("ann");
     let file = world.put(NodeId::ROOT, "f", b"body");
     let path = chunks_path(file.id);
-    for (len, status) in [(0, 400), (1, 400), (31, 400), (33, 400), (256 * 32 - 1, 400), (257 * 32, 413)] {
+    for (len, status) in [
+        (0, 400),
+        (1, 400),
+        (31, 400),
+        (33, 400),
+        (256 * 32 - 1, 400),
+        (257 * 32, 413),
+    ] {
         let response = world.send("POST", &path, &chunks_headers(&ann), &vec![7; len]);
         response.assert_problem(status, "invalid");
         assert!(response.text().contains("body: "), "{}", response.text());
     }
     let at_limit = world.send("POST", &path, &chunks_headers(&ann), &vec![7; 256 * 32]);
     assert_eq!(frames(&at_limit.body), vec![None; 256]);
-    let headers = [("Authorization", ann.as_str()), ("Content-Type", "application/json")];
-    world.send("POST", &path, &headers, &[7; 32]).assert_problem(415, "invalid");
-    for hash in ["", "0", &"g".repeat(64), &"0".repeat(63), &"0".repeat(65), &"é".repeat(32)] {
+    let headers = [
+        ("Authorization", ann.as_str()),
+        ("Content-Type", "application/json"),
+    ];
+    world
+        .send("POST", &path, &headers, &[7; 32])
+        .assert_problem(415, "invalid");
+    for hash in [
+        "",
+        "0",
+        &"g".repeat(64),
+        &"0".repeat(63),
+        &"0".repeat(65),
+        &"é".repeat(32),
+    ] {
         let path = format!("/nodes/{}/chunks/{}", file.id, hash.replace('é', "%C3%A9"));
         world.get(&ann, &path).assert_problem(400, "invalid");
     }
@@ -277,15 +411,29 @@ fn an_unreadable_chunk_aborts_the_response() {
     let file = world.put(NodeId::ROOT, "f", &random(3 << 20));
     let ids = world.chunk_ids(&file);
     assert!(ids.len() > 3);
-    world.faults.fail(StoreCall::Get, 1, u64::MAX, ErrorKind::Corrupt);
-    let response =
-        world.send_streaming("POST", &chunks_path(file.id), &chunks_headers(&ann), &encode_ids(&ids));
+    world
+        .faults
+        .fail(StoreCall::Get, 1, u64::MAX, ErrorKind::Corrupt);
+    let response = world.send_streaming(
+        "POST",
+        &chunks_path(file.id),
+        &chunks_headers(&ann),
+        &encode_ids(&ids),
+    );
     assert_eq!(response.status(), 200);
-    let collected = world.runtime.block_on(http_body_util::BodyExt::collect(response.into_body()));
+    let collected = world
+        .runtime
+        .block_on(http_body_util::BodyExt::collect(response.into_body()));
     assert!(collected.is_err(), "an incomplete response looked complete");
-    let problem =
-        world.get(&ann, &format!("/nodes/{}/chunks/{}", file.id, ids[0])).assert_problem(500, "corrupt");
-    assert!(problem["hint"].as_str().expect("there is a hint").contains("larder admin scrub"));
+    let problem = world
+        .get(&ann, &format!("/nodes/{}/chunks/{}", file.id, ids[0]))
+        .assert_problem(500, "corrupt");
+    assert!(
+        problem["hint"]
+            .as_str()
+            .expect("there is a hint")
+            .contains("larder admin scrub")
+    );
 }
 
 #[test]
@@ -297,10 +445,23 @@ fn a_slow_device_causes_little_readahead() {
     let faults = world.faults.clone();
     // Every read after the first 16 fails, so a response that prefetches too much fails immediately.
     faults.fail(StoreCall::Get, 16, u64::MAX, ErrorKind::Corrupt);
-    let response =
-        world.send_streaming("POST", &chunks_path(file.id), &chunks_headers(&ann), &encode_ids(&ids));
+    let response = world.send_streaming(
+        "POST",
+        &chunks_path(file.id),
+        &chunks_headers(&ann),
+        &encode_ids(&ids),
+    );
     let mut body = response.into_body();
-    let first = world.next_frame(&mut body).expect("the server sends a length");
+    let first = world
+        .next_frame(&mut body)
+        .expect("the server sends a length");
     assert_eq!(first.len(), 4);
-    assert_eq!(ChunkId::from_body(&world.next_frame(&mut body).expect("the server sends a chunk")), ids[0]);
+    assert_eq!(
+        ChunkId::from_body(
+            &world
+                .next_frame(&mut body)
+                .expect("the server sends a chunk")
+        ),
+        ids[0]
+    );
 }

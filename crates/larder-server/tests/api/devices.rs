@@ -16,13 +16,21 @@ const VIC: &str = "Basic dmljOnNlY3JldA==";
 const DEVICES: &str = "/api/devices";
 
 fn create_device(world: &World, authorization: &str, body: &str) -> TestResponse {
-    let headers = [("Authorization", authorization), ("Content-Type", "application/json")];
+    let headers = [
+        ("Authorization", authorization),
+        ("Content-Type", "application/json"),
+    ];
     world.send("POST", DEVICES, &headers, body.as_bytes())
 }
 
 /// Returns a page of the devices that the caller may see.
 fn page(world: &World, authorization: &str, query: &str) -> TestResponse {
-    world.send("GET", &format!("{DEVICES}?{query}"), &[("Authorization", authorization)], b"")
+    world.send(
+        "GET",
+        &format!("{DEVICES}?{query}"),
+        &[("Authorization", authorization)],
+        b"",
+    )
 }
 
 /// Returns all devices that the caller may see, read in pages of two.
@@ -34,7 +42,9 @@ fn list(world: &World, authorization: &str) -> Vec<Value> {
         let items = page["items"].as_array().expect("there is a list");
         assert!(items.len() <= 2, "{page}");
         devices.extend(items.iter().cloned());
-        let Some(next) = page["next_cursor"].as_str() else { return devices };
+        let Some(next) = page["next_cursor"].as_str() else {
+            return devices;
+        };
         query = format!("limit=2&cursor={next}");
     }
 }
@@ -53,7 +63,12 @@ fn store_corrupt_token(world: &World, key_byte: u8) {
 }
 
 fn remove(world: &World, authorization: &str, id: &str) -> TestResponse {
-    world.send("DELETE", &format!("{DEVICES}/{id}"), &[("Authorization", authorization)], b"")
+    world.send(
+        "DELETE",
+        &format!("{DEVICES}/{id}"),
+        &[("Authorization", authorization)],
+        b"",
+    )
 }
 
 #[test]
@@ -64,10 +79,20 @@ fn a_device_has_access_until_it_is_removed() {
     let created = created.json();
     let id = created["id"].as_str().expect("there is an id");
     let token = created["token"].as_str().expect("there is a token");
-    assert_eq!((&created["name"], &created["user"], token.len()), (&json!("laptop"), &json!("vic"), 43));
-    let scan = RecordScan { table: RecordTable::Tokens, index: None, range: RecordRange::All };
-    let stored =
-        world.drive.catalog().versioned_records_page(&scan, None, 10).expect("the records are readable");
+    assert_eq!(
+        (&created["name"], &created["user"], token.len()),
+        (&json!("laptop"), &json!("vic"), 43)
+    );
+    let scan = RecordScan {
+        table: RecordTable::Tokens,
+        index: None,
+        range: RecordRange::All,
+    };
+    let stored = world
+        .drive
+        .catalog()
+        .versioned_records_page(&scan, None, 10)
+        .expect("the records are readable");
     assert_eq!(stored.len(), 1);
     assert!(!String::from_utf8_lossy(&stored[0].1.value).contains(token));
 
@@ -82,10 +107,16 @@ fn a_device_has_access_until_it_is_removed() {
     assert_eq!(listed, [expected]);
     assert_eq!(list(&world, VIC)[0]["current"], false);
     let removed = [(VIC, "current"), (&*bearer, "current"), (VIC, id)];
-    assert_eq!(removed.map(|(authorization, id)| remove(&world, authorization, id).status), [404, 204, 404]);
+    assert_eq!(
+        removed.map(|(authorization, id)| remove(&world, authorization, id).status),
+        [404, 204, 404]
+    );
     let rejected = world.get(&bearer, "");
     rejected.assert_problem(401, "denied");
-    assert_eq!(rejected.header("www-authenticate"), Some("Bearer realm=\"Larder\""));
+    assert_eq!(
+        rejected.header("www-authenticate"),
+        Some("Bearer realm=\"Larder\"")
+    );
 }
 
 #[test]
@@ -99,9 +130,15 @@ fn device_keeps_its_id_when_it_logs_in_again() {
             ("Content-Type", "application/json"),
             ("Larder-Replaces", token),
         ];
-        world.send("POST", DEVICES, &headers, br#"{"name":"laptop"}"#).json()
+        world
+            .send("POST", DEVICES, &headers, br#"{"name":"laptop"}"#)
+            .json()
     };
-    assert_ne!(log_in_again(VIC)["id"], first["id"], "the token belongs to another user's device");
+    assert_ne!(
+        log_in_again(VIC)["id"],
+        first["id"],
+        "the token belongs to another user's device"
+    );
     let second = log_in_again(ANN);
     assert_eq!(second["id"], first["id"]);
     assert_ne!(second["token"], first["token"]);
@@ -112,12 +149,20 @@ fn repeated_registration_creates_one_device() {
     let world = World::new();
     let register = |body: &str| {
         let json = ("Content-Type", "application/json");
-        let headers = [("Authorization", ANN), json, ("Idempotency-Key", "a random text")];
+        let headers = [
+            ("Authorization", ANN),
+            json,
+            ("Idempotency-Key", "a random text"),
+        ];
         world.send("POST", DEVICES, &headers, body.as_bytes())
     };
     let first = register(r#"{"name":"laptop"}"#);
     assert_eq!(first.status, 201, "{}", first.text());
-    assert_eq!(register(r#"{"name":"laptop"}"#).json(), first.json(), "the same token");
+    assert_eq!(
+        register(r#"{"name":"laptop"}"#).json(),
+        first.json(),
+        "the same token"
+    );
     register(r#"{"name":"phone"}"#).assert_problem(422, "invalid");
     assert_eq!(list(&world, ANN).len(), 1);
 }
@@ -136,13 +181,27 @@ fn removing_a_device_removes_its_records() {
     let created = create_device(&world, ANN, r#"{"name":"laptop"}"#).json();
     let id = created["id"].as_str().expect("there is an id");
     let token = created["token"].as_str().expect("there is a token");
-    let granted = world.post(&format!("Bearer {token}"), "/ranges", "application/json", b"{}");
+    let granted = world.post(
+        &format!("Bearer {token}"),
+        "/ranges",
+        "application/json",
+        b"{}",
+    );
     let range = granted.json()["range"].to_string().into_bytes();
-    let record = || world.drive.catalog().record(RawTable::Settings, format!("range-of-{id}").as_bytes());
+    let record = || {
+        world
+            .drive
+            .catalog()
+            .record(RawTable::Settings, format!("range-of-{id}").as_bytes())
+    };
     assert_eq!(record().expect("the record is readable"), Some(range));
     assert_eq!(remove(&world, ANN, id).status, 204);
     assert_eq!(record().expect("the record is readable"), None);
-    assert_eq!(settings().len() - before, 1, "only the range counter remains");
+    assert_eq!(
+        settings().len() - before,
+        1,
+        "only the range counter remains"
+    );
 }
 
 #[test]
@@ -159,7 +218,10 @@ fn only_owners_see_and_remove_other_users_devices() {
     }
     // Removing a user also removes the user's devices.
     create_device(&world, VIC, r#"{"name":"v"}"#);
-    world.services.remove_user(&Caller::operator(""), "vic").expect("the user is removed");
+    world
+        .services
+        .remove_user(&Caller::operator(""), "vic")
+        .expect("the user is removed");
     assert_eq!(list(&world, ANN).len(), 1);
 }
 
@@ -168,15 +230,28 @@ fn listing_a_page_reads_only_that_page() {
     let world = World::new();
     let users = ["ann", "ed", "vic", "ed", "vic"];
     users.iter().for_each(|user| drop(world.device(user)));
-    let app = NewToken { kind: TokenKind::App, ..NewToken::device("app") };
-    let created =
-        world.services.tokens().create(&Caller::operator("ed"), app).and_then(|created| created.commit());
+    let app = NewToken {
+        kind: TokenKind::App,
+        ..NewToken::device("app")
+    };
+    let created = world
+        .services
+        .tokens()
+        .create(&Caller::operator("ed"), app)
+        .and_then(|created| created.commit());
     created.expect("the token is created");
     let ids = |devices: &[Value]| -> BTreeSet<String> {
-        devices.iter().map(|device| device["id"].to_string()).collect()
+        devices
+            .iter()
+            .map(|device| device["id"].to_string())
+            .collect()
     };
     let all = list(&world, ANN);
-    assert_eq!((all.len(), ids(&all).len()), (5, 5), "each device once, and no app password");
+    assert_eq!(
+        (all.len(), ids(&all).len()),
+        (5, 5),
+        "each device once, and no app password"
+    );
 
     // This record sorts last.
     store_corrupt_token(&world, u8::MAX);
@@ -192,13 +267,26 @@ fn each_call_requires_its_own_credentials() {
     create_device(&world, &bearer, r#"{"name":"more"}"#).assert_problem(403, "denied");
     let rejected = world.send("POST", DEVICES, &[], b"");
     rejected.assert_problem(401, "denied");
-    assert!(rejected.header("www-authenticate").is_some_and(|value| value.starts_with("Basic ")));
+    assert!(
+        rejected
+            .header("www-authenticate")
+            .is_some_and(|value| value.starts_with("Basic "))
+    );
     world.get(ANN, "").assert_problem(401, "denied");
     let anonymous = world.send("GET", DEVICES, &[], b"");
     anonymous.assert_problem(401, "denied");
-    assert_eq!(anonymous.headers.get_all("www-authenticate").iter().count(), 2);
-    for wrong in ["Bearer", "Bearer x", "Bearer !!!", &"Bearer ".repeat(7), "Digest x", &format!("{bearer}A")]
-    {
+    assert_eq!(
+        anonymous.headers.get_all("www-authenticate").iter().count(),
+        2
+    );
+    for wrong in [
+        "Bearer",
+        "Bearer x",
+        "Bearer !!!",
+        &"Bearer ".repeat(7),
+        "Digest x",
+        &format!("{bearer}A"),
+    ] {
         world.get(wrong, "").assert_problem(401, "denied");
     }
 }
@@ -207,16 +295,32 @@ fn each_call_requires_its_own_credentials() {
 fn read_only_token_cannot_make_changes() {
     let world = World::new();
     world.device("ann");
-    let new = NewToken { kind: TokenKind::App, scopes: Scopes::Read, ..NewToken::device("reader") };
-    let created =
-        world.services.tokens().create(&Caller::operator("ann"), new).and_then(|created| created.commit());
+    let new = NewToken {
+        kind: TokenKind::App,
+        scopes: Scopes::Read,
+        ..NewToken::device("reader")
+    };
+    let created = world
+        .services
+        .tokens()
+        .create(&Caller::operator("ann"), new)
+        .and_then(|created| created.commit());
     let (reader, secret) = created.expect("the token is created");
     let bearer = format!("Bearer {secret}");
     assert_eq!(world.get(&bearer, "").json()["role"], "viewer");
     assert_eq!(list(&world, &bearer).len(), 1, "devices only");
     remove(&world, &bearer, &reader.id).assert_problem(403, "denied");
-    world.post(&bearer, "/ranges", "application/json", b"{}").assert_problem(403, "denied");
-    assert_eq!(world.services.tokens().count("ann").expect("the record is readable"), 2);
+    world
+        .post(&bearer, "/ranges", "application/json", b"{}")
+        .assert_problem(403, "denied");
+    assert_eq!(
+        world
+            .services
+            .tokens()
+            .count("ann")
+            .expect("the record is readable"),
+        2
+    );
 }
 
 #[test]
@@ -224,16 +328,34 @@ fn a_password_change_reports_the_devices_that_remain() {
     let world = World::new();
     let set = |password: &str, body: &str| {
         let authorization = format!("Basic {}", STANDARD.encode(format!("vic:{password}")));
-        let headers = [("Authorization", &authorization[..]), ("Content-Type", "application/json")];
+        let headers = [
+            ("Authorization", &authorization[..]),
+            ("Content-Type", "application/json"),
+        ];
         world.send("PUT", "/api/me/password", &headers, body.as_bytes())
     };
     world.device("vic");
     let changed = set("secret", r#"{"password":"long enough"}"#).json();
-    assert_eq!((&changed["devices"], &changed["credentials"][0]["name"]), (&json!(1), &json!("test")));
+    assert_eq!(
+        (&changed["devices"], &changed["credentials"][0]["name"]),
+        (&json!(1), &json!("test"))
+    );
     set("secret", r#"{"password":"long enough"}"#).assert_problem(401, "denied");
-    let response = set("long enough", r#"{"password":"another one","revoke_devices":true}"#);
-    assert_eq!(response.json(), json!({ "devices": 0, "credentials": [], "share_links": 0 }));
-    for bad in ["", "{}", r#"{"password":""}"#, r#"{"password":1}"#, r#"{"password":"x","user":"ann"}"#] {
+    let response = set(
+        "long enough",
+        r#"{"password":"another one","revoke_devices":true}"#,
+    );
+    assert_eq!(
+        response.json(),
+        json!({ "devices": 0, "credentials": [], "share_links": 0 })
+    );
+    for bad in [
+        "",
+        "{}",
+        r#"{"password":""}"#,
+        r#"{"password":1}"#,
+        r#"{"password":"x","user":"ann"}"#,
+    ] {
         set("another one", bad).assert_problem(400, "invalid");
     }
 }
@@ -241,12 +363,16 @@ fn a_password_change_reports_the_devices_that_remain() {
 #[test]
 fn rejected_clients_learn_when_to_retry() {
     let world = World::new();
-    for (rejection, status, kind, wait) in
-        [(AuthError::RateLimited(7), 429, "rate-limited", "7"), (AuthError::Busy(2), 503, "unavailable", "2")]
-    {
-        let request =
-            http::Request::get(DEVICES).body(http_body_util::Empty::new()).expect("the request is valid");
-        let response = world.runtime.block_on(world.api.handle(request, Err(rejection)));
+    for (rejection, status, kind, wait) in [
+        (AuthError::RateLimited(7), 429, "rate-limited", "7"),
+        (AuthError::Busy(2), 503, "unavailable", "2"),
+    ] {
+        let request = http::Request::get(DEVICES)
+            .body(http_body_util::Empty::new())
+            .expect("the request is valid");
+        let response = world
+            .runtime
+            .block_on(world.api.handle(request, Err(rejection)));
         let response = world.response(response);
         response.assert_problem(status, kind);
         assert_eq!(response.header("retry-after"), Some(wait));
@@ -277,8 +403,13 @@ fn invalid_device_requests_are_rejected() {
         create_device(&world, ANN, body).assert_problem(400, "invalid");
     }
     create_device(&world, ANN, &" ".repeat(8193)).assert_problem(413, "invalid");
-    let form = [("Authorization", ANN), ("Content-Type", "application/x-www-form-urlencoded")];
-    world.send("POST", DEVICES, &form, br#"{"name":"a"}"#).assert_problem(415, "invalid");
+    let form = [
+        ("Authorization", ANN),
+        ("Content-Type", "application/x-www-form-urlencoded"),
+    ];
+    world
+        .send("POST", DEVICES, &form, br#"{"name":"a"}"#)
+        .assert_problem(415, "invalid");
     assert!(list(&world, ANN).is_empty());
 }
 
@@ -299,16 +430,25 @@ fn the_number_of_devices_per_user_is_bounded() {
 #[test]
 fn a_removed_device_is_rejected_despite_a_damaged_record() {
     let heartbeat_interval = Duration::from_millis(20);
-    let world = World::with(|settings| ApiSettings { heartbeat_interval, ..settings });
+    let world = World::with(|settings| ApiSettings {
+        heartbeat_interval,
+        ..settings
+    });
     let bearer = world.device("ed");
     let notifications = format!("/api/v1/projects/home/news?after={}", world.cursor(&bearer));
-    let mut notifications =
-        world.send_streaming("GET", &notifications, &[("Authorization", &bearer)], b"").into_body();
+    let mut notifications = world
+        .send_streaming("GET", &notifications, &[("Authorization", &bearer)], b"")
+        .into_body();
     store_corrupt_token(&world, 0);
-    assert!(world.services.tokens().devices(None, None, 10).is_err(), "a damaged record");
+    assert!(
+        world.services.tokens().devices(None, None, 10).is_err(),
+        "a damaged record"
+    );
 
     // A request that was authenticated before the removal.
-    let secret = bearer.strip_prefix("Bearer ").expect("the header has a token");
+    let secret = bearer
+        .strip_prefix("Bearer ")
+        .expect("the header has a token");
     let caller = world
         .services
         .callers()
@@ -320,12 +460,25 @@ fn a_removed_device_is_rejected_despite_a_damaged_record() {
             .header("Content-Type", "application/json")
             .body(http_body_util::Full::<bytes::Bytes>::from("{}"))
             .expect("the request is valid");
-        world.response(world.runtime.block_on(world.api.handle(request, Ok(caller.clone()))))
+        world.response(
+            world
+                .runtime
+                .block_on(world.api.handle(request, Ok(caller.clone()))),
+        )
     };
     assert_eq!(change().status, 200);
-    assert_eq!(world.next_frame(&mut notifications).expect("the server sends a heartbeat"), ":\n\n");
+    assert_eq!(
+        world
+            .next_frame(&mut notifications)
+            .expect("the server sends a heartbeat"),
+        ":\n\n"
+    );
     let id = &caller.token().expect("the caller is a device").id;
-    world.services.tokens().remove(&caller, id).expect("the device is removed");
+    world
+        .services
+        .tokens()
+        .remove(&caller, id)
+        .expect("the device is removed");
     change().assert_problem(403, "denied");
     while world.next_frame(&mut notifications).is_some() {}
 }

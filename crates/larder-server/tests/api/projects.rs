@@ -14,13 +14,30 @@ fn add_work_project(world: &World) -> String {
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     let added = world.send("POST", "/api/projects", &headers, br#"{"name":"work"}"#);
     assert_eq!(added.status, 201, "{}", added.text());
-    added.json()["id"].as_str().expect("there is an id").to_owned()
+    added.json()["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned()
 }
 
 /// Sends a request for a project as a device.
-fn device_request(world: &World, device: &str, method: &str, path: &str, body: &str) -> TestResponse {
-    let headers = [("Authorization", device), ("Content-Type", "application/json")];
-    world.send(method, &format!("/api/v1/projects/{path}"), &headers, body.as_bytes())
+fn device_request(
+    world: &World,
+    device: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> TestResponse {
+    let headers = [
+        ("Authorization", device),
+        ("Content-Type", "application/json"),
+    ];
+    world.send(
+        method,
+        &format!("/api/v1/projects/{path}"),
+        &headers,
+        body.as_bytes(),
+    )
 }
 
 #[test]
@@ -30,7 +47,10 @@ fn a_device_follows_only_its_project() {
     let device = world.device("ann");
     let get = |path: &str| device_request(&world, &device, "GET", path, "");
     let project = get("work").json();
-    assert_eq!([&project["role"], &project["root"]["id"]], [&json!("owner"), &json!("1")]);
+    assert_eq!(
+        [&project["role"], &project["root"]["id"]],
+        [&json!("owner"), &json!("1")]
+    );
     let work = project["cursor"].as_str().expect("there is a cursor");
     let home = world.cursor(&device);
 
@@ -44,22 +64,45 @@ fn a_device_follows_only_its_project() {
         .make_folder(&actor(), NodeId::ROOT, name("plans"), 0o755)
         .expect("the folder is created");
     let changed = |path: &str| -> Vec<Value> {
-        let changes = get(path).json()["changes"].as_array().expect("there is a list").clone();
-        changes.into_iter().map(|change| change["name"]["name"].clone()).filter(Value::is_string).collect()
+        let changes = get(path).json()["changes"]
+            .as_array()
+            .expect("there is a list")
+            .clone();
+        changes
+            .into_iter()
+            .map(|change| change["name"]["name"].clone())
+            .filter(Value::is_string)
+            .collect()
     };
     assert_eq!(changed(&format!("work/changes?after={work}")), ["plans"]);
     assert_eq!(changed(&format!("{id}/changes?after={work}")), ["plans"]);
-    assert_eq!(changed(&format!("home/changes?after={home}")), Vec::<Value>::new());
+    assert_eq!(
+        changed(&format!("home/changes?after={home}")),
+        Vec::<Value>::new()
+    );
     get(&format!("work/changes?after={home}")).assert_problem(409, "conflict");
-    assert_eq!(get("work/nodes/1/lookup?path=plans").json()["complete"], true);
-    assert_eq!(get("home/nodes/1/lookup?path=plans").json()["complete"], false);
+    assert_eq!(
+        get("work/nodes/1/lookup?path=plans").json()["complete"],
+        true
+    );
+    assert_eq!(
+        get("home/nodes/1/lookup?path=plans").json()["complete"],
+        false
+    );
 }
 
 /// Returns the space usage that the server reports to a device for a project.
 fn space(world: &World, device: &str, project: &str) -> Value {
     let response = device_request(world, device, "GET", project, "").json();
     let cursor = response["cursor"].as_str().expect("there is a cursor");
-    device_request(world, device, "GET", &format!("{project}/changes?after={cursor}"), "").json()["space"]
+    device_request(
+        world,
+        device,
+        "GET",
+        &format!("{project}/changes?after={cursor}"),
+        "",
+    )
+    .json()["space"]
         .clone()
 }
 
@@ -67,12 +110,24 @@ fn space(world: &World, device: &str, project: &str) -> Value {
 fn device_sees_the_remaining_quota() {
     let world = World::new();
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
-    let added = world.send("POST", "/api/projects", &headers, br#"{"name":"small","quota":5000}"#);
+    let added = world.send(
+        "POST",
+        "/api/projects",
+        &headers,
+        br#"{"name":"small","quota":5000}"#,
+    );
     assert_eq!(added.status, 201, "{}", added.text());
     let device = world.device("ann");
-    assert_eq!(space(&world, &device, "small"), json!({ "used": "0", "available": "5000" }));
+    assert_eq!(
+        space(&world, &device, "small"),
+        json!({ "used": "0", "available": "5000" })
+    );
     let home = space(&world, &device, "home");
-    assert_eq!(home, Value::Null, "without a quota, the device shows its own disk");
+    assert_eq!(
+        home,
+        Value::Null,
+        "without a quota, the device shows its own disk"
+    );
 }
 
 #[test]
@@ -82,9 +137,17 @@ fn only_the_payers_devices_see_the_payers_quota() {
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     let limited = world.send("PATCH", "/api/users/ann", &headers, br#"{"quota":5000}"#);
     let members = format!("/api/projects/{id}/members");
-    let added = world.send("POST", &members, &headers, br#"{"user":"vic","role":"viewer"}"#);
+    let added = world.send(
+        "POST",
+        &members,
+        &headers,
+        br#"{"user":"vic","role":"viewer"}"#,
+    );
     assert_eq!((limited.status, added.status), (200, 201));
-    assert_eq!(space(&world, &world.device("ann"), &id), json!({ "used": "0", "available": "5000" }));
+    assert_eq!(
+        space(&world, &world.device("ann"), &id),
+        json!({ "used": "0", "available": "5000" })
+    );
     assert_eq!(space(&world, &world.device("vic"), &id), Value::Null);
 }
 
@@ -104,9 +167,13 @@ fn non_members_cannot_find_a_project() {
         let nothing = device_request(&world, &outsider, method, &format!("nothing{path}"), "{}");
         nothing.assert_problem(404, "not-found");
         for project in ["work", &id] {
-            let response = device_request(&world, &outsider, method, &format!("{project}{path}"), "{}");
+            let response =
+                device_request(&world, &outsider, method, &format!("{project}{path}"), "{}");
             assert_eq!(response.status, nothing.status, "{method} {project}{path}");
-            assert_eq!(response.headers, nothing.headers, "{method} {project}{path}");
+            assert_eq!(
+                response.headers, nothing.headers,
+                "{method} {project}{path}"
+            );
             assert_eq!(response.body, nothing.body, "{method} {project}{path}");
         }
     }
@@ -116,14 +183,22 @@ fn non_members_cannot_find_a_project() {
 fn id_ranges_follow_the_clock_regardless_of_retention() {
     let world = World::new();
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
-    let added = world.send("POST", "/api/projects", &headers, br#"{"name":"short","history_days":1}"#);
+    let added = world.send(
+        "POST",
+        "/api/projects",
+        &headers,
+        br#"{"name":"short","history_days":1}"#,
+    );
     assert_eq!(added.status, 201, "{}", added.text());
     // Simulates a machine that was off, and a server that was then restored from a backup.
     let seconds = 10 * 24 * 3600;
     world.clock.jump(seconds * 1_000_000_000);
     let granted = device_request(&world, &world.device("ann"), "POST", "short/ranges", "{}").json();
     let range = granted["range"].as_i64().expect("there is a range");
-    assert!(range >= seconds / 64, "{range} may have been granted since the backup");
+    assert!(
+        range >= seconds / 64,
+        "{range} may have been granted since the backup"
+    );
 }
 
 #[test]
@@ -132,10 +207,19 @@ fn project_token_has_no_access_to_other_projects() {
     add_work_project(&world);
     world.device("ann");
     let ann = Caller::operator("ann");
-    let project_number =
-        world.services.projects().info(&ann, "work").expect("she sees the project").project.record.number;
-    let new =
-        NewToken { kind: TokenKind::App, only_project: Some(project_number), ..NewToken::device("scanner") };
+    let project_number = world
+        .services
+        .projects()
+        .info(&ann, "work")
+        .expect("she sees the project")
+        .project
+        .record
+        .number;
+    let new = NewToken {
+        kind: TokenKind::App,
+        only_project: Some(project_number),
+        ..NewToken::device("scanner")
+    };
     let (_, token) = world
         .services
         .tokens()
@@ -144,12 +228,26 @@ fn project_token_has_no_access_to_other_projects() {
         .expect("the token is created");
     let token = format!("Bearer {token}");
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
-    assert_eq!(world.send("PATCH", "/api/users/ann", &headers, br#"{"quota":5000}"#).status, 200);
-    let devices =
-        world.services.tokens().devices(Some("ann"), None, 10).expect("the devices are readable").items;
-    let [other] = &devices[..] else { panic!("expected one device: {devices:?}") };
+    assert_eq!(
+        world
+            .send("PATCH", "/api/users/ann", &headers, br#"{"quota":5000}"#)
+            .status,
+        200
+    );
+    let devices = world
+        .services
+        .tokens()
+        .devices(Some("ann"), None, 10)
+        .expect("the devices are readable")
+        .items;
+    let [other] = &devices[..] else {
+        panic!("expected one device: {devices:?}")
+    };
     let send = |method: &str, path: &str, body: &str| {
-        let headers = [("Authorization", token.as_str()), ("Content-Type", "application/json")];
+        let headers = [
+            ("Authorization", token.as_str()),
+            ("Content-Type", "application/json"),
+        ];
         world.send(method, &format!("/api/{path}"), &headers, body.as_bytes())
     };
     let rules = json!({ "version": 0, "text": "exclude plans\n" }).to_string();
@@ -158,14 +256,29 @@ fn project_token_has_no_access_to_other_projects() {
     send("PUT", &rules_path, &rules).assert_problem(403, "denied");
     send("GET", &rules_path, "").assert_problem(404, "not-found");
     assert_eq!(send("GET", "v1/projects/work", "").status, 200);
-    let me = world.send("GET", "/api/me", &[("Authorization", &token)], b"").json();
+    let me = world
+        .send("GET", "/api/me", &[("Authorization", &token)], b"")
+        .json();
     let space = [&me["used"], &me["quota"]];
-    assert_eq!(space, [&Value::Null; 2], "they would reveal the size of the other projects");
+    assert_eq!(
+        space,
+        [&Value::Null; 2],
+        "they would reveal the size of the other projects"
+    );
     for path in ["/api/tokens", "/api/devices", "/api/sync/schedule/list"] {
         // These lists would reveal other projects, and where else the user has logged in.
-        world.send("GET", path, &[("Authorization", &token)], b"").assert_problem(403, "denied");
+        world
+            .send("GET", path, &[("Authorization", &token)], b"")
+            .assert_problem(403, "denied");
     }
-    assert_eq!(world.services.tokens().count("ann").expect("the record is readable"), 2);
+    assert_eq!(
+        world
+            .services
+            .tokens()
+            .count("ann")
+            .expect("the record is readable"),
+        2
+    );
 }
 
 #[test]
@@ -174,18 +287,38 @@ fn each_project_has_its_own_roles_and_rules() {
     add_work_project(&world);
     let manage = |method: &str, path: &str, body: &[u8]| {
         let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
-        world.send(method, &format!("/api/projects/work/{path}"), &headers, body).status
+        world
+            .send(
+                method,
+                &format!("/api/projects/work/{path}"),
+                &headers,
+                body,
+            )
+            .status
     };
-    assert_eq!(manage("POST", "members", br#"{"user":"vic","role":"editor"}"#), 201);
+    assert_eq!(
+        manage("POST", "members", br#"{"user":"vic","role":"editor"}"#),
+        201
+    );
     let device = world.device("vic");
-    let send = |method: &str, path: &str, body: &str| device_request(&world, &device, method, path, body);
+    let send =
+        |method: &str, path: &str, body: &str| device_request(&world, &device, method, path, body);
     assert_eq!(send("POST", "work/ranges", "{}").status, 200);
     assert_eq!(send("POST", "home/ranges", "{}").status, 403);
 
     let rules = json!({ "version": 0, "text": "exclude plans\n" }).to_string();
-    assert_eq!(send("PUT", "work/devices/current/rules", &rules).json()["version"], 1);
-    assert_eq!(send("GET", "work/devices/current/rules", "").json()["version"], 1);
-    assert_eq!(send("GET", "home/devices/current/rules", "").json()["version"], 0);
+    assert_eq!(
+        send("PUT", "work/devices/current/rules", &rules).json()["version"],
+        1
+    );
+    assert_eq!(
+        send("GET", "work/devices/current/rules", "").json()["version"],
+        1
+    );
+    assert_eq!(
+        send("GET", "home/devices/current/rules", "").json()["version"],
+        0
+    );
 
     assert_eq!(manage("DELETE", "members/vic", b""), 204);
     send("GET", "work", "").assert_problem(404, "not-found");

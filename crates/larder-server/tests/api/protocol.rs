@@ -24,18 +24,28 @@ fn parse_example(block: &str) -> Example<'_> {
     let (head, body) = block.split_once("\n\n").unwrap_or((block, ""));
     let mut lines = head.lines();
     let first_line = lines.next().expect("there is a first line");
-    let headers = lines.map(|line| line.split_once(": ").expect("the line has a colon")).collect();
+    let headers = lines
+        .map(|line| line.split_once(": ").expect("the line has a colon"))
+        .collect();
     // Binary bodies are shown in hexadecimal.
     let body = match body.strip_prefix("hex ") {
         Some(digits) => {
             let digits: String = digits.split_whitespace().collect();
-            let pairs =
-                digits.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).expect("two digits"));
-            pairs.map(|pair| u8::from_str_radix(pair, 16).expect("the digits are hexadecimal")).collect()
+            let pairs = digits
+                .as_bytes()
+                .chunks(2)
+                .map(|pair| std::str::from_utf8(pair).expect("two digits"));
+            pairs
+                .map(|pair| u8::from_str_radix(pair, 16).expect("the digits are hexadecimal"))
+                .collect()
         }
         None => body.as_bytes().to_vec(),
     };
-    Example { first_line, headers, body }
+    Example {
+        first_line,
+        headers,
+        body,
+    }
 }
 
 #[test]
@@ -48,7 +58,12 @@ fn every_example_matches_the_servers_response() {
     let file = world.put(docs.id, "50% off.txt", b"hello, larder\n");
     let name = b"user.colour".to_vec();
     let value = Some(b"green".to_vec());
-    world.commit(vec![Op::SetXattr { node: file.id, name, value, mode: XattrMode::Any }]);
+    world.commit(vec![Op::SetXattr {
+        node: file.id,
+        name,
+        value,
+        mode: XattrMode::Any,
+    }]);
     let key = settings::CURSOR_KEY.to_vec();
     world.commit(vec![Op::SetRecord {
         table: RawTable::Settings,
@@ -57,40 +72,74 @@ fn every_example_matches_the_servers_response() {
     }]);
 
     let blocks = TEXT.split("```http\n").skip(1);
-    let blocks: Vec<&str> =
-        blocks.map(|rest| rest.split_once("\n```").expect("the code block is closed").0).collect();
-    assert!(blocks.len() >= 24 && blocks.len().is_multiple_of(2), "{} blocks", blocks.len());
+    let blocks: Vec<&str> = blocks
+        .map(|rest| {
+            rest.split_once("\n```")
+                .expect("the code block is closed")
+                .0
+        })
+        .collect();
+    assert!(
+        blocks.len() >= 24 && blocks.len().is_multiple_of(2),
+        "{} blocks",
+        blocks.len()
+    );
     let mut mismatches = Vec::new();
     for pair in blocks.chunks(2) {
         let request = parse_example(pair[0]);
         let expected = parse_example(pair[1]);
-        let (method, path) = request.first_line.split_once(' ').expect("the line has a method and a path");
+        let (method, path) = request
+            .first_line
+            .split_once(' ')
+            .expect("the line has a method and a path");
         let response = world.send_streaming(method, path, &request.headers, &request.body);
         let (head, mut body) = response.into_parts();
-        let is_stream = head.headers.get("content-type").is_some_and(|media| media == "text/event-stream");
+        let is_stream = head
+            .headers
+            .get("content-type")
+            .is_some_and(|media| media == "text/event-stream");
         let body = if is_stream {
-            world.next_frame(&mut body).expect("the server sends an event")
+            world
+                .next_frame(&mut body)
+                .expect("the server sends an event")
         } else {
-            world.runtime.block_on(body.collect()).expect("the whole body arrives").to_bytes()
+            world
+                .runtime
+                .block_on(body.collect())
+                .expect("the whole body arrives")
+                .to_bytes()
         };
-        let media =
-            head.headers.get("content-type").map_or("", |media| media.to_str().expect("the value is UTF-8"));
+        let media = head
+            .headers
+            .get("content-type")
+            .map_or("", |media| media.to_str().expect("the value is UTF-8"));
         let text = match media {
             "application/octet-stream" => format!("hex {}", hex::encode(&body)),
             _ => String::from_utf8_lossy(&body).into_owned(),
         };
-        let actual = format!("{}\n\n{}\n{:#?}\n\n{text}\n", pair[0], head.status, head.headers);
+        let actual = format!(
+            "{}\n\n{}\n{:#?}\n\n{text}\n",
+            pair[0], head.status, head.headers
+        );
         let same_body = match serde_json::from_slice::<Value>(&body) {
-            Ok(actual) => serde_json::from_slice::<Value>(&expected.body).is_ok_and(|body| body == actual),
+            Ok(actual) => {
+                serde_json::from_slice::<Value>(&expected.body).is_ok_and(|body| body == actual)
+            }
             Err(_) => body.trim_ascii_end() == expected.body.trim_ascii_end(),
         };
-        let same_headers = expected
-            .headers
-            .iter()
-            .all(|(name, value)| head.headers.get_all(*name).iter().any(|actual| actual == value));
+        let same_headers = expected.headers.iter().all(|(name, value)| {
+            head.headers
+                .get_all(*name)
+                .iter()
+                .any(|actual| actual == value)
+        });
         if !(same_body && same_headers && head.status.to_string() == expected.first_line) {
             mismatches.push(actual);
         }
     }
-    assert!(mismatches.is_empty(), "the server's actual responses:\n{}", mismatches.join("\n----\n"));
+    assert!(
+        mismatches.is_empty(),
+        "the server's actual responses:\n{}",
+        mismatches.join("\n----\n")
+    );
 }

@@ -19,14 +19,33 @@ fn read(world: &World, authorization: &str, id: &str) -> TestResponse {
 }
 
 fn write(world: &World, authorization: &str, id: &str, version: u64, text: &str) -> TestResponse {
-    let headers = [("Authorization", authorization), ("Content-Type", "application/json")];
-    world.send("PUT", &path(id), &headers, json!({ "version": version, "text": text }).to_string().as_bytes())
+    let headers = [
+        ("Authorization", authorization),
+        ("Content-Type", "application/json"),
+    ];
+    world.send(
+        "PUT",
+        &path(id),
+        &headers,
+        json!({ "version": version, "text": text })
+            .to_string()
+            .as_bytes(),
+    )
 }
 
 /// Returns the id of the newest device.
 fn newest_device_id(world: &World) -> String {
-    let devices = world.services.tokens().devices(None, None, 100).expect("the devices are readable").items;
-    devices.into_iter().max_by_key(|device| device.created_at).expect("there is a device").id
+    let devices = world
+        .services
+        .tokens()
+        .devices(None, None, 100)
+        .expect("the devices are readable")
+        .items;
+    devices
+        .into_iter()
+        .max_by_key(|device| device.created_at)
+        .expect("there is a device")
+        .id
 }
 
 #[test]
@@ -43,17 +62,34 @@ fn rules_can_be_set_by_the_device_its_user_and_owners() {
     for name in ["current", &id] {
         assert_eq!(read(&world, &first, name).json(), empty_rules);
     }
-    for (version, (authorization, name)) in
-        [(&*first, "current"), (&second, &id), (ED, &id), (&ann, &id), (ANN, &id)].into_iter().enumerate()
+    for (version, (authorization, name)) in [
+        (&*first, "current"),
+        (&second, &id),
+        (ED, &id),
+        (&ann, &id),
+        (ANN, &id),
+    ]
+    .into_iter()
+    .enumerate()
     {
         let text = format!("exclude {version}\n");
         let response = write(&world, authorization, name, version as u64, &text);
         assert_eq!(response.status, 200, "{}", response.text());
         let current = read(&world, &first, "current").json();
-        assert_eq!((&current["version"], &current["text"]), (&json!(version + 1), &json!(text)));
+        assert_eq!(
+            (&current["version"], &current["text"]),
+            (&json!(version + 1), &json!(text))
+        );
         let user = if version < 3 { "ed" } else { "ann" };
-        let device_name = if authorization.starts_with("Bearer") { "test" } else { "" };
-        assert_eq!((&current["by"], &current["on"]), (&json!(user), &json!(device_name)));
+        let device_name = if authorization.starts_with("Bearer") {
+            "test"
+        } else {
+            ""
+        };
+        assert_eq!(
+            (&current["by"], &current["on"]),
+            (&json!(user), &json!(device_name))
+        );
     }
     write(&world, &vic, &id, 5, "").assert_problem(404, "not-found");
     read(&world, &vic, &id).assert_problem(404, "not-found");
@@ -73,9 +109,13 @@ fn outdated_and_invalid_rules_are_rejected() {
     write(&world, &ann, "current", 1, "").assert_problem(412, "conflict");
     assert_eq!(write(&world, &ann, "current", 0, "pin a").status, 200);
     write(&world, &ann, "current", 0, "pin b").assert_problem(412, "conflict");
-    let problem = write(&world, &ann, "current", 1, "pin a\nexlude b").assert_problem(400, "invalid");
+    let problem =
+        write(&world, &ann, "current", 1, "pin a\nexlude b").assert_problem(400, "invalid");
     let message = problem["detail"].as_str().expect("the value is a string");
-    assert!(message.starts_with("line 2:") && message.ends_with("\n  exlude b\n  ^^^^^^"), "{message}");
+    assert!(
+        message.starts_with("line 2:") && message.ends_with("\n  exlude b\n  ^^^^^^"),
+        "{message}"
+    );
     let long = "# x\n".repeat(20_000);
     write(&world, &ann, "current", 1, &long).assert_problem(400, "invalid");
     write(&world, &ann, "current", 1, &long.repeat(4)).assert_problem(413, "invalid");
@@ -88,8 +128,17 @@ fn rules_are_removed_with_their_device() {
     let ann = world.device("ann");
     write(&world, &ann, "current", 0, "pin a");
     let id = newest_device_id(&world);
-    assert_eq!(rules::read(&world.drive, &id).expect("the rules are readable").version, 1);
-    world.services.tokens().remove(&Caller::operator(""), &id).expect("the device is removed");
+    assert_eq!(
+        rules::read(&world.drive, &id)
+            .expect("the rules are readable")
+            .version,
+        1
+    );
+    world
+        .services
+        .tokens()
+        .remove(&Caller::operator(""), &id)
+        .expect("the device is removed");
     assert!(
         world
             .drive
@@ -104,25 +153,49 @@ fn rules_are_removed_with_their_device() {
 fn a_device_is_notified_only_of_its_own_rules() {
     // A long interval, so that no heartbeat arrives in place of a notification.
     let heartbeat_interval = Duration::from_secs(3600);
-    let world = World::with(|settings| ApiSettings { heartbeat_interval, ..settings });
+    let world = World::with(|settings| ApiSettings {
+        heartbeat_interval,
+        ..settings
+    });
     let ann = world.device("ann");
     let ed = world.device("ed");
     let open = |device: &str, version: u64| {
-        let notifications =
-            format!("/api/v1/projects/home/news?after={}&rules={version}", world.cursor(device));
-        world.send_streaming("GET", &notifications, &[("Authorization", device)], b"").into_body()
+        let notifications = format!(
+            "/api/v1/projects/home/news?after={}&rules={version}",
+            world.cursor(device)
+        );
+        world
+            .send_streaming("GET", &notifications, &[("Authorization", device)], b"")
+            .into_body()
     };
     let mut stream = open(&ann, 0);
     write(&world, &ed, "current", 0, "pin a");
     write(&world, &ann, "current", 0, "pin b");
-    assert_eq!(world.next_frame(&mut stream).expect("a notification arrives"), "event: rules\ndata: 1\n\n");
-    write(&world, &ann, "current", 1, "pin c");
-    assert_eq!(world.next_frame(&mut stream).expect("a notification arrives"), "event: rules\ndata: 2\n\n");
     assert_eq!(
-        world.next_frame(&mut open(&ann, 1)).expect("the server sends a notification"),
+        world
+            .next_frame(&mut stream)
+            .expect("a notification arrives"),
+        "event: rules\ndata: 1\n\n"
+    );
+    write(&world, &ann, "current", 1, "pin c");
+    assert_eq!(
+        world
+            .next_frame(&mut stream)
+            .expect("a notification arrives"),
+        "event: rules\ndata: 2\n\n"
+    );
+    assert_eq!(
+        world
+            .next_frame(&mut open(&ann, 1))
+            .expect("the server sends a notification"),
         "event: rules\ndata: 2\n\n"
     );
     let rejected = world.get(&ann, &format!("/news?after={}&rules=x", world.cursor(&ann)));
     let problem: Value = rejected.assert_problem(400, "invalid");
-    assert!(problem["detail"].as_str().is_some_and(|message| message.starts_with("rules")), "{problem}");
+    assert!(
+        problem["detail"]
+            .as_str()
+            .is_some_and(|message| message.starts_with("rules")),
+        "{problem}"
+    );
 }

@@ -82,17 +82,25 @@ pub fn authorize(
         ProjectAction::Write | ProjectAction::Share => {
             (role != Some(Role::Viewer), "this user has read-only access")
         }
-        ProjectAction::Manage => (is_admin || role == Some(Role::Owner), "only owners may do that"),
+        ProjectAction::Manage => (
+            is_admin || role == Some(Role::Owner),
+            "only owners may do that",
+        ),
         ProjectAction::Administer => (is_admin, "only admins may do that"),
     };
     if !is_allowed {
-        let code =
-            if action == ProjectAction::Administer { ErrorCode::Denied } else { ErrorCode::RoleRequired };
+        let code = if action == ProjectAction::Administer {
+            ErrorCode::Denied
+        } else {
+            ErrorCode::RoleRequired
+        };
         return Err(Error::denied(denial).with_code(code));
     }
     if action == ProjectAction::Manage && caller.is_from_login_link() {
         let error = Error::denied("a browser that was added with a code cannot manage projects");
-        return Err(error.with_code(ErrorCode::RecentLoginRequired).with_hint("log in with your password"));
+        return Err(error
+            .with_code(ErrorCode::RecentLoginRequired)
+            .with_hint("log in with your password"));
     }
     Ok(())
 }
@@ -165,7 +173,11 @@ impl Access {
     /// # Errors
     /// `QuotaExceeded` if the payer has a quota of 0 and the caller is not an admin; catalog errors.
     pub(crate) fn check_can_invite(&self, caller: &Caller, project: ProjectNumber) -> Result<()> {
-        if caller.is_admin() { Ok(()) } else { self.drives.require_storage(project) }
+        if caller.is_admin() {
+            Ok(())
+        } else {
+            self.drives.require_storage(project)
+        }
     }
 
     /// Checks that the caller may add `user` as a member without an invitation. The caller must be an admin
@@ -180,8 +192,12 @@ impl Access {
         }
         let own = self.own_projects(&caller.user)?.active;
         let user_projects = self.own_projects(user)?;
-        let is_shared =
-            own.iter().any(|own| user_projects.active.iter().any(|visible| visible.number == own.number));
+        let is_shared = own.iter().any(|own| {
+            user_projects
+                .active
+                .iter()
+                .any(|visible| visible.number == own.number)
+        });
         if is_shared && user_projects.all().count() < MAX_PROJECTS_WITHOUT_INVITE {
             return Ok(());
         }
@@ -201,7 +217,8 @@ impl Access {
         project: &str,
         action: ProjectAction,
     ) -> Result<ProjectHandle> {
-        let (resolved, time) = self.resolve_and_authorize(caller, project, action, Self::resolve)?;
+        let (resolved, time) =
+            self.resolve_and_authorize(caller, project, action, Self::resolve)?;
         if time.is_some() {
             let error = Error::unsupported("this is not available in a view of the past");
             return Err(error.with_hint("use the project's name without a time"));
@@ -223,11 +240,17 @@ impl Access {
         project: &str,
         action: ProjectAction,
     ) -> Result<ProjectHandle> {
-        let (resolved, time) = self.resolve_and_authorize(caller, project, action, Self::resolve)?;
+        let (resolved, time) =
+            self.resolve_and_authorize(caller, project, action, Self::resolve)?;
         let drive = self.drives.open(resolved.number)?;
-        let Some(time) = time else { return Ok(project_handle(caller, resolved, drive)) };
+        let Some(time) = time else {
+            return Ok(project_handle(caller, resolved, drive));
+        };
         let view = self.recent_views.open(&caller.user, &drive, time)?;
-        Ok(ProjectHandle { role: Role::Viewer, ..project_handle(caller, resolved, view) })
+        Ok(ProjectHandle {
+            role: Role::Viewer,
+            ..project_handle(caller, resolved, view)
+        })
     }
 
     /// Finds a project with `resolve`, and checks the permission for `action`. For `PROJECT@TIME`, also returns
@@ -246,7 +269,11 @@ impl Access {
             }
             resolved => (resolved?, None),
         };
-        let needed = if time.is_some() { ProjectAction::Read } else { action };
+        let needed = if time.is_some() {
+            ProjectAction::Read
+        } else {
+            action
+        };
         authorize(caller, resolved.number, resolved.role, needed)?;
         if needed != action && action != ProjectAction::Describe {
             // Devices recognize read-only access by this kind, and then mount read-only.
@@ -270,8 +297,13 @@ impl Access {
         project: &str,
         action: ProjectAction,
     ) -> Result<Option<ProjectHandle>> {
-        let (resolved, time) = self.resolve_and_authorize(caller, project, action, Self::resolve)?;
-        let drive = if time.is_some() { None } else { self.drives.get_if_open(resolved.number) };
+        let (resolved, time) =
+            self.resolve_and_authorize(caller, project, action, Self::resolve)?;
+        let drive = if time.is_some() {
+            None
+        } else {
+            self.drives.get_if_open(resolved.number)
+        };
         Ok(drive.map(|drive| project_handle(caller, resolved, drive)))
     }
 
@@ -280,13 +312,19 @@ impl Access {
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project; catalog errors.
     pub fn check(&self, caller: &Caller, project: &str, action: ProjectAction) -> Result<()> {
-        self.resolve_and_authorize(caller, project, action, Self::resolve_including_deleted).map(drop)
+        self.resolve_and_authorize(caller, project, action, Self::resolve_including_deleted)
+            .map(drop)
     }
 
     /// Repeats the permission check during a long request, so that, for example, a removed member's upload is
     /// not published. Returns true if the caller's credentials are still valid and still permit `action`. If
     /// a record cannot be read, access is assumed to be unchanged.
-    pub fn still_permits(&self, caller: &Caller, project: ProjectNumber, action: ProjectAction) -> bool {
+    pub fn still_permits(
+        &self,
+        caller: &Caller,
+        project: ProjectNumber,
+        action: ProjectAction,
+    ) -> bool {
         self.callers.is_still_valid(caller) && self.permits(caller, project, action).unwrap_or(true)
     }
 
@@ -310,8 +348,13 @@ impl Access {
         id: &str,
         project: ProjectNumber,
     ) -> Result<Option<crate::records::Token>> {
-        let Some(caller) = self.callers.device_caller(id)? else { return Ok(None) };
-        Ok(self.permits(&caller, project, ProjectAction::Read)?.then(|| caller.token().cloned()).flatten())
+        let Some(caller) = self.callers.device_caller(id)? else {
+            return Ok(None);
+        };
+        Ok(self
+            .permits(&caller, project, ProjectAction::Read)?
+            .then(|| caller.token().cloned())
+            .flatten())
     }
 
     /// Returns true if the caller may do `action` in an active project.
@@ -341,9 +384,30 @@ fn in_place_error() -> Error {
 }
 
 fn project_handle(caller: &Caller, resolved: ResolvedProject, drive: Arc<Drive>) -> ProjectHandle {
-    let ResolvedProject { number, id, name, role, is_payer, is_in_place, .. } = resolved;
-    let role = role.filter(|_| caller.scopes > Scopes::Read && !is_in_place).unwrap_or(Role::Viewer);
+    let ResolvedProject {
+        number,
+        id,
+        name,
+        role,
+        is_payer,
+        is_in_place,
+        ..
+    } = resolved;
+    let role = role
+        .filter(|_| caller.scopes > Scopes::Read && !is_in_place)
+        .unwrap_or(Role::Viewer);
     let sees_other_projects = caller.only_project.is_none() && (caller.is_admin() || is_payer);
-    let usage_audience = if sees_other_projects { Audience::Payer } else { Audience::Member };
-    ProjectHandle { number, id, name, role, usage_audience, drive }
+    let usage_audience = if sees_other_projects {
+        Audience::Payer
+    } else {
+        Audience::Member
+    };
+    ProjectHandle {
+        number,
+        id,
+        name,
+        role,
+        usage_audience,
+        drive,
+    }
 }

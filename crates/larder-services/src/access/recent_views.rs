@@ -33,7 +33,11 @@ struct OpenView {
 
 impl RecentViews {
     pub(crate) fn new(clock: Clock, zone: TimeZone) -> Self {
-        Self { clock, zone, by_user: Mutex::default() }
+        Self {
+            clock,
+            zone,
+            by_user: Mutex::default(),
+        }
     }
 
     /// Opens the project `present` as of `time` for `user`, who must have read access.
@@ -44,15 +48,17 @@ impl RecentViews {
         if point_in_time::duration_ns(time).is_some() {
             // A listing and the download that follows it would not agree.
             let message = format!("{time} ago is a different time in every request");
-            return Err(
-                Error::invalid(message).with_hint("use a date, such as 2026-11-20T18:00 or yesterday")
-            );
+            return Err(Error::invalid(message)
+                .with_hint("use a date, such as 2026-11-20T18:00 or yesterday"));
         }
         let drive = present.at(point_in_time::parse(time, self.clock.now(), &self.zone)?)?;
         let mut by_user = self.by_user.lock();
         let views = by_user.entry(user.to_owned()).or_default();
         views.retain(|view| !Arc::ptr_eq(&view.drive, &drive));
-        views.push_back(OpenView { drive: drive.clone(), used_at: self.clock.monotonic() });
+        views.push_back(OpenView {
+            drive: drive.clone(),
+            used_at: self.clock.monotonic(),
+        });
         if views.len() > MAX_VIEWS_PER_USER {
             views.pop_front();
         }

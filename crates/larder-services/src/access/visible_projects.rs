@@ -11,7 +11,9 @@ use crate::access::{HOME, ResolvedProject};
 use crate::callers::Caller;
 use crate::passwords::matches_alphabet;
 use crate::records::{MemberRecord, ProjectRecord, RecordPage, Versioned, unknown_project};
-use larder_core::{Error, ErrorCode, ErrorParams, Name, NodeId, ProjectNumber, Result, Role, existing, stop};
+use larder_core::{
+    Error, ErrorCode, ErrorParams, Name, NodeId, ProjectNumber, Result, Role, existing, stop,
+};
 use larder_store::catalog::RecordCursor;
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -69,7 +71,11 @@ impl Access {
         let active = self.own_projects(&caller.user)?.active;
         Ok(match caller.only_project {
             None => active,
-            Some(only) => active.iter().filter(|project| project.number == only).cloned().collect(),
+            Some(only) => active
+                .iter()
+                .filter(|project| project.number == only)
+                .cloned()
+                .collect(),
         })
     }
 
@@ -87,23 +93,37 @@ impl Access {
     ) -> Result<RecordPage<(VisibleProject, T)>> {
         let mut projects = self.visible_projects(caller)?.to_vec();
         projects.sort_by_key(|project| project.number);
-        let (first_project, mut inner_cursor) = match after.map(|cursor| cursor.0.split_first_chunk()) {
-            None => (ProjectNumber(0), None),
-            Some(Some((number, rest))) => {
-                let inner_cursor = (!rest.is_empty()).then(|| RecordCursor(rest.to_vec()));
-                (ProjectNumber(u32::from_be_bytes(*number)), inner_cursor)
-            }
-            Some(None) => return Err(Error::invalid("cursor: expected a cursor from the same list")),
-        };
+        let (first_project, mut inner_cursor) =
+            match after.map(|cursor| cursor.0.split_first_chunk()) {
+                None => (ProjectNumber(0), None),
+                Some(Some((number, rest))) => {
+                    let inner_cursor = (!rest.is_empty()).then(|| RecordCursor(rest.to_vec()));
+                    (ProjectNumber(u32::from_be_bytes(*number)), inner_cursor)
+                }
+                Some(None) => {
+                    return Err(Error::invalid(
+                        "cursor: expected a cursor from the same list",
+                    ));
+                }
+            };
         let mut items = Vec::new();
-        for project in projects.into_iter().filter(|project| project.number >= first_project) {
-            let mut inner_cursor = inner_cursor.take().filter(|_| project.number == first_project);
+        for project in projects
+            .into_iter()
+            .filter(|project| project.number >= first_project)
+        {
+            let mut inner_cursor = inner_cursor
+                .take()
+                .filter(|_| project.number == first_project);
             loop {
                 stop::check()?;
                 if items.len() >= limit {
-                    let cursor_bytes = inner_cursor.map_or_else(Vec::new, |inner_cursor| inner_cursor.0);
+                    let cursor_bytes =
+                        inner_cursor.map_or_else(Vec::new, |inner_cursor| inner_cursor.0);
                     let next = [&project.number.0.to_be_bytes()[..], &cursor_bytes].concat();
-                    return Ok(RecordPage { items, next: Some(RecordCursor(next)) });
+                    return Ok(RecordPage {
+                        items,
+                        next: Some(RecordCursor(next)),
+                    });
                 }
                 let page = read(&project, inner_cursor.as_ref(), limit - items.len())?;
                 items.extend(page.items.into_iter().map(|item| (project.clone(), item)));
@@ -122,16 +142,26 @@ impl Access {
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn role_in(&self, project: ProjectNumber, user: &str) -> Result<Option<Role>> {
         let own = self.own_projects(user)?;
-        Ok(own.all().find(|(visible, _)| visible.number == project).map(|(visible, _)| visible.role))
+        Ok(own
+            .all()
+            .find(|(visible, _)| visible.number == project)
+            .map(|(visible, _)| visible.role))
     }
 
     /// Returns a project as its member `user` sees it, or `None` for a user who is not a member.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
-    pub(crate) fn own_project(&self, number: ProjectNumber, user: &str) -> Result<Option<VisibleProject>> {
+    pub(crate) fn own_project(
+        &self,
+        number: ProjectNumber,
+        user: &str,
+    ) -> Result<Option<VisibleProject>> {
         let own = self.own_projects(user)?;
-        Ok(own.all().find(|(visible, _)| visible.number == number).map(|(visible, _)| visible.clone()))
+        Ok(own
+            .all()
+            .find(|(visible, _)| visible.number == number)
+            .map(|(visible, _)| visible.clone()))
     }
 
     /// Finds an active project by its ID, or by the name under which the caller sees it. Checks no
@@ -141,7 +171,11 @@ impl Access {
     /// `NotFound`; `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn resolve(&self, caller: &Caller, project: &str) -> Result<ResolvedProject> {
         let found = self.resolve_including_deleted(caller, project)?;
-        if found.is_deleted { Err(unknown_project()) } else { Ok(found) }
+        if found.is_deleted {
+            Err(unknown_project())
+        } else {
+            Ok(found)
+        }
     }
 
     /// Like `resolve`, but also finds deleted projects that can still be restored.
@@ -152,10 +186,18 @@ impl Access {
     ) -> Result<ResolvedProject> {
         let own = self.own_projects(&caller.user)?;
         // This is unambiguous, because a visible name never equals another project's ID.
-        let is_named =
-            |visible: &VisibleProject| visible.id == project || visible.name.as_bytes() == project.as_bytes();
+        let is_named = |visible: &VisibleProject| {
+            visible.id == project || visible.name.as_bytes() == project.as_bytes()
+        };
         if let Some((visible, is_deleted)) = own.all().find(|(visible, _)| is_named(visible)) {
-            let VisibleProject { number, id, name, role, is_payer, is_in_place } = visible.clone();
+            let VisibleProject {
+                number,
+                id,
+                name,
+                role,
+                is_payer,
+                is_in_place,
+            } = visible.clone();
             return Ok(ResolvedProject {
                 number,
                 id,
@@ -167,9 +209,22 @@ impl Access {
             });
         }
         // Only admins can find projects of which they are not members.
-        let found = if caller.is_admin() { self.project_by_id(project)? } else { None };
-        let ProjectRecord { number, id, name, purge_at, shown_folder, .. } =
-            found.filter(|stored| !stored.record.is_hidden()).ok_or_else(unknown_project)?.record;
+        let found = if caller.is_admin() {
+            self.project_by_id(project)?
+        } else {
+            None
+        };
+        let ProjectRecord {
+            number,
+            id,
+            name,
+            purge_at,
+            shown_folder,
+            ..
+        } = found
+            .filter(|stored| !stored.record.is_hidden())
+            .ok_or_else(unknown_project)?
+            .record;
         let is_deleted = purge_at.is_some();
         Ok(ResolvedProject {
             number,
@@ -188,7 +243,9 @@ impl Access {
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn own_projects(&self, user: &str) -> Result<OwnProjects> {
         let version = self.records.access_version();
-        let found = self.own_projects.get_or_read(user, version, |user| self.read_own_projects(user))?;
+        let found = self
+            .own_projects
+            .get_or_read(user, version, |user| self.read_own_projects(user))?;
         Ok(found.unwrap_or_default())
     }
 
@@ -198,7 +255,9 @@ impl Access {
             let found: Option<Versioned<ProjectRecord>> =
                 self.records.find(&ProjectRecord::key_for(member.project))?;
             own.extend(
-                found.filter(|stored| !stored.record.is_hidden()).map(|stored| (member, stored.record)),
+                found
+                    .filter(|stored| !stored.record.is_hidden())
+                    .map(|stored| (member, stored.record)),
             );
         }
         if own.is_empty() {
@@ -206,11 +265,15 @@ impl Access {
         }
         // If several projects have the same name, the newest active one keeps it.
         own.sort_by_key(|(member, project)| {
-            (project.purge_at.is_some(), Reverse((member.joined_at, project.number.0)))
+            (
+                project.purge_at.is_some(),
+                Reverse((member.joined_at, project.number.0)),
+            )
         });
         let mut taken = HashSet::new();
-        let (mut named, duplicates): (Vec<_>, Vec<_>) =
-            own.into_iter().partition(|(member, _)| taken.insert(fold_name(&member.label)));
+        let (mut named, duplicates): (Vec<_>, Vec<_>) = own
+            .into_iter()
+            .partition(|(member, _)| taken.insert(fold_name(&member.label)));
         for (member, project) in duplicates {
             let label = unique_name(&member.label, &taken);
             taken.insert(fold_name(&label));
@@ -219,7 +282,11 @@ impl Access {
         let mut active = Vec::new();
         let mut deleted = Vec::new();
         for (member, project) in named {
-            let list = if project.purge_at.is_some() { &mut deleted } else { &mut active };
+            let list = if project.purge_at.is_some() {
+                &mut deleted
+            } else {
+                &mut active
+            };
             list.push(VisibleProject {
                 number: project.number,
                 id: project.id,
@@ -231,7 +298,10 @@ impl Access {
         }
         active.sort_by(|a, b| a.name.cmp(&b.name));
         deleted.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Some(OwnProjects { active: active.into(), deleted: deleted.into() }))
+        Ok(Some(OwnProjects {
+            active: active.into(),
+            deleted: deleted.into(),
+        }))
     }
 
     /// Returns the project's own name, after checking that `user` can see the project under that name.
@@ -239,7 +309,11 @@ impl Access {
     /// # Errors
     /// `Exists` if the user already sees another project under this name; `Denied` if the user has too many
     /// projects; catalog errors.
-    pub(crate) fn require_exact_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+    pub(crate) fn require_exact_label(
+        &self,
+        user: &str,
+        project: &ProjectRecord,
+    ) -> Result<String> {
         let label = self.available_label(user, project)?;
         if label == project.name {
             return Ok(label);
@@ -263,14 +337,20 @@ impl Access {
         // Bypass the cache. The commit that uses this result requires the account to be unchanged, so a
         // concurrent change to the user's projects cannot go unnoticed.
         let own = self.read_own_projects(user)?.unwrap_or_default();
-        let others = || own.active.iter().filter(|visible| visible.number != *number);
+        let others = || {
+            own.active
+                .iter()
+                .filter(|visible| visible.number != *number)
+        };
         let paid_deleted = own.deleted.iter().filter(|deleted| deleted.is_payer);
         if others().count() + paid_deleted.count() >= MAX_PROJECTS_PER_USER {
-            let message = format!("{user} is a member of {MAX_PROJECTS_PER_USER} projects: remove one first");
+            let message =
+                format!("{user} is a member of {MAX_PROJECTS_PER_USER} projects: remove one first");
             return Err(Error::denied(message));
         }
-        let mut taken: HashSet<String> =
-            others().map(|visible| fold_name(&visible.name.to_string())).collect();
+        let mut taken: HashSet<String> = others()
+            .map(|visible| fold_name(&visible.name.to_string()))
+            .collect();
         // An ID must always resolve to its project, even for a user who is not a member yet. Reserve every
         // name that looks like an ID, whether or not a project has that ID, so that the resulting name does
         // not reveal which projects exist.
@@ -284,14 +364,22 @@ impl Access {
     /// Like [`Access::available_label`], but also avoids the name of a top-level folder in the user's private
     /// project. The user's phone may be uploading to that folder, and would upload to this project instead.
     /// See `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
-    pub(crate) fn label_for_splitting(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+    pub(crate) fn label_for_splitting(
+        &self,
+        user: &str,
+        project: &ProjectRecord,
+    ) -> Result<String> {
         let label = self.available_label(user, project)?;
-        let private = self.records.account(user)?.and_then(|stored| stored.record.private_project);
+        let private = self
+            .records
+            .account(user)?
+            .and_then(|stored| stored.record.private_project);
         if let Some(private) = private
             && let Some(drive) = existing(self.drives.open(private))?
         {
             // WebDAV also finds a project under the other Unicode normalizations of its name.
-            let spellings: [String; 3] = [label.clone(), label.nfc().collect(), label.nfd().collect()];
+            let spellings: [String; 3] =
+                [label.clone(), label.nfc().collect(), label.nfd().collect()];
             for spelling in spellings {
                 if let Ok(name) = Name::new(spelling)
                     && existing(drive.lookup(NodeId::ROOT, &name))?.is_some()
@@ -314,7 +402,13 @@ impl Access {
 
     fn shared_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
         let name = format!("{} (shared)", project.name);
-        self.available_label(user, &ProjectRecord { name, ..project.clone() })
+        self.available_label(
+            user,
+            &ProjectRecord {
+                name,
+                ..project.clone()
+            },
+        )
     }
 
     /// Returns the project with this ID, even if it has been deleted or purged.
@@ -322,7 +416,8 @@ impl Access {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     fn project_by_id(&self, id: &str) -> Result<Option<Versioned<ProjectRecord>>> {
-        self.records.find_in(Some(ProjectRecord::BY_ID), id.as_bytes())
+        self.records
+            .find_in(Some(ProjectRecord::BY_ID), id.as_bytes())
     }
 }
 
@@ -335,11 +430,15 @@ fn fold_name(name: &str) -> String {
 /// [`fold_name`].
 fn unique_name(name: &str, taken: &HashSet<String>) -> String {
     let numbered = (2..=taken.len() + 2).map(|number| format!("{name} {number}"));
-    let free = [name.to_owned()].into_iter().chain(numbered).find(|label| !taken.contains(&fold_name(label)));
+    let free = [name.to_owned()]
+        .into_iter()
+        .chain(numbered)
+        .find(|label| !taken.contains(&fold_name(label)));
     free.expect("there are more candidates than taken names")
 }
 
 /// Returns true if `text` looks like a project ID, whether or not a project has this ID.
 fn looks_like_project_id(text: &str) -> bool {
-    text.strip_prefix('p').is_some_and(|characters| matches_alphabet(characters, PROJECT_ID_CHARS))
+    text.strip_prefix('p')
+        .is_some_and(|characters| matches_alphabet(characters, PROJECT_ID_CHARS))
 }

@@ -12,8 +12,10 @@ impl Accounts {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(&self, after: Option<&RecordCursor>, limit: usize) -> Result<RecordPage<Account>> {
-        let mut page: RecordPage<Account> = self.records.list(None, RecordRange::All, after, limit)?;
-        page.items.retain(|account| account.state != AccountState::BeingRemoved);
+        let mut page: RecordPage<Account> =
+            self.records.list(None, RecordRange::All, after, limit)?;
+        page.items
+            .retain(|account| account.state != AccountState::BeingRemoved);
         Ok(page)
     }
 
@@ -32,7 +34,8 @@ impl Accounts {
     ) -> Result<RecordPage<Account>> {
         caller.require_self_management()?;
         let is_owner = self.access.visible_projects(caller)?.iter().any(|project| {
-            project.role == Role::Owner && self.access.check_can_invite(caller, project.number).is_ok()
+            project.role == Role::Owner
+                && self.access.check_can_invite(caller, project.number).is_ok()
         });
         if !is_owner && !caller.is_admin() {
             return Err(Error::denied("only project owners may search for users"));

@@ -4,8 +4,8 @@ use super::Accounts;
 use crate::callers::{ANONYMOUS, Caller};
 use crate::passwords::{generate_password, hash, verify_password};
 use crate::records::{
-    Account, AccountState, AuditEvent, BrowserSession, Passkey, Precondition, RecordChanges, RequestClient,
-    ShareLink, Token, Versioned,
+    Account, AccountState, AuditEvent, BrowserSession, Passkey, Precondition, RecordChanges,
+    RequestClient, ShareLink, Token, Versioned,
 };
 use crate::retry;
 use larder_core::Result;
@@ -20,8 +20,7 @@ pub const WRONG_PASSWORD: &str = "wrong-password";
 pub const WRONG_CODE: &str = "wrong-code";
 /// A dummy hash with the default parameters. If the user does not exist, the password is checked against this
 /// hash, so that the check takes the usual time.
-const DUMMY_HASH: &str =
-    "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5IGhhcyB0aGlz$NxhC5Po2Np5DoK8MW8Y2pLFBVjbHAAAf5p6TKHJNWuE";
+const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5IGhhcyB0aGlz$NxhC5Po2Np5DoK8MW8Y2pLFBVjbHAAAf5p6TKHJNWuE";
 
 /// A request to change a user's password.
 #[derive(Serialize, Deserialize)]
@@ -45,17 +44,29 @@ impl Accounts {
     /// # Errors
     /// `Corrupt` for a damaged account; catalog errors.
     pub fn verify(&self, name: &str, password: &str) -> Result<Option<Caller>> {
-        let found = self.records.account_ignoring_case(name)?.map(|stored| stored.record);
+        let found = self
+            .records
+            .account_ignoring_case(name)?
+            .map(|stored| stored.record);
         let active = found.filter(|account| account.state == AccountState::Active);
-        let hash = active.as_ref().map_or(DUMMY_HASH, |account| account.password_hash.as_str());
+        let hash = active
+            .as_ref()
+            .map_or(DUMMY_HASH, |account| account.password_hash.as_str());
         let is_correct = verify_password(password, hash)?;
-        Ok(active.filter(|_| is_correct).map(|account| Caller::with_password(&account)))
+        Ok(active
+            .filter(|_| is_correct)
+            .map(|account| Caller::with_password(&account)))
     }
 
     /// Records in the audit log that `client` has failed to log in as `name`, and the `reason`, such as
     /// `wrong-password`. An unknown name is not recorded, because it may be a password that was typed into
     /// the wrong field. An error is only logged.
-    pub fn audit_failed_login(&self, name: &str, client: &Arc<RequestClient>, reason: &'static str) {
+    pub fn audit_failed_login(
+        &self,
+        name: &str,
+        client: &Arc<RequestClient>,
+        reason: &'static str,
+    ) {
         match self.records.account_ignoring_case(name) {
             Ok(Some(found)) => {
                 // `verify` rejects an inactive account whatever the password, so report the account's state
@@ -77,7 +88,10 @@ impl Accounts {
     /// Records in the audit log that `client` has sent a wrong password for `link`. An error is only logged.
     pub fn audit_rejected_share(&self, link: &ShareLink, client: &Arc<RequestClient>) {
         let event = anonymous_event("share-refused", &link.id, client, WRONG_PASSWORD);
-        self.record_password_event(AuditEvent { project: Some(link.project), ..event });
+        self.record_password_event(AuditEvent {
+            project: Some(link.project),
+            ..event
+        });
     }
 
     /// Records in the audit log that an application authenticated with the user's password. Errors are only
@@ -116,7 +130,10 @@ impl Accounts {
         caller.check_account(&self.records.user(name)?.record)?;
         let hash = hash(&request.password, self.random)?;
         retry(|| {
-            let Versioned { version, record: account } = self.records.user(name)?;
+            let Versioned {
+                version,
+                record: account,
+            } = self.records.user(name)?;
             // Do not undo a change made while we were hashing, such as a removal.
             caller.check_account(&account)?;
             let mut changes = RecordChanges::default();
@@ -124,12 +141,20 @@ impl Accounts {
                 self.tokens.remove_all(&mut changes, name)?;
             }
             let own_session = self.find_own_session(&account, cookie)?;
-            let mut account = Account { password_hash: hash.clone(), has_initial_password: false, ..account };
+            let mut account = Account {
+                password_hash: hash.clone(),
+                has_initial_password: false,
+                ..account
+            };
             if request.revoke_devices {
                 account.unlink_identities(|_| true);
                 account.remove_passkeys(&mut changes);
             }
-            if let Some(Versioned { version, record: session }) = own_session {
+            if let Some(Versioned {
+                version,
+                record: session,
+            }) = own_session
+            {
                 // From now on, the session depends only on the new password, even if it began with an
                 // identity or a passkey.
                 let session = BrowserSession {
@@ -156,7 +181,12 @@ impl Accounts {
         let account = self.records.user(user)?.record;
         let mut credentials = Vec::new();
         let mut add = |kind, id, name, created_at| {
-            credentials.push(Credential { kind, id, name, created_at: time::rfc3339(created_at) });
+            credentials.push(Credential {
+                kind,
+                id,
+                name,
+                created_at: time::rfc3339(created_at),
+            });
         };
         for Versioned { record: token, .. } in self.tokens.all(user)? {
             let kind = match token.kind {
@@ -166,12 +196,25 @@ impl Accounts {
             add(kind, token.id, token.name, token.created_at);
         }
         for id in account.passkeys {
-            if let Some(Versioned { record: passkey, .. }) = self.records.find::<Passkey>(id.as_bytes())? {
-                add(CredentialKind::Passkey, id, passkey.name, passkey.created_at);
+            if let Some(Versioned {
+                record: passkey, ..
+            }) = self.records.find::<Passkey>(id.as_bytes())?
+            {
+                add(
+                    CredentialKind::Passkey,
+                    id,
+                    passkey.name,
+                    passkey.created_at,
+                );
             }
         }
         for identity in account.identities {
-            add(CredentialKind::Identity, identity.id, identity.label, identity.linked_at);
+            add(
+                CredentialKind::Identity,
+                identity.id,
+                identity.label,
+                identity.linked_at,
+            );
         }
         Ok(credentials)
     }
@@ -182,7 +225,9 @@ impl Accounts {
         account: &Account,
         cookie: Option<&str>,
     ) -> Result<Option<Versioned<BrowserSession>>> {
-        let Some(key) = cookie.and_then(Token::key_for_secret) else { return Ok(None) };
+        let Some(key) = cookie.and_then(Token::key_for_secret) else {
+            return Ok(None);
+        };
         let found: Option<Versioned<BrowserSession>> = self.records.find(&key)?;
         Ok(found.filter(|stored| stored.record.is_valid_for(account)))
     }

@@ -7,8 +7,8 @@ pub(crate) use token_uses::TokenUses;
 use crate::ServicesDeps;
 use crate::cache::Cache;
 use crate::records::{
-    Account, AccountState, AuditEvent, BrowserSession, Records, RequestClient, Scopes, ServerRole, ShareLink,
-    Token, TokenKind, Versioned,
+    Account, AccountState, AuditEvent, BrowserSession, Records, RequestClient, Scopes, ServerRole,
+    ShareLink, Token, TokenKind, Versioned,
 };
 use larder_core::{Error, ErrorCode, ProjectNumber, Result, Timestamp};
 use larder_drive::Clock;
@@ -60,7 +60,12 @@ impl AccountFingerprint {
     }
 
     fn compute(account: &Account, has_second_factor: bool) -> Self {
-        let Account { server_role, state, password_hash, .. } = account;
+        let Account {
+            server_role,
+            state,
+            password_hash,
+            ..
+        } = account;
         let text = format!("{server_role:?} {state:?} {has_second_factor} {password_hash}");
         Self(*blake3::hash(text.as_bytes()).as_bytes())
     }
@@ -112,7 +117,11 @@ impl Caller {
 
     /// Returns the share link if the caller is a guest.
     pub fn link(&self) -> Option<&ShareLink> {
-        if let Credentials::Link(link) = &self.credentials { Some(link) } else { None }
+        if let Credentials::Link(link) = &self.credentials {
+            Some(link)
+        } else {
+            None
+        }
     }
 
     /// Returns the caller for a correct password. If the account has a second factor, the caller has no
@@ -196,7 +205,11 @@ impl Caller {
     /// # Errors
     /// `Denied`.
     pub fn require_password_login(&self) -> Result<()> {
-        if self.token().is_none() { Ok(()) } else { Err(Error::denied("this requires the user's password")) }
+        if self.token().is_none() {
+            Ok(())
+        } else {
+            Err(Error::denied("this requires the user's password"))
+        }
     }
 
     /// Checks that the request itself includes the password, or comes from the operator. A session is not
@@ -207,9 +220,9 @@ impl Caller {
     pub fn require_password_in_request(&self) -> Result<()> {
         match self.credentials {
             Credentials::Password(_) | Credentials::Operator => Ok(()),
-            Credentials::Token(_) | Credentials::Session(_) | Credentials::Link(_) => {
-                Err(Error::denied("this requires the user's password in the request"))
-            }
+            Credentials::Token(_) | Credentials::Session(_) | Credentials::Link(_) => Err(
+                Error::denied("this requires the user's password in the request"),
+            ),
         }
     }
 
@@ -229,7 +242,9 @@ impl Caller {
     /// Returns true if the caller may list and revoke the tokens of all users. Admins' devices may do so, for
     /// compatibility with releases that had no scopes.
     pub fn manages_all_tokens(&self) -> bool {
-        let is_device = self.token().is_some_and(|token| token.kind == TokenKind::Device);
+        let is_device = self
+            .token()
+            .is_some_and(|token| token.kind == TokenKind::Device);
         self.is_admin() && (self.scopes == Scopes::Admin || is_device)
     }
 
@@ -241,8 +256,14 @@ impl Caller {
     /// `Denied`.
     pub fn require_self_management(&self) -> Result<()> {
         self.require_all_projects()?;
-        let is_device = self.token().is_some_and(|token| token.kind == TokenKind::Device);
-        let min_scope = if is_device { Scopes::Write } else { Scopes::Admin };
+        let is_device = self
+            .token()
+            .is_some_and(|token| token.kind == TokenKind::Device);
+        let min_scope = if is_device {
+            Scopes::Write
+        } else {
+            Scopes::Admin
+        };
         if self.scopes >= min_scope {
             return Ok(());
         }
@@ -264,7 +285,9 @@ impl Caller {
     pub(crate) fn check_account(&self, account: &Account) -> Result<()> {
         self.require_password_login()?;
         let is_changed = match &self.credentials {
-            Credentials::Password(fingerprint) => AccountFingerprint::from_account(account) != *fingerprint,
+            Credentials::Password(fingerprint) => {
+                AccountFingerprint::from_account(account) != *fingerprint
+            }
             Credentials::Session(session) => !session.is_valid_for(account),
             Credentials::Token(_) | Credentials::Operator => false,
             Credentials::Link(_) => true,
@@ -272,7 +295,10 @@ impl Caller {
         if !is_changed {
             return Ok(());
         }
-        Err(Error::denied(format!("user {} was changed or removed: log in again", self.user)))
+        Err(Error::denied(format!(
+            "user {} was changed or removed: log in again",
+            self.user
+        )))
     }
 
     /// Returns an audit event about `object`, with the caller as its actor.
@@ -284,7 +310,10 @@ impl Caller {
             | Credentials::Session(_)
             | Credentials::Link(_) => self.user.as_str(),
         };
-        let token = self.token().map(|token| &token.id).or(self.session().map(|session| &session.id));
+        let token = self
+            .token()
+            .map(|token| &token.id)
+            .or(self.session().map(|session| &session.id));
         AuditEvent {
             actor: actor.to_owned(),
             token_id: token.cloned(),
@@ -335,20 +364,29 @@ impl Callers {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn token_caller(&self, secret: &str) -> Result<Option<Caller>> {
-        let Some(key) = Token::key_for_secret(secret) else { return Ok(None) };
+        let Some(key) = Token::key_for_secret(secret) else {
+            return Ok(None);
+        };
         self.caller_by_token_key(&key)
     }
 
     /// Like `token_caller`, but looks up a device by its ID.
     pub(crate) fn device_caller(&self, id: &str) -> Result<Option<Caller>> {
-        let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
+        let found: Option<Versioned<Token>> =
+            self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
         let device = found.filter(|stored| stored.record.kind == crate::TokenKind::Device);
-        device.map_or(Ok(None), |stored| self.caller_by_token_key(&stored.record.key))
+        device.map_or(Ok(None), |stored| {
+            self.caller_by_token_key(&stored.record.key)
+        })
     }
 
     fn caller_by_token_key(&self, key: &[u8]) -> Result<Option<Caller>> {
-        let Some(token) = self.live_token(key)? else { return Ok(None) };
-        let Some(account) = self.active_account(&token.user)? else { return Ok(None) };
+        let Some(token) = self.live_token(key)? else {
+            return Ok(None);
+        };
+        let Some(account) = self.active_account(&token.user)? else {
+            return Ok(None);
+        };
         Ok(Some(Caller {
             user: token.user.clone(),
             server_role: account.server_role,
@@ -368,7 +406,9 @@ impl Callers {
     pub fn revalidate(&self, caller: &Caller) -> Result<bool> {
         let exists = match &caller.credentials {
             Credentials::Operator => return Ok(true),
-            Credentials::Link(link) => return Ok(self.records.find::<ShareLink>(&link.key)?.is_some()),
+            Credentials::Link(link) => {
+                return Ok(self.records.find::<ShareLink>(&link.key)?.is_some());
+            }
             Credentials::Password(fingerprint) => {
                 return Ok(self
                     .active_account(&caller.user)?
@@ -395,8 +435,9 @@ impl Callers {
         let version = self.records.access_version();
         self.accounts.get_or_read(user, version, |user| {
             let account: Option<Versioned<Account>> = self.records.find(user.as_bytes())?;
-            let active =
-                account.map(|stored| stored.record).filter(|account| account.state == AccountState::Active);
+            let active = account
+                .map(|stored| stored.record)
+                .filter(|account| account.state == AccountState::Active);
             Ok(active.map(|account| CachedAccount {
                 server_role: account.server_role,
                 fingerprint: AccountFingerprint::from_account(&account),
@@ -411,7 +452,11 @@ impl Callers {
             let found: Option<Versioned<Token>> = self.records.find(key)?;
             Ok(found.map(|stored| stored.record))
         })?;
-        Ok(token.filter(|token| token.expires.is_none_or(|expiry| self.records.latest_now() < expiry)))
+        Ok(token.filter(|token| {
+            token
+                .expires
+                .is_none_or(|expiry| self.records.latest_now() < expiry)
+        }))
     }
 
     /// Checks that the user has authenticated recently. This is required for anything that grants or revokes
@@ -445,12 +490,20 @@ impl Callers {
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn live_session(&self, key: &[u8]) -> Result<Option<BrowserSession>> {
         let version = self.records.access_version();
-        let found: Option<BrowserSession> = self.live_sessions.get_or_read(key, version, |key| {
-            let found: Option<Versioned<BrowserSession>> = self.records.find(key)?;
-            let Some(Versioned { record: session, .. }) = found else { return Ok(None) };
-            let account = self.records.account(&session.user)?;
-            Ok(account.filter(|account| session.is_valid_for(&account.record)).map(|_| session))
-        })?;
+        let found: Option<BrowserSession> =
+            self.live_sessions.get_or_read(key, version, |key| {
+                let found: Option<Versioned<BrowserSession>> = self.records.find(key)?;
+                let Some(Versioned {
+                    record: session, ..
+                }) = found
+                else {
+                    return Ok(None);
+                };
+                let account = self.records.account(&session.user)?;
+                Ok(account
+                    .filter(|account| session.is_valid_for(&account.record))
+                    .map(|_| session))
+            })?;
         Ok(found.filter(|session| self.records.latest_now() < session.expires_at))
     }
 }

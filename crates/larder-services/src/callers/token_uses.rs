@@ -5,7 +5,9 @@
 
 use super::Callers;
 use crate::callers::Caller;
-use crate::records::{BrowserSession, LastUse, Precondition, RecordChanges, Token, UnstoredUse, Versioned};
+use crate::records::{
+    BrowserSession, LastUse, Precondition, RecordChanges, Token, UnstoredUse, Versioned,
+};
 use crate::retry;
 use larder_core::{DAY_NS, Result, Timestamp};
 use larder_store::Durability;
@@ -33,13 +35,19 @@ pub(crate) struct TokenUses(Mutex<HashMap<Vec<u8>, Duration>>);
 impl TokenUses {
     /// Returns true if this use of the token should be recorded. `now` is the system uptime.
     pub(crate) fn is_due(&self, token: &[u8], now: Duration) -> bool {
-        self.0.lock().get(token).is_none_or(|recorded| now.saturating_sub(*recorded) >= MIN_RECORD_INTERVAL)
+        self.0
+            .lock()
+            .get(token)
+            .is_none_or(|recorded| now.saturating_sub(*recorded) >= MIN_RECORD_INTERVAL)
     }
 
     /// Returns true if the caller should record the use now. Other callers then get false for a minute.
     pub(crate) fn claim(&self, token: &[u8], now: Duration) -> bool {
         let mut recorded = self.0.lock();
-        if recorded.get(token).is_some_and(|recorded| now.saturating_sub(*recorded) < MIN_RECORD_INTERVAL) {
+        if recorded
+            .get(token)
+            .is_some_and(|recorded| now.saturating_sub(*recorded) < MIN_RECORD_INTERVAL)
+        {
             return false;
         }
         if recorded.len() >= MAX_TOKENS {
@@ -54,7 +62,9 @@ impl Callers {
     /// Returns true if the recorded use of the caller's token or session is more than a minute old. This is
     /// cheap enough for each request.
     pub fn is_use_due(&self, caller: &Caller) -> bool {
-        caller.credential_key().is_some_and(|key| self.token_uses.is_due(key, self.clock.monotonic()))
+        caller
+            .credential_key()
+            .is_some_and(|key| self.token_uses.is_due(key, self.clock.monotonic()))
     }
 
     /// Records the use of the caller's token or session, at most once a minute. A failure is only logged.
@@ -62,7 +72,9 @@ impl Callers {
     /// The first use, and the first use in two days, are stored immediately. Other uses stay in memory until
     /// [`Callers::store_uses`].
     pub fn record_use(&self, caller: &Caller) {
-        let Some(key) = caller.credential_key() else { return };
+        let Some(key) = caller.credential_key() else {
+            return;
+        };
         if !self.token_uses.claim(key, self.clock.monotonic()) {
             return;
         }
@@ -70,14 +82,21 @@ impl Callers {
             key: key.to_vec(),
             at: self.clock.now(),
             address: caller.address(),
-            client: caller.client.as_ref().map(|client| client.name.clone()).unwrap_or_default(),
+            client: caller
+                .client
+                .as_ref()
+                .map(|client| client.name.clone())
+                .unwrap_or_default(),
         };
         let stored: Option<Versioned<LastUse>> = self.records.find(key).unwrap_or_default();
         let can_wait = stored.is_some_and(|stored| {
             stored.record.at.0.abs_diff(last_use.at.0) < MAX_STORED_AGE_NS.unsigned_abs()
         });
         let session_expiry = caller.token().is_none().then(|| self.idle_expiry());
-        let unstored = UnstoredUse { last_use, session_expiry };
+        let unstored = UnstoredUse {
+            last_use,
+            session_expiry,
+        };
         let mut uses = self.records.unstored_uses.lock();
         uses.insert(key.to_vec(), unstored.clone());
         let is_full = uses.len() > MAX_UNSTORED_USES;
@@ -97,7 +116,10 @@ impl Callers {
     }
 
     fn store_use(&self, unstored: &UnstoredUse) {
-        let UnstoredUse { last_use, session_expiry } = unstored;
+        let UnstoredUse {
+            last_use,
+            session_expiry,
+        } = unstored;
         let stored = retry(|| match session_expiry {
             Some(expiry) => self.store_session_use(last_use, *expiry),
             None => self.store_token_use(last_use),
@@ -113,7 +135,9 @@ impl Callers {
     }
 
     fn store_token_use(&self, last_use: &LastUse) -> Result<()> {
-        let Some(token): Option<Versioned<Token>> = self.records.find(&last_use.key)? else { return Ok(()) };
+        let Some(token): Option<Versioned<Token>> = self.records.find(&last_use.key)? else {
+            return Ok(());
+        };
         let mut changes = RecordChanges::default();
         // Do not leave an orphaned record if the token is removed concurrently.
         changes.require_unchanged(&token);
@@ -126,7 +150,8 @@ impl Callers {
     /// # Errors
     /// `Conflict` if the session is revoked concurrently; catalog errors.
     fn store_session_use(&self, last_use: &LastUse, new_expiry: Timestamp) -> Result<()> {
-        let Some(session): Option<Versioned<BrowserSession>> = self.records.find(&last_use.key)? else {
+        let Some(session): Option<Versioned<BrowserSession>> = self.records.find(&last_use.key)?
+        else {
             return Ok(());
         };
         let mut changes = RecordChanges::default();
@@ -138,7 +163,10 @@ impl Callers {
             changes.require_unchanged(&session);
         } else {
             changes.put(
-                &BrowserSession { expires_at: new_expiry, ..session.record },
+                &BrowserSession {
+                    expires_at: new_expiry,
+                    ..session.record
+                },
                 Precondition::Version(session.version),
             );
         }
@@ -148,7 +176,12 @@ impl Callers {
 
     /// Returns the expiry time of a session that is used now and never again.
     pub(crate) fn idle_expiry(&self) -> Timestamp {
-        Timestamp(self.records.latest_now().0.saturating_add(SESSION_IDLE_TIMEOUT_NS))
+        Timestamp(
+            self.records
+                .latest_now()
+                .0
+                .saturating_add(SESSION_IDLE_TIMEOUT_NS),
+        )
     }
 }
 

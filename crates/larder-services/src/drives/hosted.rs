@@ -51,17 +51,37 @@ impl Drives {
                         let (existing, unchanged) =
                             HostedContent::read_with_precondition(drive.catalog(), root)?;
                         expect.push(unchanged);
-                        let hosted = existing
-                            .unwrap_or_else(|| HostedContent::new(last_referenced_at, keep, Vec::new()));
-                        slot.insert(HostedContent { last_referenced_at, ..hosted })
+                        let hosted = existing.unwrap_or_else(|| {
+                            HostedContent::new(last_referenced_at, keep, Vec::new())
+                        });
+                        slot.insert(HostedContent {
+                            last_referenced_at,
+                            ..hosted
+                        })
                     }
                 };
                 hosted.keep = hosted.keep.max(keep);
                 hosted.hash = hosted.hash.or(*hash);
-                add_host(&mut hosted.hosts, HostDevice { device: device.to_owned(), node: *node });
+                add_host(
+                    &mut hosted.hosts,
+                    HostDevice {
+                        device: device.to_owned(),
+                        node: *node,
+                    },
+                );
             }
-            let ops = contents.iter().map(|(root, hosted)| hosted.to_op(root)).collect();
-            drive.commit(&Actor::new(Frontend::Api, 0, 0, SERVER), expect, ops, Durability::Process).map(drop)
+            let ops = contents
+                .iter()
+                .map(|(root, hosted)| hosted.to_op(root))
+                .collect();
+            drive
+                .commit(
+                    &Actor::new(Frontend::Api, 0, 0, SERVER),
+                    expect,
+                    ops,
+                    Durability::Process,
+                )
+                .map(drop)
         })
     }
 
@@ -73,16 +93,22 @@ impl Drives {
         let payer = self.records.project(project)?.record.payer;
         let mut server_count = 0;
         let mut payer_count = 0;
-        self.records.for_each(|Versioned { record: other, .. }: Versioned<ProjectRecord>| {
-            let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
-            // Open the project, because it may not have been opened since startup. A project that cannot be
-            // opened uses no threads, so it does not count.
-            if is_active && self.open(other.number).is_ok_and(|drive| drive.hosted().is_enabled()) {
-                server_count += 1;
-                payer_count += usize::from(other.payer == payer);
-            }
-            Ok(())
-        })?;
+        self.records.for_each(
+            |Versioned { record: other, .. }: Versioned<ProjectRecord>| {
+                let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
+                // Open the project, because it may not have been opened since startup. A project that cannot be
+                // opened uses no threads, so it does not count.
+                if is_active
+                    && self
+                        .open(other.number)
+                        .is_ok_and(|drive| drive.hosted().is_enabled())
+                {
+                    server_count += 1;
+                    payer_count += usize::from(other.payer == payer);
+                }
+                Ok(())
+            },
+        )?;
         if payer_count >= MAX_HOSTED_PROJECTS_PER_PAYER {
             let message = format!(
                 "devices already publish files in {MAX_HOSTED_PROJECTS_PER_PAYER} projects of its owner"
@@ -104,7 +130,11 @@ impl Drives {
     /// Errors from [`Drives::check_hosting_limits`]; `NotFound` once the purge has begun.
     pub(crate) fn check_hosting_limits_on_restore(&self, project: ProjectNumber) -> Result<()> {
         let drive = self.open(project)?;
-        if HostedContent::any_exists(drive.catalog())? { self.check_hosting_limits(project) } else { Ok(()) }
+        if HostedContent::any_exists(drive.catalog())? {
+            self.check_hosting_limits(project)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -116,10 +146,14 @@ fn add_host(hosts: &mut Vec<HostDevice>, new_host: HostDevice) {
     while hosts.len() >= MAX_HOSTS {
         let is_listed_again = |index: &usize| {
             let device = &hosts[*index].device;
-            *device == new_host.device || hosts[..*index].iter().any(|newer| newer.device == *device)
+            *device == new_host.device
+                || hosts[..*index].iter().any(|newer| newer.device == *device)
         };
         let oldest = hosts.len() - 1;
-        let evicted = (0..hosts.len()).rev().find(is_listed_again).unwrap_or(oldest);
+        let evicted = (0..hosts.len())
+            .rev()
+            .find(is_listed_again)
+            .unwrap_or(oldest);
         hosts.remove(evicted);
     }
     hosts.insert(0, new_host);
@@ -135,8 +169,17 @@ mod tests {
     fn copies_on_one_device_do_not_displace_other_hosts() {
         let mut hosts = Vec::new();
         let mut add = |device: &str, node: u64| {
-            add_host(&mut hosts, HostDevice { device: device.to_owned(), node: NodeId(node) });
-            hosts.iter().map(|host| host.device.clone()).collect::<BTreeSet<String>>()
+            add_host(
+                &mut hosts,
+                HostDevice {
+                    device: device.to_owned(),
+                    node: NodeId(node),
+                },
+            );
+            hosts
+                .iter()
+                .map(|host| host.device.clone())
+                .collect::<BTreeSet<String>>()
         };
         add("desk", 1);
         for node in 0..3 * MAX_HOSTS as u64 {
@@ -146,7 +189,9 @@ mod tests {
         for number in 0..MAX_HOSTS {
             add(&format!("other {number}"), 1);
         }
-        let newest: BTreeSet<String> = (0..MAX_HOSTS).map(|number| format!("other {number}")).collect();
+        let newest: BTreeSet<String> = (0..MAX_HOSTS)
+            .map(|number| format!("other {number}"))
+            .collect();
         assert_eq!(add("other 0", 1), newest, "the oldest hosts are evicted");
         assert_eq!(hosts.len(), MAX_HOSTS);
     }

@@ -8,7 +8,9 @@ use crate::ServicesDeps;
 use crate::cache::Cache;
 use crate::callers::SERVER;
 use crate::hosts::HostDevices;
-use crate::records::{ProjectRecord, Records, ShareLink, Versioned, project_range, unknown_project};
+use crate::records::{
+    ProjectRecord, Records, ShareLink, Versioned, project_range, unknown_project,
+};
 use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result, existing};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
@@ -43,7 +45,11 @@ pub struct Drives {
 }
 
 impl Drives {
-    pub(crate) fn new(deps: &ServicesDeps, records: &Records, hosts: &Arc<HostDevices>) -> Arc<Self> {
+    pub(crate) fn new(
+        deps: &ServicesDeps,
+        records: &Records,
+        hosts: &Arc<HostDevices>,
+    ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
             records: records.clone(),
@@ -83,7 +89,9 @@ impl Drives {
         // Read the record while holding the lock. A purge first marks the record and then takes this lock, so
         // this cannot miss a purge that has already closed the drive. Otherwise, opening the drive could
         // create a root folder in a purged project.
-        let Versioned { record: project, .. } = self.records.project(number)?;
+        let Versioned {
+            record: project, ..
+        } = self.records.project(number)?;
         if project.is_purged {
             return Err(unknown_project());
         }
@@ -93,7 +101,10 @@ impl Drives {
             clock: self.clock.clone(),
             random: self.random,
         };
-        let shared_quota = PayerQuota { drives: self.this.clone(), project: number };
+        let shared_quota = PayerQuota {
+            drives: self.this.clone(),
+            project: number,
+        };
         let settings = ProjectSettings {
             history_ns: self.effective_history_ns(&project),
             shared_quota: Some(Arc::new(shared_quota)),
@@ -124,7 +135,9 @@ impl Drives {
 
     fn attach_loss_observer(&self, number: ProjectNumber, drive: &Drive) {
         if let Some(observer) = self.loss_observer.get().cloned() {
-            drive.commits().observe_losses(Box::new(move |losses| observer(number, losses)));
+            drive
+                .commits()
+                .observe_losses(Box::new(move |losses| observer(number, losses)));
         }
     }
 
@@ -143,8 +156,14 @@ impl Drives {
     /// Releases the resources that a deleted project uses to read device-hosted content.
     pub(crate) fn release_fetcher(&self, number: ProjectNumber) {
         let mut drives = self.open_drives.lock();
-        let has_hosted_content = drives.get(&number).is_some_and(|drive| drive.hosted().is_enabled());
-        let closed = if has_hosted_content { drives.remove(&number) } else { None };
+        let has_hosted_content = drives
+            .get(&number)
+            .is_some_and(|drive| drive.hosted().is_enabled());
+        let closed = if has_hosted_content {
+            drives.remove(&number)
+        } else {
+            None
+        };
         drop(drives);
         if let Some(drive) = closed {
             drive.stop_fetching();
@@ -167,7 +186,11 @@ impl Drives {
     pub(crate) fn reload_settings(&self, number: ProjectNumber) -> Result<()> {
         // Read under the lock, so that the drive ends up with the later of two concurrent changes.
         let drives = self.open_drives.lock();
-        let drive = if number == ProjectNumber::HOME { Some(&self.home) } else { drives.get(&number) };
+        let drive = if number == ProjectNumber::HOME {
+            Some(&self.home)
+        } else {
+            drives.get(&number)
+        };
         if let Some(drive) = drive {
             self.apply_settings(drive, &self.records.project(number)?.record);
         }
@@ -177,12 +200,19 @@ impl Drives {
     /// Aborts all reads that are waiting for a device. Call this before shutting down the frontends.
     pub fn stop_fetching(&self) {
         self.home.stop_fetching();
-        self.open_drives.lock().values().for_each(|drive| drive.stop_fetching());
+        self.open_drives
+            .lock()
+            .values()
+            .for_each(|drive| drive.stop_fetching());
     }
 
     fn apply_settings(&self, drive: &Drive, project: &ProjectRecord) {
-        drive.quota().set_limit(project.quota_bytes.unwrap_or(NO_QUOTA));
-        drive.retention().set_history_ns(self.effective_history_ns(project));
+        drive
+            .quota()
+            .set_limit(project.quota_bytes.unwrap_or(NO_QUOTA));
+        drive
+            .retention()
+            .set_history_ns(self.effective_history_ns(project));
     }
 
     /// Purges expired history in all projects except `home`, and removes the settings that those projects
@@ -196,15 +226,19 @@ impl Drives {
         let mut count = 0;
         // If the retention period of `home` was shortened earlier, the shorter period may apply by now.
         let mut outcome = self.reload_settings(ProjectNumber::HOME);
-        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-            if project.number != ProjectNumber::HOME && !project.is_purged {
-                match self.maintain(&project) {
-                    Ok(purged) => count += purged,
-                    Err(error) => outcome = Err(error),
+        self.records.for_each(
+            |Versioned {
+                 record: project, ..
+             }: Versioned<ProjectRecord>| {
+                if project.number != ProjectNumber::HOME && !project.is_purged {
+                    match self.maintain(&project) {
+                        Ok(purged) => count += purged,
+                        Err(error) => outcome = Err(error),
+                    }
                 }
-            }
-            Ok(())
-        })?;
+                Ok(())
+            },
+        )?;
         outcome.map(|()| count)
     }
 
@@ -216,7 +250,9 @@ impl Drives {
     pub fn purge_deleted(&self, actor: &Actor) -> Result<usize> {
         let mut count = 0;
         self.for_each_drive(|drive| {
-            count += drive.history().purge_deleted_in(actor, &DrivePath::default())?;
+            count += drive
+                .history()
+                .purge_deleted_in(actor, &DrivePath::default())?;
             Ok(())
         })?;
         Ok(count)
@@ -225,8 +261,14 @@ impl Drives {
     /// Calls `visit` with the drive of each project, including deleted projects that can still be restored.
     pub fn for_each_drive(&self, mut visit: impl FnMut(&Arc<Drive>) -> Result<()>) -> Result<()> {
         self.records.for_each(
-            |Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-                if project.is_purged { Ok(()) } else { visit(&self.open(project.number)?) }
+            |Versioned {
+                 record: project, ..
+             }: Versioned<ProjectRecord>| {
+                if project.is_purged {
+                    Ok(())
+                } else {
+                    visit(&self.open(project.number)?)
+                }
             },
         )
     }
@@ -234,24 +276,35 @@ impl Drives {
     /// Returns the drives that [`Drives::for_each_drive`] visits, by the [`id_offset`] of their project.
     pub fn by_id_offset(&self) -> Result<HashMap<u64, Arc<Drive>>> {
         let mut drives = HashMap::new();
-        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-            if !project.is_purged {
-                drives.insert(id_offset(project.number, &project.id), self.open(project.number)?);
-            }
-            Ok(())
-        })?;
+        self.records.for_each(
+            |Versioned {
+                 record: project, ..
+             }: Versioned<ProjectRecord>| {
+                if !project.is_purged {
+                    drives.insert(
+                        id_offset(project.number, &project.id),
+                        self.open(project.number)?,
+                    );
+                }
+                Ok(())
+            },
+        )?;
         Ok(drives)
     }
 
     /// Returns the projects that have been deleted.
     pub fn deleted_projects(&self) -> Result<HashSet<ProjectNumber>> {
         let mut deleted = HashSet::new();
-        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-            if project.purge_at.is_some() {
-                deleted.insert(project.number);
-            }
-            Ok(())
-        })?;
+        self.records.for_each(
+            |Versioned {
+                 record: project, ..
+             }: Versioned<ProjectRecord>| {
+                if project.purge_at.is_some() {
+                    deleted.insert(project.number);
+                }
+                Ok(())
+            },
+        )?;
         Ok(deleted)
     }
 
@@ -273,10 +326,17 @@ impl Drives {
 
     fn try_track_documents(&self, project: ProjectNumber, drive: &Drive) -> Result<()> {
         let catalog = drive.catalog();
-        let links: Vec<Versioned<ShareLink>> =
-            self.records.all(Some(ShareLink::BY_CREATOR), &project_range(project))?;
-        for id in links.iter().map(|link| link.record.node).chain(drive.favorites().all_document_ids()?) {
-            let Some(node) = existing(catalog.node(documents::current_node(catalog, id)?))? else { continue };
+        let links: Vec<Versioned<ShareLink>> = self
+            .records
+            .all(Some(ShareLink::BY_CREATOR), &project_range(project))?;
+        for id in links
+            .iter()
+            .map(|link| link.record.node)
+            .chain(drive.favorites().all_document_ids()?)
+        {
+            let Some(node) = existing(catalog.node(documents::current_node(catalog, id)?))? else {
+                continue;
+            };
             let (_, ops) = documents::track(catalog, &node)?;
             if !ops.is_empty() {
                 catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))?;
@@ -301,24 +361,39 @@ impl Drives {
                 if let Some(device) = device
                     && !self.records.has_token(device)?
                 {
-                    ops.push(Op::SetRecord { table, key, value: None });
+                    ops.push(Op::SetRecord {
+                        table,
+                        key,
+                        value: None,
+                    });
                 }
             }
         }
         if ops.is_empty() {
             return Ok(());
         }
-        drive.commit(&Actor::new(Frontend::Api, 0, 0, SERVER), Vec::new(), ops, Durability::Process).map(drop)
+        drive
+            .commit(
+                &Actor::new(Frontend::Api, 0, 0, SERVER),
+                Vec::new(),
+                ops,
+                Durability::Process,
+            )
+            .map(drop)
     }
 
     /// Returns the history retention period currently in effect for a project.
     pub(crate) fn effective_history_ns(&self, project: &ProjectRecord) -> i64 {
-        let project_ns = project.history_days.map(|days| i64::from(days).saturating_mul(DAY_NS));
+        let project_ns = project
+            .history_days
+            .map(|days| i64::from(days).saturating_mul(DAY_NS));
         let configured_ns = project_ns.unwrap_or(self.default_history_ns);
         let former = project
             .former_history
             .filter(|former| self.home.retention().accepted_now() < former.applies_until);
-        former.map_or(configured_ns, |former| configured_ns.max(former.retention_ns))
+        former.map_or(configured_ns, |former| {
+            configured_ns.max(former.retention_ns)
+        })
     }
 }
 
@@ -329,5 +404,9 @@ pub fn id_offset(number: ProjectNumber, id: &str) -> u64 {
         return 0;
     }
     let hash = blake3::hash(id.as_bytes());
-    u64::from_be_bytes(hash.as_bytes()[..8].try_into().expect("the range has 8 bytes"))
+    u64::from_be_bytes(
+        hash.as_bytes()[..8]
+            .try_into()
+            .expect("the range has 8 bytes"),
+    )
 }

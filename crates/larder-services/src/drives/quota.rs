@@ -27,19 +27,27 @@ pub(super) struct PayerQuota {
 impl SharedQuota for PayerQuota {
     fn may_limit(&self) -> bool {
         let is_limited = |share: Arc<QuotaShare>| share.quota_bytes != NO_QUOTA;
-        self.drives.upgrade().is_some_and(|drives| drives.quota_share(self.project).map_or(true, is_limited))
+        self.drives
+            .upgrade()
+            .is_some_and(|drives| drives.quota_share(self.project).map_or(true, is_limited))
     }
 
     fn require_storage(&self) -> Result<()> {
-        self.drives.upgrade().map_or(Ok(()), |drives| drives.require_storage(self.project))
+        self.drives
+            .upgrade()
+            .map_or(Ok(()), |drives| drives.require_storage(self.project))
     }
 
     fn limit_lower_bound(&self) -> Result<u64> {
-        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.estimate_remaining(self.project))
+        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| {
+            drives.estimate_remaining(self.project)
+        })
     }
 
     fn limit(&self) -> Result<u64> {
-        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.exact_remaining(self.project))
+        self.drives
+            .upgrade()
+            .map_or(Ok(NO_QUOTA), |drives| drives.exact_remaining(self.project))
     }
 }
 
@@ -58,7 +66,9 @@ impl QuotaShare {
     fn remaining_bytes(&self, size: impl Fn(ProjectNumber) -> u64) -> u64 {
         self.other_projects
             .iter()
-            .fold(self.quota_bytes, |remaining_bytes, other| remaining_bytes.saturating_sub(size(*other)))
+            .fold(self.quota_bytes, |remaining_bytes, other| {
+                remaining_bytes.saturating_sub(size(*other))
+            })
     }
 }
 
@@ -72,8 +82,10 @@ impl Drives {
             return Ok(());
         }
         // WebDAV clients show only the message, so it includes the next step.
-        let error =
-            Error::new(ErrorKind::QuotaExceeded, "this project has no storage: ask an admin for storage");
+        let error = Error::new(
+            ErrorKind::QuotaExceeded,
+            "this project has no storage: ask an admin for storage",
+        );
         Err(error
             .with_params(ErrorParams::max(0))
             .with_hint("admins use `larder user change NAME --quota SIZE`"))
@@ -85,7 +97,10 @@ impl Drives {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn used_by(&self, user: &str) -> Result<u64> {
-        let sizes = self.projects_paid_by(user)?.into_iter().map(|project| self.reported_size(project));
+        let sizes = self
+            .projects_paid_by(user)?
+            .into_iter()
+            .map(|project| self.reported_size(project));
         Ok(sizes.fold(0, u64::saturating_add))
     }
 
@@ -114,11 +129,18 @@ impl Drives {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
-    pub(crate) fn fits_quota(&self, user: &str, quota_bytes: u64, project: ProjectNumber) -> Result<bool> {
+    pub(crate) fn fits_quota(
+        &self,
+        user: &str,
+        quota_bytes: u64,
+        project: ProjectNumber,
+    ) -> Result<bool> {
         let mut projects = self.projects_paid_by(user)?;
         projects.push(project);
-        let used_bytes =
-            projects.into_iter().map(|project| self.used_bytes(project)).fold(0, u64::saturating_add);
+        let used_bytes = projects
+            .into_iter()
+            .map(|project| self.used_bytes(project))
+            .fold(0, u64::saturating_add);
         Ok(used_bytes <= quota_bytes)
     }
 
@@ -136,8 +158,9 @@ impl Drives {
         {
             return Ok(bytes);
         }
-        let bytes =
-            share.remaining_bytes(|other| self.size(other, |drive| drive.quota().estimated_used_bytes()));
+        let bytes = share.remaining_bytes(|other| {
+            self.size(other, |drive| drive.quota().estimated_used_bytes())
+        });
         *share.cached_remaining.lock() = Some((now, bytes));
         Ok(bytes)
     }
@@ -153,21 +176,32 @@ impl Drives {
 
     fn quota_share(&self, number: ProjectNumber) -> Result<Arc<QuotaShare>> {
         let version = self.records.access_version();
-        let found = self.quota_shares.get_or_read(&number, version, |number| self.read_share(*number))?;
+        let found = self
+            .quota_shares
+            .get_or_read(&number, version, |number| self.read_share(*number))?;
         found.ok_or_else(unknown_project)
     }
 
     fn read_share(&self, number: ProjectNumber) -> Result<Option<Arc<QuotaShare>>> {
-        let found: Option<Versioned<ProjectRecord>> = self.records.find(&ProjectRecord::key_for(number))?;
-        let Some(Versioned { record: ProjectRecord { payer, .. }, .. }) = found else { return Ok(None) };
+        let found: Option<Versioned<ProjectRecord>> =
+            self.records.find(&ProjectRecord::key_for(number))?;
+        let Some(Versioned {
+            record: ProjectRecord { payer, .. },
+            ..
+        }) = found
+        else {
+            return Ok(None);
+        };
         let mut share = QuotaShare {
             quota_bytes: NO_QUOTA,
             other_projects: Vec::new(),
             cached_remaining: Mutex::default(),
         };
         if let Some(payer) = payer
-            && let Some(quota_bytes) =
-                self.records.account(&payer)?.and_then(|stored| stored.record.quota_bytes)
+            && let Some(quota_bytes) = self
+                .records
+                .account(&payer)?
+                .and_then(|stored| stored.record.quota_bytes)
         {
             share.quota_bytes = quota_bytes;
             share.other_projects = self.projects_paid_by(&payer)?;
@@ -179,8 +213,11 @@ impl Drives {
     /// Returns the projects that `user` pays for, without deleted ones.
     fn projects_paid_by(&self, user: &str) -> Result<Vec<ProjectNumber>> {
         let range = RecordRange::Exact(user.as_bytes().to_vec());
-        let paid: Vec<Versioned<ProjectRecord>> = self.records.all(Some(ProjectRecord::BY_PAYER), &range)?;
-        let active = paid.into_iter().filter(|stored| stored.record.purge_at.is_none());
+        let paid: Vec<Versioned<ProjectRecord>> =
+            self.records.all(Some(ProjectRecord::BY_PAYER), &range)?;
+        let active = paid
+            .into_iter()
+            .filter(|stored| stored.record.purge_at.is_none());
         Ok(active.map(|stored| stored.record.number).collect())
     }
 }

@@ -30,13 +30,23 @@ pub(super) struct CacheFetcher {
 impl CacheFetcher {
     pub(super) fn new(hosts: &Arc<HostDevices>, project: ProjectNumber) -> Self {
         let clock = hosts.clock.clone();
-        Self { hosts: Arc::downgrade(hosts), project, clock, sources: Mutex::default() }
+        Self {
+            hosts: Arc::downgrade(hosts),
+            project,
+            clock,
+            sources: Mutex::default(),
+        }
     }
 
     /// Returns true if every chunk is probably in some cache.
     pub(super) fn has_all(&self, ids: &[ChunkId]) -> bool {
-        let caches = if ids.is_empty() { Vec::new() } else { self.caches() };
-        ids.iter().all(|id| caches.iter().any(|(_, cache)| cache.may_have(id)))
+        let caches = if ids.is_empty() {
+            Vec::new()
+        } else {
+            self.caches()
+        };
+        ids.iter()
+            .all(|id| caches.iter().any(|(_, cache)| cache.may_have(id)))
     }
 
     /// Returns a chunk that the server has lost, if a device sends it in time.
@@ -63,10 +73,14 @@ impl CacheFetcher {
     ) -> Result<bool> {
         let caches = self.caches();
         let mut wanted = WantedChunks::without_server(ids.len());
-        caches.iter().for_each(|(source, cache)| wanted.offer(*source, &|index| cache.may_have(&ids[index])));
+        caches.iter().for_each(|(source, cache)| {
+            wanted.offer(*source, &|index| cache.may_have(&ids[index]))
+        });
         loop {
             let part = self.sources.lock().next_part(self.now(), &mut wanted);
-            let Some(part) = part else { return Ok((0..ids.len()).all(|index| !wanted.is_missing(index))) };
+            let Some(part) = part else {
+                return Ok((0..ids.len()).all(|index| !wanted.is_missing(index)));
+            };
             let (_, cache) = &caches[part.offer_index];
             let requested: Vec<ChunkId> = part.chunks.iter().map(|index| ids[*index]).collect();
             let deadline = self.now().after(part.timeout.unwrap_or_default());
@@ -82,7 +96,12 @@ impl CacheFetcher {
                         is_corrupt = true;
                         return Err(Error::corrupt("the device sent the wrong chunk"));
                     }
-                    self.sources.lock().record_arrival(self.now(), &mut wanted, &part, part.chunks[index]);
+                    self.sources.lock().record_arrival(
+                        self.now(),
+                        &mut wanted,
+                        &part,
+                        part.chunks[index],
+                    );
                     on_chunk(part.chunks[index], Some(body)).inspect_err(|_| callback_failed = true)
                 },
             );
@@ -99,7 +118,9 @@ impl CacheFetcher {
                 Err(_) if !cache.link.is_stalled() => PartOutcome::Complete,
                 Err(_) => PartOutcome::Failed,
             };
-            self.sources.lock().record_outcome(self.now(), &mut wanted, &part, outcome);
+            self.sources
+                .lock()
+                .record_outcome(self.now(), &mut wanted, &part, outcome);
             if should_stop {
                 result?;
             }
@@ -108,11 +129,20 @@ impl CacheFetcher {
 
     /// Returns the usable connections, newest first. All connections of a device count as one source.
     fn caches(&self) -> Vec<(SourceId, Arc<CacheLink>)> {
-        let all = self.hosts.upgrade().map(|hosts| hosts.caches.links(self.project)).unwrap_or_default();
+        let all = self
+            .hosts
+            .upgrade()
+            .map(|hosts| hosts.caches.links(self.project))
+            .unwrap_or_default();
         let sources = self.sources.lock();
-        let caches = all.into_iter().rev().filter(|cache| !cache.link.is_paused());
+        let caches = all
+            .into_iter()
+            .rev()
+            .filter(|cache| !cache.link.is_paused());
         let caches = caches.map(|cache| (SourceId::for_device(&cache.device), cache));
-        caches.filter(|(source, _)| !sources.is_backing_off(self.now(), *source)).collect()
+        caches
+            .filter(|(source, _)| !sources.is_backing_off(self.now(), *source))
+            .collect()
     }
 
     fn now(&self) -> Tick {

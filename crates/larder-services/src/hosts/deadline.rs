@@ -25,7 +25,11 @@ pub(super) struct CallDeadline {
 
 impl CallDeadline {
     pub(super) fn new(received: u64) -> Self {
-        Self { total: Duration::ZERO, silence: Duration::ZERO, received }
+        Self {
+            total: Duration::ZERO,
+            silence: Duration::ZERO,
+            received,
+        }
     }
 
     /// Adds one [`POLL_INTERVAL`] to the waiting time, and returns true if the call has timed out.
@@ -35,9 +39,17 @@ impl CallDeadline {
     /// overall timeout guards against a device that deliberately trickles data.
     pub(super) fn tick(&mut self, received: u64, is_first: bool) -> bool {
         self.total += POLL_INTERVAL;
-        self.silence = if received == self.received { self.silence + POLL_INTERVAL } else { Duration::ZERO };
+        self.silence = if received == self.received {
+            self.silence + POLL_INTERVAL
+        } else {
+            Duration::ZERO
+        };
         self.received = received;
-        let silence_timeout = if is_first { SILENCE_TIMEOUT } else { QUEUED_SILENCE_TIMEOUT };
+        let silence_timeout = if is_first {
+            SILENCE_TIMEOUT
+        } else {
+            QUEUED_SILENCE_TIMEOUT
+        };
         self.silence >= silence_timeout || self.total >= CALL_TIMEOUT
     }
 }

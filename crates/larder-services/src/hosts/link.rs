@@ -67,7 +67,14 @@ impl Link {
         let slots = Arc::new(Semaphore::new(MAX_BUFFERED_CHUNKS));
         let is_stalled = AtomicBool::new(false);
         let received = AtomicU64::new(0);
-        Self { calls, address, state: Mutex::default(), slots, received, is_stalled }
+        Self {
+            calls,
+            address,
+            state: Mutex::default(),
+            slots,
+            received,
+            is_stalled,
+        }
     }
 
     /// Returns true if the device has paused sending.
@@ -109,7 +116,11 @@ impl Link {
 
     /// Waits for a free slot for the next reply.
     pub(super) async fn acquire_slot(&self) -> OwnedSemaphorePermit {
-        self.slots.clone().acquire_owned().await.expect("the semaphore is never closed")
+        self.slots
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed")
     }
 
     /// Routes a reply to its call.
@@ -122,16 +133,28 @@ impl Link {
         let Some(pending) = state.pending.get_mut(&reply.number) else {
             // The call may have been canceled while the reply was in flight.
             let was_issued = reply.number <= last_call;
-            return if was_issued { Ok(()) } else { Err(unsolicited_error()) };
+            return if was_issued {
+                Ok(())
+            } else {
+                Err(unsolicited_error())
+            };
         };
         if reply.index as usize != pending.received {
             return Err(unsolicited_error());
         }
         self.received.fetch_add(1, Ordering::Relaxed);
         pending.received += 1;
-        let ChunkReply { body, is_compressed, .. } = reply;
+        let ChunkReply {
+            body,
+            is_compressed,
+            ..
+        } = reply;
         // This only fails if the call has just finished.
-        drop(pending.sender.send(ReceivedReply { body, is_compressed, _slot: permit }));
+        drop(pending.sender.send(ReceivedReply {
+            body,
+            is_compressed,
+            _slot: permit,
+        }));
         if pending.received == pending.total {
             state.pending.remove(&reply.number);
         }
@@ -157,7 +180,11 @@ impl Link {
         if outcome.is_err() && self.state.lock().pending.remove(&call.number).is_some() {
             // A call without chunk IDs tells the device to cancel the call with that number. Sending only
             // fails if the connection is closed.
-            drop(self.calls.send(ChunkCall { number: call.number, node, ids: Vec::new() }));
+            drop(self.calls.send(ChunkCall {
+                number: call.number,
+                node,
+                ids: Vec::new(),
+            }));
         }
         outcome
     }
@@ -174,15 +201,32 @@ impl Link {
         }
         state.last_call_number += 1;
         let number = state.last_call_number;
-        state.pending.insert(number, PendingCall { sender, received: 0, total: ids.len() });
+        state.pending.insert(
+            number,
+            PendingCall {
+                sender,
+                received: 0,
+                total: ids.len(),
+            },
+        );
         drop(state);
-        self.calls.send(ChunkCall { number, node, ids: ids.to_vec() }).map_err(|_| disconnected_error())?;
+        self.calls
+            .send(ChunkCall {
+                number,
+                node,
+                ids: ids.to_vec(),
+            })
+            .map_err(|_| disconnected_error())?;
         Ok(SentCall { number, receiver })
     }
 
     /// Returns true if no earlier call is still pending.
     fn is_first(&self, call: &SentCall) -> bool {
-        self.state.lock().pending.keys().all(|other| *other >= call.number)
+        self.state
+            .lock()
+            .pending
+            .keys()
+            .all(|other| *other >= call.number)
     }
 
     fn wait_for_all(
@@ -200,7 +244,11 @@ impl Link {
                 return Err(Error::unavailable("the request was canceled"));
             }
             match call.receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(ReceivedReply { mut body, is_compressed, _slot }) => {
+                Ok(ReceivedReply {
+                    mut body,
+                    is_compressed,
+                    _slot,
+                }) => {
                     // Invalid data is passed on, so that it fails verification like any damaged chunk.
                     if is_compressed && let Ok(plain) = decompress(&body, MAX_CHUNK_BYTES) {
                         body = plain.into();
@@ -211,7 +259,8 @@ impl Link {
                 }
                 Err(RecvTimeoutError::Disconnected) => return Err(disconnected_error()),
                 Err(RecvTimeoutError::Timeout)
-                    if deadline.tick(self.received.load(Ordering::Relaxed), self.is_first(call)) =>
+                    if deadline
+                        .tick(self.received.load(Ordering::Relaxed), self.is_first(call)) =>
                 {
                     self.is_stalled.store(true, Ordering::Relaxed);
                     return Err(unresponsive_error());
@@ -250,7 +299,10 @@ mod tests {
     }
 
     fn slot(link: &Link) -> OwnedSemaphorePermit {
-        link.slots.clone().try_acquire_owned().expect("a slot is free")
+        link.slots
+            .clone()
+            .try_acquire_owned()
+            .expect("a slot is free")
     }
 
     #[test]
@@ -267,7 +319,9 @@ mod tests {
                     is_compressed: false,
                     body: Bytes::from_static(body),
                 };
-                device.receive(reply, slot(&device)).expect("the chunk was requested");
+                device
+                    .receive(reply, slot(&device))
+                    .expect("the chunk was requested");
             }
             ids.len()
         });
@@ -276,10 +330,15 @@ mod tests {
             bodies.push((index, body));
             Ok(())
         };
-        link.fetch(NODE, &ids, &|| false, &mut keep).expect("the device responds");
+        link.fetch(NODE, &ids, &|| false, &mut keep)
+            .expect("the device responds");
         assert_eq!(bodies, [(0, Some(Bytes::from_static(b"a"))), (1, None)]);
         assert_eq!(responder.join().expect("no panic"), 2);
-        assert_eq!(link.slots.available_permits(), MAX_BUFFERED_CHUNKS, "processed replies free their slots");
+        assert_eq!(
+            link.slots.available_permits(),
+            MAX_BUFFERED_CHUNKS,
+            "processed replies free their slots"
+        );
     }
 
     #[test]
@@ -289,11 +348,19 @@ mod tests {
         let responder = std::thread::spawn(move || {
             let ChunkCall { number, .. } = calls.blocking_recv().expect("the call is sent");
             for index in 0..2 {
-                let reply =
-                    ChunkReply { number, index, is_compressed: false, body: Bytes::from_static(b"a") };
-                device.receive(reply, slot(&device)).expect("the chunk was requested");
+                let reply = ChunkReply {
+                    number,
+                    index,
+                    is_compressed: false,
+                    body: Bytes::from_static(b"a"),
+                };
+                device
+                    .receive(reply, slot(&device))
+                    .expect("the chunk was requested");
             }
-            let cancelled = calls.blocking_recv().expect("the device is told about the cancellation");
+            let cancelled = calls
+                .blocking_recv()
+                .expect("the device is told about the cancellation");
             (cancelled.number == number, cancelled.ids.len())
         });
         let taken = Cell::new(0);
@@ -303,7 +370,10 @@ mod tests {
         };
         let ids = [1, 2, 3].map(|number| ChunkId([number; 32]));
         let result = link.fetch(NODE, &ids, &|| taken.get() > 0, &mut take);
-        assert_eq!(result.expect_err("it was cancelled").kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            result.expect_err("it was cancelled").kind(),
+            ErrorKind::Unavailable
+        );
         assert_eq!(taken.get(), 1);
         assert_eq!(responder.join().expect("no panic"), (true, 0));
     }
@@ -311,10 +381,19 @@ mod tests {
     #[test]
     fn rejects_unsolicited_chunks() {
         let (link, _calls) = link();
-        let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
+        let call = link
+            .start_call(NODE, &[ChunkId([1; 32])])
+            .expect("the call begins");
         for (number, index) in [(call.number + 1, 0), (call.number, 1)] {
-            let reply = ChunkReply { number, index, is_compressed: false, body: Bytes::new() };
-            let rejected = link.receive(reply, slot(&link)).expect_err("it was not requested");
+            let reply = ChunkReply {
+                number,
+                index,
+                is_compressed: false,
+                body: Bytes::new(),
+            };
+            let rejected = link
+                .receive(reply, slot(&link))
+                .expect_err("it was not requested");
             assert_eq!(rejected.kind(), ErrorKind::Invalid);
         }
     }
@@ -322,11 +401,18 @@ mod tests {
     #[test]
     fn only_awaited_chunks_count_as_activity() {
         let (link, _calls) = link();
-        let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
+        let call = link
+            .start_call(NODE, &[ChunkId([1; 32])])
+            .expect("the call begins");
         for _ in 0..3 {
-            let reply =
-                ChunkReply { number: call.number, index: 0, is_compressed: false, body: Bytes::new() };
-            link.receive(reply, slot(&link)).expect("a late reply is tolerated");
+            let reply = ChunkReply {
+                number: call.number,
+                index: 0,
+                is_compressed: false,
+                body: Bytes::new(),
+            };
+            link.receive(reply, slot(&link))
+                .expect("a late reply is tolerated");
         }
         assert_eq!(link.received.load(Ordering::Relaxed), 1);
     }
@@ -335,26 +421,43 @@ mod tests {
     fn only_one_call_waits_for_a_stalled_device() {
         let (link, _calls) = link();
         let ids = [ChunkId([1; 32])];
-        let [first, second] = [(); 2].map(|()| link.start_call(NODE, &ids).expect("the call begins"));
-        assert_eq!([&first, &second].map(|call| link.is_first(call)), [true, false]);
+        let [first, second] =
+            [(); 2].map(|()| link.start_call(NODE, &ids).expect("the call begins"));
+        assert_eq!(
+            [&first, &second].map(|call| link.is_first(call)),
+            [true, false]
+        );
         link.is_stalled.store(true, Ordering::Relaxed);
-        assert!(link.start_call(NODE, &ids).is_err(), "further calls are rejected");
+        assert!(
+            link.start_call(NODE, &ids).is_err(),
+            "further calls are rejected"
+        );
         for call in [first, second] {
             link.state.lock().pending.remove(&call.number);
         }
-        assert!(link.start_call(NODE, &ids).is_ok(), "the device may have recovered");
+        assert!(
+            link.start_call(NODE, &ids).is_ok(),
+            "the device may have recovered"
+        );
     }
 
     #[test]
     fn pause_or_disconnect_aborts_all_calls() {
-        let ends: [fn(&Link); 2] =
-            [|link| _ = link.set_pause(Some(SendingPause { until: None })), Link::close];
+        let ends: [fn(&Link); 2] = [
+            |link| _ = link.set_pause(Some(SendingPause { until: None })),
+            Link::close,
+        ];
         for end in ends {
             let (link, _calls) = link();
-            let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
+            let call = link
+                .start_call(NODE, &[ChunkId([1; 32])])
+                .expect("the call begins");
             end(&link);
             let waited = link.wait_for_all(&call, 1, &|| false, &mut |_, _| Ok(()));
-            assert_eq!(waited.expect_err("the call was aborted").kind(), ErrorKind::Unavailable);
+            assert_eq!(
+                waited.expect_err("the call was aborted").kind(),
+                ErrorKind::Unavailable
+            );
             assert!(link.start_call(NODE, &[]).is_err(), "later calls fail too");
         }
     }

@@ -182,7 +182,16 @@ impl HostDevices {
         }
         device_links.push(link.clone());
         drop(links);
-        Ok((HostConnection { hosts: self.clone(), project, device, link, cache: None }, calls))
+        Ok((
+            HostConnection {
+                hosts: self.clone(),
+                project,
+                device,
+                link,
+                cache: None,
+            },
+            calls,
+        ))
     }
 
     /// Like [`HostDevices::connect`], but for a device that shares its cache or wants to discover its peers.
@@ -200,7 +209,16 @@ impl HostDevices {
         if !self.caches.try_add(&cache, MAX_LINKS_PER_DEVICE) {
             return Err(too_many_links());
         }
-        Ok((HostConnection { hosts: self.clone(), project, device, link, cache: Some(cache) }, calls))
+        Ok((
+            HostConnection {
+                hosts: self.clone(),
+                project,
+                device,
+                link,
+                cache: Some(cache),
+            },
+            calls,
+        ))
     }
 
     /// Makes a project read its content from `folder`, which the server shows in place.
@@ -214,12 +232,18 @@ impl HostDevices {
     }
 
     fn links(&self, project: ProjectNumber, device: &str) -> Vec<Arc<Link>> {
-        self.links.lock().get(&(project, device.to_owned())).cloned().unwrap_or_default()
+        self.links
+            .lock()
+            .get(&(project, device.to_owned()))
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Returns true if the device is currently serving its hosted content.
     pub(crate) fn is_online(&self, project: ProjectNumber, device: &str) -> bool {
-        self.links(project, device).iter().any(|link| !link.is_paused())
+        self.links(project, device)
+            .iter()
+            .any(|link| !link.is_paused())
     }
 
     /// Lets a project's drive fetch lost chunks from devices, and also device-hosted content if the project
@@ -227,9 +251,15 @@ impl HostDevices {
     ///
     /// # Errors
     /// `Corrupt` for damaged data; errors from the catalog or from spawning threads.
-    pub(crate) fn attach_drive(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
+    pub(crate) fn attach_drive(
+        self: &Arc<Self>,
+        project: ProjectNumber,
+        drive: &Drive,
+    ) -> Result<()> {
         let fetcher = CacheFetcher::new(self, project);
-        drive.hosted().enable_healing(Box::new(move |id| fetcher.fetch_lost_chunk(id)));
+        drive
+            .hosted()
+            .enable_healing(Box::new(move |id| fetcher.fetch_lost_chunk(id)));
         if HostedContent::any_exists(drive.catalog())? {
             self.enable_hosted_fetching(project, drive)
         } else {
@@ -273,26 +303,57 @@ impl HostDevices {
     }
 
     fn host_infos(&self, project: ProjectNumber, hosted: &HostedContent) -> Result<Vec<HostInfo>> {
-        let devices: BTreeSet<&str> = hosted.hosts.iter().map(|host| host.device.as_str()).collect();
-        devices.into_iter().map(|device| self.host_info(project, device)).collect()
+        let devices: BTreeSet<&str> = hosted
+            .hosts
+            .iter()
+            .map(|host| host.device.as_str())
+            .collect();
+        devices
+            .into_iter()
+            .map(|device| self.host_info(project, device))
+            .collect()
     }
 
     fn host_info(&self, project: ProjectNumber, device: &str) -> Result<HostInfo> {
-        let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), device.as_bytes())?;
+        let found: Option<Versioned<Token>> = self
+            .records
+            .find_in(Some(Token::BY_ID), device.as_bytes())?;
         let token = found.map(|stored| stored.record);
         let links = self.links(project, device);
         let pauses: Vec<Option<SendingPause>> = links.iter().map(|link| link.pause()).collect();
         let is_online = pauses.iter().any(Option::is_none);
         // If the device has several connections, report the pause that expires first.
-        let pause = pauses.into_iter().flatten().min_by_key(|pause| pause.until.map_or(i64::MAX, |at| at.0));
+        let pause = pauses
+            .into_iter()
+            .flatten()
+            .min_by_key(|pause| pause.until.map_or(i64::MAX, |at| at.0));
         let disconnected = self.disconnected_at.lock().get(device).copied();
-        let last_use = token.as_ref().map(|token| self.records.last_use(token)).transpose()?.flatten();
+        let last_use = token
+            .as_ref()
+            .map(|token| self.records.last_use(token))
+            .transpose()?
+            .flatten();
         let connected = (!links.is_empty()).then(|| self.clock.now());
-        let last_seen =
-            [disconnected, last_use.map(|last_use| last_use.at), connected].into_iter().flatten().max();
-        let (name, user) = token.map(|token| (token.name, token.user)).unwrap_or_default();
+        let last_seen = [
+            disconnected,
+            last_use.map(|last_use| last_use.at),
+            connected,
+        ]
+        .into_iter()
+        .flatten()
+        .max();
+        let (name, user) = token
+            .map(|token| (token.name, token.user))
+            .unwrap_or_default();
         let pause = pause.filter(|_| !is_online);
-        Ok(HostInfo { id: device.to_owned(), name, user, is_online, pause, last_seen })
+        Ok(HostInfo {
+            id: device.to_owned(),
+            name,
+            user,
+            is_online,
+            pause,
+            last_seen,
+        })
     }
 }
 
@@ -304,11 +365,17 @@ fn new_link(caller: &Caller) -> (Arc<Link>, UnboundedReceiver<ChunkCall>) {
 }
 
 fn too_many_links() -> Error {
-    Error::denied(format!("this device already has {MAX_LINKS_PER_DEVICE} such connections"))
+    Error::denied(format!(
+        "this device already has {MAX_LINKS_PER_DEVICE} such connections"
+    ))
 }
 
 /// Returns the ID of the calling device.
 pub(crate) fn require_device_id(caller: &Caller) -> Result<&str> {
-    let token = caller.token().filter(|token| token.kind == TokenKind::Device);
-    token.map(|token| token.id.as_str()).ok_or_else(|| Error::denied("only devices can host content"))
+    let token = caller
+        .token()
+        .filter(|token| token.kind == TokenKind::Device);
+    token
+        .map(|token| token.id.as_str())
+        .ok_or_else(|| Error::denied("only devices can host content"))
 }

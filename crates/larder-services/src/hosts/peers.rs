@@ -13,7 +13,8 @@ use crate::Caller;
 use crate::records::{Records, Token};
 use larder_core::{ChunkId, Error, ProjectNumber, Result};
 use larder_device_proto::{
-    MAX_PEERS, WireHostState, WireListener, WirePeer, WirePeerAnnouncement, is_local, is_same_network,
+    MAX_PEERS, WireHostState, WireListener, WirePeer, WirePeerAnnouncement, is_local,
+    is_same_network,
 };
 use larder_policy::peers::BloomFilter;
 use parking_lot::Mutex;
@@ -64,7 +65,10 @@ impl CacheLink {
 
     /// Returns true if the cache's Bloom filter matches this chunk. False positives are possible.
     pub fn may_have(&self, id: &ChunkId) -> bool {
-        self.filter.lock().as_ref().is_some_and(|filter| filter.may_contain(id))
+        self.filter
+            .lock()
+            .as_ref()
+            .is_some_and(|filter| filter.may_contain(id))
     }
 
     /// Waits until the device's peers may have changed.
@@ -80,7 +84,9 @@ impl CacheLink {
     }
 
     fn shares_network_with(&self, address: Option<IpAddr>) -> bool {
-        self.address.zip(address).is_some_and(|(own, other)| is_same_network(own, other))
+        self.address
+            .zip(address)
+            .is_some_and(|(own, other)| is_same_network(own, other))
     }
 
     fn listener(&self) -> Option<WireListener> {
@@ -90,7 +96,13 @@ impl CacheLink {
     /// Returns the device's peer entry, without the fields that the server fills in.
     fn as_peer(&self) -> WirePeer {
         let [name, peer_token, shows] = Default::default();
-        WirePeer { device: self.device.clone(), name, listener: self.listener(), pass: peer_token, shows }
+        WirePeer {
+            device: self.device.clone(),
+            name,
+            listener: self.listener(),
+            pass: peer_token,
+            shows,
+        }
     }
 }
 
@@ -103,19 +115,30 @@ pub struct Caches {
 
 impl Caches {
     pub(super) fn new(records: Records) -> Self {
-        Self { records, by_project: Mutex::default() }
+        Self {
+            records,
+            by_project: Mutex::default(),
+        }
     }
 
     /// Returns the connections of a project.
     pub fn links(&self, project: ProjectNumber) -> Vec<Arc<CacheLink>> {
-        self.by_project.lock().get(&project).cloned().unwrap_or_default()
+        self.by_project
+            .lock()
+            .get(&project)
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Adds a connection. Returns false if its device has `max_links` of them already.
     pub(super) fn try_add(&self, new_link: &Arc<CacheLink>, max_links: usize) -> bool {
         let mut projects = self.by_project.lock();
         let links = projects.entry(new_link.project).or_default();
-        let has_room = links.iter().filter(|link| link.device == new_link.device).count() < max_links;
+        let has_room = links
+            .iter()
+            .filter(|link| link.device == new_link.device)
+            .count()
+            < max_links;
         links.extend(has_room.then(|| new_link.clone()));
         has_room
     }
@@ -135,10 +158,13 @@ impl Caches {
         if let Some(filter_bytes) = state.bloom_filter_bytes() {
             *own.filter.lock() = BloomFilter::from_bytes(&filter_bytes);
         }
-        let Some(WirePeerAnnouncement { listener, known }) = state.neighborhood else { return };
+        let Some(WirePeerAnnouncement { listener, known }) = state.neighborhood else {
+            return;
+        };
         // A device must not direct readers to hosts outside its network.
         let listener = listener.and_then(|listener| {
-            listener.validated(&|address| is_local(address) || own.shares_network_with(Some(address)))
+            listener
+                .validated(&|address| is_local(address) || own.shares_network_with(Some(address)))
         });
         let known = known.into_iter().take(MAX_PEERS).collect();
         *own.announcement.lock() = Some(WirePeerAnnouncement { listener, known });
@@ -147,19 +173,24 @@ impl Caches {
     }
 
     fn notify_nearby(&self, own: &CacheLink) {
-        self.nearby(own.project, own.address).iter().for_each(|link| link.changed.notify_one());
+        self.nearby(own.project, own.address)
+            .iter()
+            .for_each(|link| link.changed.notify_one());
     }
 
     /// Returns the devices on the same network as `address` that have sent their peer information.
     fn nearby(&self, project: ProjectNumber, address: Option<IpAddr>) -> Vec<Arc<CacheLink>> {
         let mut links = self.links(project);
-        links.retain(|link| link.shares_network_with(address) && link.announcement.lock().is_some());
+        links
+            .retain(|link| link.shares_network_with(address) && link.announcement.lock().is_some());
         links
     }
 
     /// Returns true if devices of different members may be peers. An unreadable record counts as false.
     fn allows_member_peers(&self, project: ProjectNumber) -> bool {
-        self.records.project(project).is_ok_and(|project| project.record.member_peers)
+        self.records
+            .project(project)
+            .is_ok_and(|project| project.record.member_peers)
     }
 
     /// Returns true if the caller can fetch chunks directly from the device.
@@ -168,7 +199,9 @@ impl Caches {
         if !self.allows_member_peers(project) {
             nearby.retain(|link| link.user == caller.user);
         }
-        nearby.iter().any(|link| link.device == device && link.listener().is_some() && !link.link.is_paused())
+        nearby.iter().any(|link| {
+            link.device == device && link.listener().is_some() && !link.link.is_paused()
+        })
     }
 
     /// Returns a device's peers: the connected devices on its network, plus the peers it already knows.
@@ -182,31 +215,47 @@ impl Caches {
         find_reader: FindReader<'_>,
     ) -> Result<Option<Vec<WirePeer>>> {
         let own_token = find_reader(&own.device)?;
-        let own_token = own_token.ok_or_else(|| Error::denied("this device has lost its access"))?;
-        let Some(known) = own.announcement.lock().as_ref().map(|own| own.known.clone()) else {
+        let own_token =
+            own_token.ok_or_else(|| Error::denied("this device has lost its access"))?;
+        let Some(known) = own
+            .announcement
+            .lock()
+            .as_ref()
+            .map(|own| own.known.clone())
+        else {
             return Ok(None);
         };
         let allows_members = self.allows_member_peers(own.project);
         let may_be_peer = |user: &str| allows_members || user == own.user;
         let mut nearby = self.nearby(own.project, own.address);
         nearby.retain(|link| may_be_peer(&link.user));
-        let group =
-            nearby.chunks(MAX_GROUP_SIZE).find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)));
-        let others = group.into_iter().flatten().filter(|link| !Arc::ptr_eq(link, own));
+        let group = nearby
+            .chunks(MAX_GROUP_SIZE)
+            .find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)));
+        let others = group
+            .into_iter()
+            .flatten()
+            .filter(|link| !Arc::ptr_eq(link, own));
         // Newest first, because an older connection of the same process may be dead.
         let connected = others.rev().map(|link| (link.as_peer(), MAX_PEERS));
         let own_entry = own.as_peer();
         let mut peers: Vec<WirePeer> = Vec::new();
-        for (peer, max_entries) in
-            connected.chain(known.into_iter().map(|peer| (peer, MAX_REMEMBERED_PER_DEVICE)))
-        {
+        for (peer, max_entries) in connected.chain(
+            known
+                .into_iter()
+                .map(|peer| (peer, MAX_REMEMBERED_PER_DEVICE)),
+        ) {
             let is_duplicate = peers.iter().any(|other| is_superseded_by(&peer, other));
             let is_own_entry = peer.listener.is_some() && is_superseded_by(&peer, &own_entry);
-            let entries = peers.iter().filter(|other| other.device == peer.device).count();
+            let entries = peers
+                .iter()
+                .filter(|other| other.device == peer.device)
+                .count();
             if is_duplicate || is_own_entry || entries >= max_entries || peers.len() == MAX_PEERS {
                 continue;
             }
-            let Some(token) = find_reader(&peer.device)?.filter(|token| may_be_peer(&token.user)) else {
+            let Some(token) = find_reader(&peer.device)?.filter(|token| may_be_peer(&token.user))
+            else {
                 continue;
             };
             peers.retain(|other| !is_superseded_by(other, &peer));
@@ -214,7 +263,9 @@ impl Caches {
                 pass: peer_token(&own_token, &token),
                 shows: peer_token(&token, &own_token),
                 name: token.name,
-                listener: peer.listener.and_then(|listener| listener.validated(&|_| true)),
+                listener: peer
+                    .listener
+                    .and_then(|listener| listener.validated(&|_| true)),
                 device: token.id,
             });
         }
@@ -230,7 +281,8 @@ impl Caches {
 fn is_superseded_by(peer: &WirePeer, other: &WirePeer) -> bool {
     let [peer_fingerprint, other_fingerprint] =
         [peer, other].map(|peer| peer.listener.as_ref().map(|listener| &listener.fingerprint));
-    peer.device == other.device && (peer_fingerprint.is_none() || peer_fingerprint == other_fingerprint)
+    peer.device == other.device
+        && (peer_fingerprint.is_none() || peer_fingerprint == other_fingerprint)
 }
 
 /// Returns the peer token with which `reader` authenticates to `provider`. The token depends on the
@@ -238,5 +290,7 @@ fn is_superseded_by(peer: &WirePeer, other: &WirePeer) -> bool {
 /// stable across server restarts.
 fn peer_token(reader: &Token, provider: &Token) -> String {
     let key = blake3::derive_key("larder 2026 passes among peers", &reader.key);
-    blake3::keyed_hash(&key, provider.id.as_bytes()).to_hex().to_string()
+    blake3::keyed_hash(&key, provider.id.as_bytes())
+        .to_hex()
+        .to_string()
 }

@@ -7,7 +7,9 @@ use super::link::{Link, unresponsive_error};
 use super::{HostDevices, HostInfo};
 use crate::records::{Token, Versioned};
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, ProjectNumber, Result, Timestamp};
+use larder_core::{
+    ChunkId, Error, ErrorKind, KeepHosted, NodeId, ProjectNumber, Result, Timestamp,
+};
 use larder_device_proto::{Cancel, ChunkCallback, SendingPause};
 use larder_drive::ChunkSource;
 use larder_store::HostedCache;
@@ -44,7 +46,14 @@ impl HostChunkSource {
     ) -> Self {
         let devices = Arc::downgrade(hosts);
         let cache_fetcher = CacheFetcher::new(hosts, project);
-        Self { devices, project, catalog, cache, cache_fetcher, is_shut_down: AtomicBool::new(false) }
+        Self {
+            devices,
+            project,
+            catalog,
+            cache,
+            cache_fetcher,
+            is_shut_down: AtomicBool::new(false),
+        }
     }
 
     /// Returns the record of a file's device-hosted content, which lists its hosts. The record may belong to
@@ -55,17 +64,29 @@ impl HostChunkSource {
 
     /// Returns the folder that the project shows in place, if the server is serving one.
     fn shown_folder(&self) -> Option<Arc<dyn ChunkSource>> {
-        self.devices.upgrade()?.shown_folders.lock().get(&self.project).cloned()
+        self.devices
+            .upgrade()?
+            .shown_folders
+            .lock()
+            .get(&self.project)
+            .cloned()
     }
 
     /// Returns the connections to devices that are currently serving chunks.
     fn connections<'a>(&self, hosted: &'a HostedContent) -> Vec<HostLink<'a>> {
-        let Some(devices) = self.devices.upgrade() else { return Vec::new() };
+        let Some(devices) = self.devices.upgrade() else {
+            return Vec::new();
+        };
         let connections = hosted.hosts.iter().flat_map(|host| {
             let links = devices.links(self.project, &host.device);
-            links.into_iter().rev().map(move |link| HostLink { link, host })
+            links
+                .into_iter()
+                .rev()
+                .map(move |link| HostLink { link, host })
         });
-        connections.filter(|connection| !connection.link.is_paused()).collect()
+        connections
+            .filter(|connection| !connection.link.is_paused())
+            .collect()
     }
 
     /// Sorts the connections to the hosts of `file` by preference. Sources of open transfers come first, so
@@ -73,27 +94,40 @@ impl HostChunkSource {
     /// stalled devices come last. No device is dropped, because one reader's false report must not make the
     /// file unavailable to others.
     fn rank(&self, connections: &mut [HostLink<'_>], file: NodeId) {
-        let Some(devices) = self.devices.upgrade().filter(|_| connections.len() > 1) else { return };
+        let Some(devices) = self.devices.upgrade().filter(|_| connections.len() > 1) else {
+            return;
+        };
         let sources = devices.source_devices(self.project, file);
         connections.sort_by_cached_key(|HostLink { link, host }| {
             let is_rejected = sources.rejected.contains(&host.device);
-            (link.is_stalled(), is_rejected, !sources.used.contains(&host.device))
+            (
+                link.is_stalled(),
+                is_rejected,
+                !sources.used.contains(&host.device),
+            )
         });
     }
 
     /// Returns the error for content whose host devices are all offline or paused.
     fn offline_error(&self, hosted: &HostedContent) -> Error {
         if hosted.hosts.is_empty() {
-            let message = "the content is in a folder that is shown in place, which needs a running server";
+            let message =
+                "the content is in a folder that is shown in place, which needs a running server";
             return Error::unavailable(message).hosted_elsewhere();
         }
         let devices = self.devices.upgrade();
-        let hosts =
-            devices.and_then(|devices| devices.host_infos(self.project, hosted).ok()).unwrap_or_default();
+        let hosts = devices
+            .and_then(|devices| devices.host_infos(self.project, hosted).ok())
+            .unwrap_or_default();
         let names: Vec<String> = hosts.iter().map(describe_host).collect();
         let message = format!("the content is not on the server: {}", names.join("; "));
-        let wait = self.devices.upgrade().and_then(|devices| time_until_resume(&hosts, devices.clock.now()));
-        Error::unavailable(message).with_retry_after(wait).hosted_elsewhere()
+        let wait = self
+            .devices
+            .upgrade()
+            .and_then(|devices| time_until_resume(&hosts, devices.clock.now()));
+        Error::unavailable(message)
+            .with_retry_after(wait)
+            .hosted_elsewhere()
     }
 
     /// Fetches chunks from the file's host devices, in order.
@@ -152,7 +186,8 @@ impl HostChunkSource {
                 }
                 continue;
             }
-            let found = fetch_from_fallback(&mut connections, &ids[next], &is_cancelled).or(bad_reply);
+            let found =
+                fetch_from_fallback(&mut connections, &ids[next], &is_cancelled).or(bad_reply);
             if found.is_none() && connections.len() < initial_count {
                 // A device that did not respond may have the chunk, so fail instead of reporting the chunk as
                 // missing. Readers would take a missing chunk to mean that the file has changed.
@@ -182,9 +217,10 @@ impl ChunkSource for HostChunkSource {
         match result {
             Err(error) if error.kind() == ErrorKind::Unavailable && !is_cancelled() => {
                 let is_complete =
-                    self.cache_fetcher.fetch(&ids[next..], &is_cancelled, &mut |index, body| {
-                        on_chunk(next + index, body)
-                    })?;
+                    self.cache_fetcher
+                        .fetch(&ids[next..], &is_cancelled, &mut |index, body| {
+                            on_chunk(next + index, body)
+                        })?;
                 if is_complete { Ok(()) } else { Err(error) }
             }
             result => result,
@@ -205,7 +241,10 @@ impl ChunkSource for HostChunkSource {
 
     fn may_have(&self, file: NodeId) -> bool {
         // On any error except `NotFound`, return true, so that the fetch itself reports the error.
-        self.hosted(file).map_or_else(|error| error.kind() != ErrorKind::NotFound, |hosted| hosted.is_some())
+        self.hosted(file).map_or_else(
+            |error| error.kind() != ErrorKind::NotFound,
+            |hosted| hosted.is_some(),
+        )
     }
 
     fn should_store(&self, file: NodeId) -> bool {
@@ -224,12 +263,17 @@ impl ChunkSource for HostChunkSource {
             return folder.rejection(file);
         }
         let hosted = self.hosted(file).ok()??;
-        self.connections(&hosted).is_empty().then(|| self.offline_error(&hosted))
+        self.connections(&hosted)
+            .is_empty()
+            .then(|| self.offline_error(&hosted))
     }
 
     fn device_name(&self, id: &str) -> Result<String> {
-        let Some(devices) = self.devices.upgrade() else { return Ok(String::new()) };
-        let found: Option<Versioned<Token>> = devices.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
+        let Some(devices) = self.devices.upgrade() else {
+            return Ok(String::new());
+        };
+        let found: Option<Versioned<Token>> =
+            devices.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
         Ok(found.map(|stored| stored.record.name).unwrap_or_default())
     }
 
@@ -276,10 +320,15 @@ fn fetch_one(
 ) -> Result<Option<Bytes>> {
     let HostLink { link, host } = connection;
     let mut found = None;
-    link.fetch(host.node, std::slice::from_ref(id), is_cancelled, &mut |_, body| {
-        found = body.filter(|body| matches_id(Some(body), id));
-        Ok(())
-    })?;
+    link.fetch(
+        host.node,
+        std::slice::from_ref(id),
+        is_cancelled,
+        &mut |_, body| {
+            found = body.filter(|body| matches_id(Some(body), id));
+            Ok(())
+        },
+    )?;
     Ok(found)
 }
 
@@ -289,17 +338,27 @@ fn time_until_resume(hosts: &[HostInfo], now: Timestamp) -> Option<Duration> {
     let existing_hosts = hosts.iter().filter(|host| !host.name.is_empty());
     // `None` sorts before any time, so a single host without a known resume time makes the result `None`.
     let until = existing_hosts.map(|host| host.pause?.until).min()??;
-    let wait = u64::try_from(until.0.saturating_sub(now.0)).ok().map(Duration::from_nanos);
+    let wait = u64::try_from(until.0.saturating_sub(now.0))
+        .ok()
+        .map(Duration::from_nanos);
     wait.map(|wait| wait.min(MAX_PAUSE))
 }
 
 /// Describes a host device and why the content cannot currently be read from it.
 fn describe_host(host: &HostInfo) -> String {
-    let HostInfo { name, pause, last_seen, .. } = host;
+    let HostInfo {
+        name,
+        pause,
+        last_seen,
+        ..
+    } = host;
     match (pause, last_seen) {
         _ if name.is_empty() => "the device that hosted it was removed".to_owned(),
         (Some(SendingPause { until: Some(until) }), _) => {
-            format!("{name} has it, but has paused sending until {}", format_utc(*until))
+            format!(
+                "{name} has it, but has paused sending until {}",
+                format_utc(*until)
+            )
         }
         (Some(_), _) => format!("{name} has it, but has paused sending"),
         (None, Some(at)) => format!("{name} has it, but was last seen at {}", format_utc(*at)),
@@ -309,7 +368,8 @@ fn describe_host(host: &HostInfo) -> String {
 
 fn format_utc(at: Timestamp) -> String {
     // Whole seconds are precise enough for a message.
-    jiff::Timestamp::from_second(at.secs()).map_or_else(|_| "an unknown time".to_owned(), |at| at.to_string())
+    jiff::Timestamp::from_second(at.secs())
+        .map_or_else(|_| "an unknown time".to_owned(), |at| at.to_string())
 }
 
 #[cfg(test)]
@@ -319,14 +379,27 @@ mod tests {
 
     #[test]
     fn unresponsive_device_is_tried_only_once() {
-        let host = HostDevice { device: "desk".to_owned(), node: NodeId(7) };
+        let host = HostDevice {
+            device: "desk".to_owned(),
+            node: NodeId(7),
+        };
         let (sender, calls) = unbounded_channel();
         // The device has just disconnected.
         drop(calls);
         let (present, _calls) = unbounded_channel();
         let links = [present, sender].map(|calls| Arc::new(Link::new(calls, None)));
-        let mut connections = links.map(|link| HostLink { link, host: &host }).into_iter().collect();
-        assert_eq!(fetch_from_fallback(&mut connections, &ChunkId([1; 32]), &|| false), None);
-        assert_eq!(connections.len(), 1, "only the first one, which lacks the chunk, is left");
+        let mut connections = links
+            .map(|link| HostLink { link, host: &host })
+            .into_iter()
+            .collect();
+        assert_eq!(
+            fetch_from_fallback(&mut connections, &ChunkId([1; 32]), &|| false),
+            None
+        );
+        assert_eq!(
+            connections.len(),
+            1,
+            "only the first one, which lacks the chunk, is left"
+        );
     }
 }

@@ -27,10 +27,23 @@ impl SourceDevices {
     /// devices.
     fn from_transfer(transfer: &Transfer) -> Option<Self> {
         let file = &transfer.file;
-        let is_open = matches!(file.state(), TransferState::InProgress | TransferState::Pending);
-        let used = file.source().and_then(TransferSource::device).map(str::to_owned);
-        let rejected = file.rejected_sources().iter().filter_map(TransferSource::device).map(str::to_owned);
-        let devices = Self { used: used.into_iter().collect(), rejected: rejected.collect() };
+        let is_open = matches!(
+            file.state(),
+            TransferState::InProgress | TransferState::Pending
+        );
+        let used = file
+            .source()
+            .and_then(TransferSource::device)
+            .map(str::to_owned);
+        let rejected = file
+            .rejected_sources()
+            .iter()
+            .filter_map(TransferSource::device)
+            .map(str::to_owned);
+        let devices = Self {
+            used: used.into_iter().collect(),
+            rejected: rejected.collect(),
+        };
         let has_any = !devices.used.is_empty() || !devices.rejected.is_empty();
         (is_open && has_any).then_some(devices)
     }
@@ -50,7 +63,9 @@ impl SourceIndex {
         }
         // Skip projects whose lock is held, for example while they are loading. They are counted when the
         // next project is added.
-        let sizes = projects.values().filter_map(|sources| Some(1 + sources.try_lock()?.transfers.len()));
+        let sizes = projects
+            .values()
+            .filter_map(|sources| Some(1 + sources.try_lock()?.transfers.len()));
         if sizes.sum::<usize>() > MAX_INDEXED_TRANSFERS {
             projects.clear();
         }
@@ -77,7 +92,9 @@ impl HostDevices {
 
     fn refresh_sources(&self, sources: &mut ProjectSources, project: ProjectNumber) -> Result<()> {
         // Read the change counter before the transfers, so that no change is missed.
-        let (change_count, changed_keys) = self.records.changed_transfers(project, sources.change_count);
+        let (change_count, changed_keys) = self
+            .records
+            .changed_transfers(project, sources.change_count);
         if let Some(keys) = changed_keys {
             for key in keys {
                 let current = self.records.stored_transfer(&key)?;
@@ -118,10 +135,15 @@ impl ProjectSources {
             }
         }
         let Some(transfer) = current else { return };
-        let Some(devices) = SourceDevices::from_transfer(transfer) else { return };
+        let Some(devices) = SourceDevices::from_transfer(transfer) else {
+            return;
+        };
         if self.transfers.len() < MAX_INDEXED_TRANSFERS {
             self.transfers.insert(key.to_vec(), transfer.node);
-            self.files.entry(transfer.node).or_default().insert(key.to_vec(), devices);
+            self.files
+                .entry(transfer.node)
+                .or_default()
+                .insert(key.to_vec(), devices);
         }
     }
 
@@ -180,7 +202,9 @@ mod tests {
         add(transfer(0));
         index.for_project(ProjectNumber(1));
         assert!(is_indexed(&index.for_project(ProjectNumber::HOME)));
-        (1..=MAX_INDEXED_TRANSFERS as u64).map(transfer).for_each(add);
+        (1..=MAX_INDEXED_TRANSFERS as u64)
+            .map(transfer)
+            .for_each(add);
         assert_eq!(home.lock().transfers.len(), MAX_INDEXED_TRANSFERS);
         index.for_project(ProjectNumber(2));
         let home = index.for_project(ProjectNumber::HOME);
@@ -202,7 +226,13 @@ mod tests {
         let [home, _] = [0, 1].map(|number| index.for_project(ProjectNumber(number)));
         let _reading = home.lock();
         for number in [1, 2] {
-            assert!(index.for_project(ProjectNumber(number)).try_lock().is_some(), "project {number}");
+            assert!(
+                index
+                    .for_project(ProjectNumber(number))
+                    .try_lock()
+                    .is_some(),
+                "project {number}"
+            );
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::accounts::{home_event, new_account, parse_display_name};
 use crate::callers::{Caller, Credentials, OPERATOR};
 use crate::passwords;
 use crate::records::{
-    Account, AccountState, AuditEvent, InviteRecord, MemberRecord, Precondition, Prepared, ProjectRecord,
-    RecordChanges, RequestClient, ServerRole, Versioned,
+    Account, AccountState, AuditEvent, InviteRecord, MemberRecord, Precondition, Prepared,
+    ProjectRecord, RecordChanges, RequestClient, ServerRole, Versioned,
 };
 use larder_core::{Error, Result, Role};
 use std::sync::{Arc, OnceLock};
@@ -37,12 +37,21 @@ impl SignUp {
     /// Creates a sign-up request. The name may contain letters, digits and `. _ - @`, up to 64 bytes, and the
     /// password must be 8 to 1024 bytes. `client` is recorded in the audit log.
     pub fn new(name: String, password: String, client: Option<Arc<RequestClient>>) -> Self {
-        Self { name, display_name: None, password, client, hash: OnceLock::new() }
+        Self {
+            name,
+            display_name: None,
+            password,
+            client,
+            hash: OnceLock::new(),
+        }
     }
 
     /// Sets the name that other people see, which may have up to 64 characters.
     pub fn with_display_name(self, display_name: Option<String>) -> Self {
-        Self { display_name, ..self }
+        Self {
+            display_name,
+            ..self
+        }
     }
 
     fn hash(&self, random: fn(&mut [u8])) -> Result<String> {
@@ -85,15 +94,18 @@ impl Invites {
     pub fn accept(&self, caller: &Caller, secret: &str) -> Result<Prepared<AcceptedInvite>> {
         if caller.credentials == Credentials::Operator {
             let error = Error::denied("only users can accept invitations");
-            return Err(
-                error.with_hint("specify the server with --server, or use `larder project member add`")
-            );
+            return Err(error.with_hint(
+                "specify the server with --server, or use `larder project member add`",
+            ));
         }
         let invite = self.invite_by_secret(secret)?;
         // Read the account first. If the user joins a project concurrently, the account's version changes,
         // and this commit fails with a conflict.
         let account = self.records.user(&caller.user)?;
-        let Versioned { version, record: mut project } = self.active_project(&invite.record)?;
+        let Versioned {
+            version,
+            record: mut project,
+        } = self.active_project(&invite.record)?;
         let mut changes = RecordChanges::default();
         let role = invite.record.role;
         let existing = self
@@ -106,13 +118,22 @@ impl Invites {
             existing.record
         } else {
             self.consume_use(&mut changes, &invite)?;
-            let member = self.members.upsert(&mut changes, &mut project, &account, role)?;
+            let member = self
+                .members
+                .upsert(&mut changes, &mut project, &account, role)?;
             changes.put(&project, Precondition::Version(version));
             changes.audit(joined_event(caller, &member));
             member
         };
-        let value = AcceptedInvite { member, project_id: project.id };
-        Ok(Prepared { value, changes, records: self.records.clone() })
+        let value = AcceptedInvite {
+            member,
+            project_id: project.id,
+        };
+        Ok(Prepared {
+            value,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Prepares a new account and its membership in a single commit. Unless an admin created the invitation,
@@ -123,37 +144,62 @@ impl Invites {
     /// or password; `Denied` if the project has 10,000 members; catalog errors.
     pub fn sign_up(&self, secret: &str, request: &SignUp) -> Result<Prepared<AcceptedInvite>> {
         let invite = self.invite_by_secret(secret)?;
-        let Versioned { version, record: mut project } = self.active_project(&invite.record)?;
+        let Versioned {
+            version,
+            record: mut project,
+        } = self.active_project(&invite.record)?;
         let mut changes = RecordChanges::default();
         let quota_bytes = self.consume_use(&mut changes, &invite)?;
         self.accounts.check_signup_name(&request.name)?;
         let display_name = parse_display_name(request.display_name.as_deref().unwrap_or_default())?;
         let hash = request.hash(self.random)?;
-        let mut account =
-            Account { display_name, quota_bytes, ..new_account(&request.name, ServerRole::User, hash) };
+        let mut account = Account {
+            display_name,
+            quota_bytes,
+            ..new_account(&request.name, ServerRole::User, hash)
+        };
         self.projects.add_private(&mut changes, &mut account)?;
         self.accounts.insert_account(&mut changes, &account, None)?;
-        let member = self.members.join(&mut changes, &mut project, &account.name, invite.record.role)?;
+        let member = self.members.join(
+            &mut changes,
+            &mut project,
+            &account.name,
+            invite.record.role,
+        )?;
         changes.put(&project, Precondition::Version(version));
-        let caller = Caller { client: request.client.clone(), ..Caller::with_password(&account) };
+        let caller = Caller {
+            client: request.client.clone(),
+            ..Caller::with_password(&account)
+        };
         changes.audit(home_event(&caller, "user-added", &account.name));
         changes.audit(joined_event(&caller, &member));
-        let value = AcceptedInvite { member, project_id: project.id };
-        Ok(Prepared { value, changes, records: self.records.clone() })
+        let value = AcceptedInvite {
+            member,
+            project_id: project.id,
+        };
+        Ok(Prepared {
+            value,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Returns the invitation with this secret, even if it is used up.
     fn invite_by_secret(&self, secret: &str) -> Result<Versioned<InviteRecord>> {
         let key = InviteRecord::key_for_secret(secret).ok_or_else(unknown_invite)?;
         let found: Option<Versioned<InviteRecord>> = self.records.find(&key)?;
-        found.filter(|invite| self.records.latest_now() < invite.record.expires).ok_or_else(unknown_invite)
+        found
+            .filter(|invite| self.records.latest_now() < invite.record.expires)
+            .ok_or_else(unknown_invite)
     }
 
     /// Returns the project of an invitation, unless it is deleted.
     fn active_project(&self, invite: &InviteRecord) -> Result<Versioned<ProjectRecord>> {
         let found: Option<Versioned<ProjectRecord>> =
             self.records.find(&ProjectRecord::key_for(invite.project))?;
-        found.filter(|project| project.record.purge_at.is_none()).ok_or_else(unknown_invite)
+        found
+            .filter(|project| project.record.purge_at.is_none())
+            .ok_or_else(unknown_invite)
     }
 
     /// Checks that the invitation has uses left and that its creator may still invite. Returns the creator's
@@ -175,7 +221,10 @@ impl Invites {
         let creator = creator.ok_or_else(unknown_invite)?;
         let is_owner = |own: Versioned<MemberRecord>| own.record.role == Role::Owner;
         if creator.record.is_active_admin()
-            || self.records.member(invite.project, &invite.creator)?.is_some_and(is_owner)
+            || self
+                .records
+                .member(invite.project, &invite.creator)?
+                .is_some_and(is_owner)
         {
             return Ok(Some(creator));
         }
@@ -193,17 +242,27 @@ impl Invites {
         changes: &mut RecordChanges,
         current: &Versioned<InviteRecord>,
     ) -> Result<Option<u64>> {
-        let Versioned { version, record: invite } = current;
+        let Versioned {
+            version,
+            record: invite,
+        } = current;
         let creator = self.check_creator(invite)?;
         if let Some(creator) = &creator {
             changes.require_unchanged(creator);
         }
         changes.put(
-            &InviteRecord { uses_left: invite.uses_left - 1, ..invite.clone() },
+            &InviteRecord {
+                uses_left: invite.uses_left - 1,
+                ..invite.clone()
+            },
             Precondition::Version(*version),
         );
         let is_admin = creator.is_none_or(|creator| creator.record.is_active_admin());
-        Ok(if invite.is_from_admin && is_admin { None } else { Some(0) })
+        Ok(if invite.is_from_admin && is_admin {
+            None
+        } else {
+            Some(0)
+        })
     }
 }
 
@@ -214,7 +273,10 @@ fn role_includes(role: Role, other: Role) -> bool {
 
 /// Returns the audit event for a user joining a project.
 fn joined_event(caller: &Caller, member: &MemberRecord) -> AuditEvent {
-    AuditEvent { project: Some(member.project), ..caller.audit_event("member-joined", &member.user) }
+    AuditEvent {
+        project: Some(member.project),
+        ..caller.audit_event("member-joined", &member.user)
+    }
 }
 
 /// Returns the error for an invitation that cannot be accepted. It does not reveal the reason.

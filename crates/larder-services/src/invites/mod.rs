@@ -16,7 +16,8 @@ use crate::members::Members;
 use crate::projects::Projects;
 use crate::records::{
     Account, AuditEvent, InviteRecord, Precondition, Prepared, ProjectRecord, REMOVAL_BATCH_SIZE,
-    RecordChanges, RecordPage, Records, Token, UnknownFields, Versioned, project_range, unknown_project,
+    RecordChanges, RecordPage, Records, Token, UnknownFields, Versioned, project_range,
+    unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
@@ -84,10 +85,13 @@ impl Invites {
         self.access.check_can_invite(caller, found.number)?;
         // Otherwise someone with stolen credentials could invite themselves and keep the new account.
         self.callers.require_recent_login(caller)?;
-        let expires = self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;
+        let expires =
+            self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;
         let uses = request.uses.unwrap_or(1);
         if !(1..=MAX_USES).contains(&uses) {
-            return Err(Error::invalid(format!("uses: expected a number from 1 to {MAX_USES}")));
+            return Err(Error::invalid(format!(
+                "uses: expected a number from 1 to {MAX_USES}"
+            )));
         }
         let mut changes = RecordChanges::default();
         if caller.credentials != Credentials::Operator {
@@ -96,14 +100,20 @@ impl Invites {
         }
         // Read the project before counting its invitations, so that an invitation created concurrently causes
         // a conflict.
-        let Versioned { version, record: project } = self.records.project(found.number)?;
+        let Versioned {
+            version,
+            record: project,
+        } = self.records.project(found.number)?;
         if project.purge_at.is_some() {
             return Err(unknown_project());
         }
         self.make_room(&mut changes, &project)?;
         changes.put(&project, Precondition::Version(version));
         let id = Token::new_id(self.random);
-        let event = AuditEvent { project: Some(project.number), ..caller.audit_event("invite-made", &id) };
+        let event = AuditEvent {
+            project: Some(project.number),
+            ..caller.audit_event("invite-made", &id)
+        };
         let (secret, key) = Token::generate_secret(self.random);
         let invite = InviteRecord {
             key,
@@ -119,7 +129,11 @@ impl Invites {
         };
         changes.put(&invite, Precondition::Absent);
         changes.audit(event);
-        Ok(Prepared { value: (invite, secret), changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: (invite, secret),
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Returns the validated expiry time of a new invitation.
@@ -128,7 +142,9 @@ impl Invites {
         let after = |length_ns: i64| Timestamp(now.0.saturating_add(length_ns));
         let expiry = requested.unwrap_or_else(|| after(DEFAULT_LIFETIME_NS));
         if expiry <= now || expiry > after(MAX_LIFETIME_NS) {
-            return Err(Error::invalid("expires: expected a time within the next year"));
+            return Err(Error::invalid(
+                "expires: expected a time within the next year",
+            ));
         }
         Ok(expiry)
     }
@@ -168,7 +184,8 @@ impl Invites {
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         let range = project_range(found.number);
         let mut page: RecordPage<InviteRecord> =
-            self.records.list(Some(InviteRecord::BY_PROJECT), range, after, limit)?;
+            self.records
+                .list(Some(InviteRecord::BY_PROJECT), range, after, limit)?;
         let now = self.records.latest_now();
         page.items.retain(|invite| !invite.is_spent(now));
         Ok(page)
@@ -183,8 +200,9 @@ impl Invites {
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         retry(|| {
             let index_key = InviteRecord::index_key(found.number, id);
-            let invite: Option<Versioned<InviteRecord>> =
-                self.records.find_in(Some(InviteRecord::BY_PROJECT), &index_key)?;
+            let invite: Option<Versioned<InviteRecord>> = self
+                .records
+                .find_in(Some(InviteRecord::BY_PROJECT), &index_key)?;
             let unknown = || Error::not_found(format!("there is no invitation {id}"));
             let mut changes = RecordChanges::default();
             changes.remove(&invite.ok_or_else(unknown)?);
@@ -220,8 +238,12 @@ impl Invites {
         creator: Option<&Versioned<Account>>,
     ) -> Result<()> {
         loop {
-            let (found, _) =
-                self.records.page::<InviteRecord>(Some(index), range.clone(), None, REMOVAL_BATCH_SIZE)?;
+            let (found, _) = self.records.page::<InviteRecord>(
+                Some(index),
+                range.clone(),
+                None,
+                REMOVAL_BATCH_SIZE,
+            )?;
             if found.is_empty() {
                 return Ok(());
             }

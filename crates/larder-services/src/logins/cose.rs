@@ -47,8 +47,12 @@ impl CborMap {
     /// Decodes the map at the start of `bytes`, and returns it with the bytes that follow it.
     pub(super) fn decode_prefix(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut reader = SliceReader::new(bytes);
-        let Value::Map(entries) = Value::decode(&mut reader).ok()? else { return None };
-        let Ok(Reference::Long(rest)) = reader.fill(bytes.len()) else { return None };
+        let Value::Map(entries) = Value::decode(&mut reader).ok()? else {
+            return None;
+        };
+        let Ok(Reference::Long(rest)) = reader.fill(bytes.len()) else {
+            return None;
+        };
         Some((Self(entries), rest))
     }
 
@@ -68,7 +72,10 @@ impl CborMap {
     }
 
     fn value(&self, key: &Value) -> Option<&Value> {
-        self.0.iter().find(|(entry_key, _)| entry_key == key).map(|(_, value)| value)
+        self.0
+            .iter()
+            .find(|(entry_key, _)| entry_key == key)
+            .map(|(_, value)| value)
     }
 }
 
@@ -91,29 +98,39 @@ impl CoseKey {
         let (map, rest) = CborMap::decode_prefix(bytes)?;
         let algorithm = map.integer(ALGORITHM)?;
         let verifying_key = match (algorithm, map.integer(KEY_TYPE)?, map.integer(CURVE)) {
-            (EDDSA, OKP, Some(ED_25519)) => {
-                VerifyingKey::Curve(UnparsedPublicKey::new(&ED25519, coordinate(&map, X, 32)?.to_vec()))
-            }
+            (EDDSA, OKP, Some(ED_25519)) => VerifyingKey::Curve(UnparsedPublicKey::new(
+                &ED25519,
+                coordinate(&map, X, 32)?.to_vec(),
+            )),
             (ES256, EC2, Some(P_256)) => ecdsa_key(&map, &ECDSA_P256_SHA256_ASN1, 32)?,
             (ES384, EC2, Some(P_384)) => ecdsa_key(&map, &ECDSA_P384_SHA384_ASN1, 48)?,
             (RS256, RSA, _) => rsa_key(&map, &RSA_PKCS1_2048_8192_SHA256)?,
             (RS384, RSA, _) => rsa_key(&map, &RSA_PKCS1_2048_8192_SHA384)?,
             _ => return None,
         };
-        Some((Self { algorithm, verifying_key }, rest))
+        Some((
+            Self {
+                algorithm,
+                verifying_key,
+            },
+            rest,
+        ))
     }
 
     /// Returns true if `signature` is a valid signature of `message` by this key.
     pub(super) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         match &self.verifying_key {
             VerifyingKey::Curve(key) => key.verify(message, signature).is_ok(),
-            VerifyingKey::Rsa(parameters, key) => key.verify(parameters, message, signature).is_ok(),
+            VerifyingKey::Rsa(parameters, key) => {
+                key.verify(parameters, message, signature).is_ok()
+            }
         }
     }
 }
 
 fn coordinate(map: &CborMap, label: i128, length: usize) -> Option<&[u8]> {
-    map.bytes(&Value::Integer(label)).filter(|bytes| bytes.len() == length)
+    map.bytes(&Value::Integer(label))
+        .filter(|bytes| bytes.len() == length)
 }
 
 fn ecdsa_key(
@@ -122,15 +139,31 @@ fn ecdsa_key(
     length: usize,
 ) -> Option<VerifyingKey> {
     // An uncompressed point. Source: SEC 1 § 2.3.3.
-    let point = [&[4][..], coordinate(map, X, length)?, coordinate(map, Y, length)?].concat();
-    Some(VerifyingKey::Curve(UnparsedPublicKey::new(algorithm, point)))
+    let point = [
+        &[4][..],
+        coordinate(map, X, length)?,
+        coordinate(map, Y, length)?,
+    ]
+    .concat();
+    Some(VerifyingKey::Curve(UnparsedPublicKey::new(
+        algorithm, point,
+    )))
 }
 
 fn rsa_key(map: &CborMap, parameters: &'static RsaParameters) -> Option<VerifyingKey> {
     // `ring` rejects leading zeros.
     let number = |label| -> Option<Vec<u8>> {
-        Some(map.bytes(&Value::Integer(label))?.iter().copied().skip_while(|byte| *byte == 0).collect())
+        Some(
+            map.bytes(&Value::Integer(label))?
+                .iter()
+                .copied()
+                .skip_while(|byte| *byte == 0)
+                .collect(),
+        )
     };
-    let key = RsaPublicKeyComponents { n: number(MODULUS)?, e: number(EXPONENT)? };
+    let key = RsaPublicKeyComponents {
+        n: number(MODULUS)?,
+        e: number(EXPONENT)?,
+    };
     (key.n.len() >= MIN_MODULUS_BYTES).then_some(VerifyingKey::Rsa(parameters, key))
 }

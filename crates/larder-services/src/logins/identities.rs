@@ -12,8 +12,8 @@ use crate::accounts::{home_event, new_account};
 use crate::callers::{AccountFingerprint, Caller, Credentials};
 use crate::passwords::unmatchable_hash;
 use crate::records::{
-    Account, AccountState, BrowserSession, LinkedIdentity, Precondition, RecordChanges, RequestClient,
-    ServerRole, Token, Versioned,
+    Account, AccountState, BrowserSession, LinkedIdentity, Precondition, RecordChanges,
+    RequestClient, ServerRole, Token, Versioned,
 };
 use crate::retry;
 use larder_core::{Error, Result};
@@ -43,14 +43,21 @@ pub struct VerifiedIdentity {
 impl VerifiedIdentity {
     /// Returns the link to this identity in `account`.
     fn find_link<'a>(&self, account: &'a Account) -> Option<&'a LinkedIdentity> {
-        let mut same_provider = account.identities.iter().filter(|linked| linked.issuer == self.issuer);
+        let mut same_provider = account
+            .identities
+            .iter()
+            .filter(|linked| linked.issuer == self.issuer);
         same_provider.find(|linked| linked.subject == self.subject)
     }
 
     /// Returns the caller for a login to `account` with this identity.
     fn caller(&self, account: &Account) -> Caller {
         let credentials = Credentials::Password(AccountFingerprint::from_account(account));
-        Caller { credentials, client: self.client.clone(), ..Caller::with_password(account) }
+        Caller {
+            credentials,
+            client: self.client.clone(),
+            ..Caller::with_password(account)
+        }
     }
 }
 
@@ -73,13 +80,24 @@ impl Logins {
             self.link_by_email(identity)?;
             found = self.linked_account(identity)?;
         }
-        let Some(Versioned { record: account, .. }) = found else { return Ok(None) };
-        let Some(linked) = identity.find_link(&account) else { return Ok(None) };
+        let Some(Versioned {
+            record: account, ..
+        }) = found
+        else {
+            return Ok(None);
+        };
+        let Some(linked) = identity.find_link(&account) else {
+            return Ok(None);
+        };
         if account.state != AccountState::Active {
             return Err(Error::denied("this user cannot log in"));
         }
-        let origin = SessionOrigin { identity_id: Some(linked.id.clone()), ..SessionOrigin::default() };
-        self.create_session(&identity.caller(&account), &origin).map(Some)
+        let origin = SessionOrigin {
+            identity_id: Some(linked.id.clone()),
+            ..SessionOrigin::default()
+        };
+        self.create_session(&identity.caller(&account), &origin)
+            .map(Some)
     }
 
     /// Links an identity to the caller's user. The request must include the password. Does nothing if the
@@ -110,7 +128,10 @@ impl Logins {
     pub fn unlink_identity(&self, caller: &Caller, id: &str) -> Result<()> {
         caller.require_password_in_request()?;
         retry(|| {
-            let Versioned { version, record: mut account } = self.records.user(&caller.user)?;
+            let Versioned {
+                version,
+                record: mut account,
+            } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             if account.identities.iter().all(|linked| linked.id != id) {
                 return Err(Error::not_found(format!("there is no linked login {id}")));
@@ -158,18 +179,27 @@ impl Logins {
     /// identity at the same provider, because the address may have been reassigned to another person. Nothing
     /// is linked automatically to an account from which an identity has been unlinked.
     fn link_by_email(&self, identity: &VerifiedIdentity) -> Result<()> {
-        let Some(email) = &identity.email else { return Ok(()) };
+        let Some(email) = &identity.email else {
+            return Ok(());
+        };
         retry(|| {
-            let found = self.records.find_in(Some(Account::BY_EMAIL), &Account::email_key(email))?;
+            let found = self
+                .records
+                .find_in(Some(Account::BY_EMAIL), &Account::email_key(email))?;
             let is_linkable = |stored: &Versioned<Account>| {
-                let is_first_at_provider =
-                    stored.record.identities.iter().all(|linked| linked.issuer != identity.issuer);
+                let is_first_at_provider = stored
+                    .record
+                    .identities
+                    .iter()
+                    .all(|linked| linked.issuer != identity.issuer);
                 is_first_at_provider
                     && !stored.record.has_unlinked_identity
                     && stored.record.state == AccountState::Active
             };
             match found.filter(is_linkable) {
-                Some(current) => self.add_identity(&identity.caller(&current.record), current, identity),
+                Some(current) => {
+                    self.add_identity(&identity.caller(&current.record), current, identity)
+                }
                 None => Ok(()),
             }
         })
@@ -182,9 +212,15 @@ impl Logins {
         current: Versioned<Account>,
         identity: &VerifiedIdentity,
     ) -> Result<()> {
-        let Versioned { version, record: mut account } = current;
+        let Versioned {
+            version,
+            record: mut account,
+        } = current;
         if account.identities.len() >= MAX_IDENTITIES {
-            let message = format!("{} has {MAX_IDENTITIES} linked logins: unlink one first", account.name);
+            let message = format!(
+                "{} has {MAX_IDENTITIES} linked logins: unlink one first",
+                account.name
+            );
             return Err(Error::denied(message));
         }
         account.identities.push(self.new_link(identity));
@@ -196,7 +232,12 @@ impl Logins {
     }
 
     fn new_link(&self, identity: &VerifiedIdentity) -> LinkedIdentity {
-        let VerifiedIdentity { issuer, subject, label, .. } = identity;
+        let VerifiedIdentity {
+            issuer,
+            subject,
+            label,
+            ..
+        } = identity;
         let characters = label.chars().filter(|character| !character.is_control());
         LinkedIdentity {
             id: Token::new_id(self.random),

@@ -50,7 +50,12 @@ impl Logins {
         caller.check_account(&self.records.user(&caller.user)?.record)?;
         let now = self.records.latest_now();
         let expires = Timestamp(now.0.saturating_add(RECENT_LOGIN_WINDOW.as_nanos() as i64));
-        let link = LoginLink { id: Token::new_id(self.random), expires, is_used: false, client: None };
+        let link = LoginLink {
+            id: Token::new_id(self.random),
+            expires,
+            is_used: false,
+            client: None,
+        };
         let mut changes = RecordChanges::default();
         changes.audit(caller.audit_event("log-in-link-made", &link.id));
         self.records.commit(changes)?;
@@ -59,7 +64,11 @@ impl Logins {
         links.retain(|_, issued| now < issued.link.expires);
         links.insert(
             caller.user.clone(),
-            IssuedLink { link: link.clone(), key: Some(key), creator: caller.clone() },
+            IssuedLink {
+                link: link.clone(),
+                key: Some(key),
+                creator: caller.clone(),
+            },
         );
         Ok((link, secret))
     }
@@ -69,7 +78,12 @@ impl Logins {
     /// # Errors
     /// `NotFound` if the link has expired or been replaced.
     pub fn login_link(&self, caller: &Caller, id: &str) -> Result<LoginLink> {
-        let latest_link = self.links.0.lock().get(&caller.user).map(|issued| issued.link.clone());
+        let latest_link = self
+            .links
+            .0
+            .lock()
+            .get(&caller.user)
+            .map(|issued| issued.link.clone());
         latest_link
             .filter(|link| link.id == id && self.records.latest_now() < link.expires)
             .ok_or_else(link_expired_error)
@@ -94,7 +108,10 @@ impl Logins {
                 .get_mut(user)
                 .filter(|issued| now < issued.link.expires)
                 .ok_or_else(link_expired_error)?;
-            issued.key.take_if(|stored_key| *stored_key == key).ok_or_else(link_expired_error)?;
+            issued
+                .key
+                .take_if(|stored_key| *stored_key == key)
+                .ok_or_else(link_expired_error)?;
             (issued.link.id.clone(), issued.creator.clone())
         };
         if !self.callers.revalidate(&creator)? {
@@ -103,13 +120,29 @@ impl Logins {
         // Tie the session to the passkey or identity that the link's creator logged in with, so that removing
         // either one also revokes this session.
         let origin = SessionOrigin {
-            identity_id: creator.session().and_then(|session| session.identity_id.clone()),
-            passkey_id: creator.session().and_then(|session| session.passkey_id.clone()),
+            identity_id: creator
+                .session()
+                .and_then(|session| session.identity_id.clone()),
+            passkey_id: creator
+                .session()
+                .and_then(|session| session.passkey_id.clone()),
             link_id: Some(id.clone()),
             is_brief: false,
         };
-        let created = self.create_session(&Caller { client: client.clone(), ..creator }, &origin)?;
-        if let Some(issued) = self.links.0.lock().get_mut(user).filter(|issued| issued.link.id == id) {
+        let created = self.create_session(
+            &Caller {
+                client: client.clone(),
+                ..creator
+            },
+            &origin,
+        )?;
+        if let Some(issued) = self
+            .links
+            .0
+            .lock()
+            .get_mut(user)
+            .filter(|issued| issued.link.id == id)
+        {
             issued.link.is_used = true;
             issued.link.client = client;
         }

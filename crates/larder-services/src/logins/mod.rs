@@ -51,7 +51,11 @@ pub struct Logins {
 }
 
 impl Logins {
-    pub(crate) fn new(deps: &SharedDeps, accounts: &Arc<Accounts>, projects: &Arc<Projects>) -> Arc<Self> {
+    pub(crate) fn new(
+        deps: &SharedDeps,
+        accounts: &Arc<Accounts>,
+        projects: &Arc<Projects>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             clock: deps.clock.clone(),

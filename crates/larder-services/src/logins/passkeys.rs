@@ -9,8 +9,8 @@ use super::sessions::SessionOrigin;
 use super::signatures::NewPasskey;
 use crate::callers::{AccountFingerprint, Caller, Credentials};
 use crate::records::{
-    Account, AccountState, BrowserSession, Passkey, Precondition, Prepared, RecordChanges, RequestClient,
-    Stored, Versioned,
+    Account, AccountState, BrowserSession, Passkey, Precondition, Prepared, RecordChanges,
+    RequestClient, Stored, Versioned,
 };
 use crate::retry;
 use crate::tokens::check_name;
@@ -30,7 +30,10 @@ impl Logins {
     /// # Errors
     /// Errors from [`crate::Services::cipher`].
     pub fn passkey_handle(&self, caller: &Caller) -> Result<String> {
-        let encrypted = self.secrets_key.cipher()?.encrypt_bytes("user of a passkey", caller.user.as_bytes());
+        let encrypted = self
+            .secrets_key
+            .cipher()?
+            .encrypt_bytes("user of a passkey", caller.user.as_bytes());
         Ok(URL_SAFE_NO_PAD.encode(blake3::hash(&encrypted).as_bytes()))
     }
 
@@ -39,10 +42,17 @@ impl Logins {
     /// # Errors
     /// `Denied` unless the user has authenticated recently, or if the user already has 20 passkeys; `Invalid`
     /// for a bad name or passkey; `Exists` if the passkey is already registered; catalog errors.
-    pub fn add_passkey(&self, caller: &Caller, new_passkey: &NewPasskey) -> Result<Prepared<Passkey>> {
+    pub fn add_passkey(
+        &self,
+        caller: &Caller,
+        new_passkey: &NewPasskey,
+    ) -> Result<Prepared<Passkey>> {
         self.callers.require_recent_login(caller)?;
         check_name(&new_passkey.name)?;
-        let Versioned { version, record: mut account } = self.records.user(&caller.user)?;
+        let Versioned {
+            version,
+            record: mut account,
+        } = self.records.user(&caller.user)?;
         caller.check_account(&account)?;
         if account.passkeys.len() >= MAX_PASSKEYS {
             return Err(Error::denied(format!(
@@ -59,7 +69,11 @@ impl Logins {
         changes.put(&passkey, Precondition::Absent);
         changes.put(&account, Precondition::Version(version));
         changes.audit(caller.audit_event("passkey-added", &caller.user));
-        Ok(Prepared { value: passkey, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: passkey,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Returns the passkeys of the caller's user, the oldest first.
@@ -68,7 +82,9 @@ impl Logins {
     /// `NotFound` for an unknown user; `Corrupt` for a damaged record; catalog errors.
     pub fn passkeys(&self, caller: &Caller) -> Result<Vec<Passkey>> {
         let ids = self.records.user(&caller.user)?.record.passkeys;
-        let found = ids.iter().filter_map(|id| self.records.find(id.as_bytes()).transpose());
+        let found = ids
+            .iter()
+            .filter_map(|id| self.records.find(id.as_bytes()).transpose());
         found.map(|stored| Ok(stored?.record)).collect()
     }
 
@@ -81,7 +97,10 @@ impl Logins {
         retry(|| {
             let Versioned { version, record } =
                 self.own_passkey(&self.records.user(&caller.user)?.record, id)?;
-            let passkey = Passkey { name: name.to_owned(), ..record };
+            let passkey = Passkey {
+                name: name.to_owned(),
+                ..record
+            };
             let mut changes = RecordChanges::default();
             changes.put(&passkey, Precondition::Version(version));
             changes.audit(caller.audit_event("passkey-renamed", &caller.user));
@@ -97,12 +116,16 @@ impl Logins {
     pub fn remove_passkey(&self, caller: &Caller, id: &str) -> Result<()> {
         self.callers.require_recent_login(caller)?;
         retry(|| {
-            let Versioned { version, record: mut account } = self.records.user(&caller.user)?;
+            let Versioned {
+                version,
+                record: mut account,
+            } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             let passkey = self.own_passkey(&account, id)?;
             account.passkeys.retain(|passkey_id| passkey_id != id);
             if account.needs_passkey && account.passkeys.is_empty() {
-                let error = Error::denied("this is the last passkey, and password logins require one");
+                let error =
+                    Error::denied("this is the last passkey, and password logins require one");
                 return Err(error.with_hint("add another one first, or stop requiring a passkey"));
             }
             let mut changes = RecordChanges::default();
@@ -120,7 +143,10 @@ impl Logins {
     pub fn set_passkey_required(&self, caller: &Caller, is_required: bool) -> Result<()> {
         caller.require_password_in_request()?;
         retry(|| {
-            let Versioned { version, record: account } = self.records.user(&caller.user)?;
+            let Versioned {
+                version,
+                record: account,
+            } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             if account.needs_passkey == is_required {
                 return self.records.wait_durable();
@@ -129,8 +155,18 @@ impl Logins {
                 return Err(Error::denied("there is no passkey: add one first"));
             }
             let mut changes = RecordChanges::default();
-            changes.put(&Account { needs_passkey: is_required, ..account }, Precondition::Version(version));
-            let event = if is_required { "passkey-required" } else { "passkey-optional" };
+            changes.put(
+                &Account {
+                    needs_passkey: is_required,
+                    ..account
+                },
+                Precondition::Version(version),
+            );
+            let event = if is_required {
+                "passkey-required"
+            } else {
+                "passkey-optional"
+            };
             changes.audit(caller.audit_event(event, &caller.user));
             self.records.commit(changes)
         })
@@ -146,25 +182,46 @@ impl Logins {
         signature: &str,
         client: Option<Arc<RequestClient>>,
     ) -> Result<(BrowserSession, String)> {
-        let rejected =
-            || Error::denied("this passkey is not valid on this server").with_hint("use the password");
+        let rejected = || {
+            Error::denied("this passkey is not valid on this server").with_hint("use the password")
+        };
         let (account, id) = retry(|| {
             let mut changes = RecordChanges::default();
-            let passkey = self.consume_signature(&mut changes, signature)?.ok_or_else(rejected)?;
-            let account = self.records.account(&passkey.user)?.ok_or_else(rejected)?.record;
+            let passkey = self
+                .consume_signature(&mut changes, signature)?
+                .ok_or_else(rejected)?;
+            let account = self
+                .records
+                .account(&passkey.user)?
+                .ok_or_else(rejected)?
+                .record;
             if account.state != AccountState::Active || !account.passkeys.contains(&passkey.id) {
                 return Err(rejected());
             }
             self.records.commit(changes).map(|()| (account, passkey.id))
         })?;
         let credentials = Credentials::Password(AccountFingerprint::from_account(&account));
-        let caller = Caller { credentials, client, ..Caller::with_password(&account) };
-        self.create_session(&caller, &SessionOrigin { passkey_id: Some(id), ..SessionOrigin::default() })
+        let caller = Caller {
+            credentials,
+            client,
+            ..Caller::with_password(&account)
+        };
+        self.create_session(
+            &caller,
+            &SessionOrigin {
+                passkey_id: Some(id),
+                ..SessionOrigin::default()
+            },
+        )
     }
 
     fn own_passkey(&self, account: &Account, id: &str) -> Result<Versioned<Passkey>> {
         let is_own = account.passkeys.iter().any(|passkey_id| passkey_id == id);
-        let found = if is_own { self.records.find(id.as_bytes())? } else { None };
+        let found = if is_own {
+            self.records.find(id.as_bytes())?
+        } else {
+            None
+        };
         found.ok_or_else(|| Error::not_found(format!("there is no passkey {id}")))
     }
 }

@@ -60,15 +60,21 @@ impl Logins {
             let mut changes = RecordChanges::default();
             // A later user with the same name must not inherit these preferences.
             changes.require_unchanged(&self.records.user(&caller.user)?);
-            let found: Option<Versioned<Preferences>> = self.records.find(caller.user.as_bytes())?;
-            let precondition =
-                found.as_ref().map_or(Precondition::Absent, |stored| Precondition::Version(stored.version));
+            let found: Option<Versioned<Preferences>> =
+                self.records.find(caller.user.as_bytes())?;
+            let precondition = found.as_ref().map_or(Precondition::Absent, |stored| {
+                Precondition::Version(stored.version)
+            });
             let mut values = found.map(|stored| stored.record.values).unwrap_or_default();
             values.extend(patch.clone());
             values.retain(|_, value| !value.is_null());
-            let record = Preferences { user: caller.user.clone().into_bytes(), values };
+            let record = Preferences {
+                user: caller.user.clone().into_bytes(),
+                values,
+            };
             if !serde_json::to_vec(&record).is_ok_and(|text| text.len() <= MAX_PREFERENCES_BYTES) {
-                let message = format!("settings may not exceed {MAX_PREFERENCES_BYTES} bytes in total");
+                let message =
+                    format!("settings may not exceed {MAX_PREFERENCES_BYTES} bytes in total");
                 return Err(Error::new(ErrorKind::TooLarge, message));
             }
             changes.put(&record, precondition);

@@ -51,7 +51,9 @@ impl Logins {
         retry(|| {
             let current = self.records.user(&caller.user)?;
             let account = &current.record;
-            if caller.credentials != Credentials::Password(AccountFingerprint::password_only(account)) {
+            if caller.credentials
+                != Credentials::Password(AccountFingerprint::password_only(account))
+            {
                 return Ok(None);
             }
             if !account.has_second_factor() {
@@ -88,16 +90,27 @@ impl Logins {
         let mut bytes = [0; SECRET_BYTES];
         (self.random)(&mut bytes);
         let secret = Secret::from(bytes).to_base32();
-        let factor =
-            SecondFactor { secret: secret.clone(), recovery_hashes: Vec::new(), is_confirmed: false };
+        let factor = SecondFactor {
+            secret: secret.clone(),
+            recovery_hashes: Vec::new(),
+            is_confirmed: false,
+        };
         retry(|| {
-            let Versioned { version, record: account } = self.records.user(&caller.user)?;
+            let Versioned {
+                version,
+                record: account,
+            } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             if account.has_totp() {
-                return Err(Error::denied("a second factor is already set up: remove it first"));
+                return Err(Error::denied(
+                    "a second factor is already set up: remove it first",
+                ));
             }
             let mut changes = RecordChanges::default();
-            let account = Account { second_factor: Some(factor.clone()), ..account };
+            let account = Account {
+                second_factor: Some(factor.clone()),
+                ..account
+            };
             changes.put(&account, Precondition::Version(version));
             self.records.commit(changes)
         })?;
@@ -111,27 +124,53 @@ impl Logins {
     ///
     /// # Errors
     /// `Invalid` for a wrong code, or if no secret has been generated; `Denied` for a token; catalog errors.
-    pub fn confirm_second_factor(&self, caller: &Caller, code: &str) -> Result<Prepared<Vec<String>>> {
-        let Versioned { version, record: account } = self.records.user(&caller.user)?;
+    pub fn confirm_second_factor(
+        &self,
+        caller: &Caller,
+        code: &str,
+    ) -> Result<Prepared<Vec<String>>> {
+        let Versioned {
+            version,
+            record: account,
+        } = self.records.user(&caller.user)?;
         caller.check_account(&account)?;
-        let factor = account.second_factor.as_ref().filter(|factor| !factor.is_confirmed);
-        let factor =
-            factor.ok_or_else(|| Error::invalid("there is no secret to confirm: generate one first"))?;
+        let factor = account
+            .second_factor
+            .as_ref()
+            .filter(|factor| !factor.is_confirmed);
+        let factor = factor
+            .ok_or_else(|| Error::invalid("there is no secret to confirm: generate one first"))?;
         let mut changes = RecordChanges::default();
         if !self.consume_totp_code(&mut changes, &account, &normalize_code(code))? {
-            let hint = "enter the code that the app shows now, and check the clocks of both devices";
+            let hint =
+                "enter the code that the app shows now, and check the clocks of both devices";
             return Err(Error::invalid("code: wrong or expired")
                 .with_code(ErrorCode::SecondFactorWrong)
                 .with_hint(hint));
         }
-        let codes: Vec<String> =
-            (0..RECOVERY_CODES).map(|_| random_groups(self.random, RECOVERY_GROUPS, 4)).collect();
-        let recovery_hashes = codes.iter().map(|code| hash_recovery_code(&normalize_code(code))).collect();
-        let factor = SecondFactor { recovery_hashes, is_confirmed: true, secret: factor.secret.clone() };
-        let account = Account { second_factor: Some(factor), ..account };
+        let codes: Vec<String> = (0..RECOVERY_CODES)
+            .map(|_| random_groups(self.random, RECOVERY_GROUPS, 4))
+            .collect();
+        let recovery_hashes = codes
+            .iter()
+            .map(|code| hash_recovery_code(&normalize_code(code)))
+            .collect();
+        let factor = SecondFactor {
+            recovery_hashes,
+            is_confirmed: true,
+            secret: factor.secret.clone(),
+        };
+        let account = Account {
+            second_factor: Some(factor),
+            ..account
+        };
         changes.put(&account, Precondition::Version(version));
         changes.audit(caller.audit_event("second-factor-added", &caller.user));
-        Ok(Prepared { value: codes, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: codes,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Removes the second factor of the caller's user. Does nothing if there is none.
@@ -141,13 +180,22 @@ impl Logins {
     pub fn remove_second_factor(&self, caller: &Caller) -> Result<()> {
         caller.require_password_in_request()?;
         retry(|| {
-            let Versioned { version, record: account } = self.records.user(&caller.user)?;
+            let Versioned {
+                version,
+                record: account,
+            } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             if account.second_factor.is_none() {
                 return self.records.wait_durable();
             }
             let mut changes = RecordChanges::default();
-            changes.put(&Account { second_factor: None, ..account }, Precondition::Version(version));
+            changes.put(
+                &Account {
+                    second_factor: None,
+                    ..account
+                },
+                Precondition::Version(version),
+            );
             changes.audit(caller.audit_event("second-factor-removed", &caller.user));
             self.records.commit(changes)
         })
@@ -155,10 +203,17 @@ impl Logins {
 
     /// Returns true if `code` is valid now, and was not accepted before. The commit of `changes` marks it as
     /// used.
-    fn consume_totp_code(&self, changes: &mut RecordChanges, account: &Account, code: &str) -> Result<bool> {
+    fn consume_totp_code(
+        &self,
+        changes: &mut RecordChanges,
+        account: &Account,
+        code: &str,
+    ) -> Result<bool> {
         let now_secs = unix_secs(self.clock.now());
         let totp = account.second_factor.as_ref().and_then(totp);
-        let Some(step) = totp.and_then(|totp| totp.check(code, now_secs)) else { return Ok(false) };
+        let Some(step) = totp.and_then(|totp| totp.check(code, now_secs)) else {
+            return Ok(false);
+        };
         // To prevent replay, the guard record stores the time step of the last accepted code. If that step is
         // in the future, it was stored while the clock was wrong, and is ignored.
         let last_step = self.records.guard(&last_code_guard(&account.name))?;
@@ -176,15 +231,26 @@ pub(crate) fn last_code_guard(user: &str) -> String {
 }
 
 /// Returns true if `code` is an unused recovery code. The commit of `changes` removes it.
-fn consume_recovery_code(changes: &mut RecordChanges, current: &Versioned<Account>, code: &str) -> bool {
-    let Some(mut factor) = current.record.second_factor.clone() else { return false };
-    let Some(index) =
-        factor.recovery_hashes.iter().position(|stored_hash| *stored_hash == hash_recovery_code(code))
+fn consume_recovery_code(
+    changes: &mut RecordChanges,
+    current: &Versioned<Account>,
+    code: &str,
+) -> bool {
+    let Some(mut factor) = current.record.second_factor.clone() else {
+        return false;
+    };
+    let Some(index) = factor
+        .recovery_hashes
+        .iter()
+        .position(|stored_hash| *stored_hash == hash_recovery_code(code))
     else {
         return false;
     };
     factor.recovery_hashes.remove(index);
-    let account = Account { second_factor: Some(factor), ..current.record.clone() };
+    let account = Account {
+        second_factor: Some(factor),
+        ..current.record.clone()
+    };
     changes.put(&account, Precondition::Version(current.version));
     true
 }

@@ -12,8 +12,8 @@
 use super::Logins;
 use crate::callers::{Caller, Credentials, RECENT_LOGIN_WINDOW};
 use crate::records::{
-    BrowserSession, LastUse, Precondition, RecordChanges, Scopes, ServerRole, Stored, Token, UnknownFields,
-    Versioned,
+    BrowserSession, LastUse, Precondition, RecordChanges, Scopes, ServerRole, Stored, Token,
+    UnknownFields, Versioned,
 };
 use crate::retry;
 use larder_core::{Error, Result, Timestamp};
@@ -65,7 +65,13 @@ impl Logins {
     /// Same as [`Logins::begin_session`].
     pub fn begin_brief_session(&self, caller: &Caller) -> Result<(BrowserSession, String)> {
         caller.require_password_in_request()?;
-        self.create_session(caller, &SessionOrigin { is_brief: true, ..SessionOrigin::default() })
+        self.create_session(
+            caller,
+            &SessionOrigin {
+                is_brief: true,
+                ..SessionOrigin::default()
+            },
+        )
     }
 
     /// Creates a session for a caller who has just logged in.
@@ -106,7 +112,10 @@ impl Logins {
             let mut changes = RecordChanges::default();
             let earlier = self.user_sessions(&caller.user)?;
             let excess = (earlier.len() + 1).saturating_sub(MAX_SESSIONS);
-            earlier.iter().take(excess).for_each(|oldest| remove_session(&mut changes, oldest));
+            earlier
+                .iter()
+                .take(excess)
+                .for_each(|oldest| remove_session(&mut changes, oldest));
             changes.put(&session, Precondition::Absent);
             if let Some(link) = &origin.link_id {
                 changes.audit(caller.audit_event("log-in-link-used", link));
@@ -123,12 +132,22 @@ impl Logins {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn session_caller(&self, secret: &str) -> Result<Option<Caller>> {
-        let Some(key) = Token::key_for_secret(secret) else { return Ok(None) };
-        let Some(session) = self.callers.live_session(&key)? else { return Ok(None) };
-        let Some(account) = self.callers.active_account(&session.user)? else { return Ok(None) };
+        let Some(key) = Token::key_for_secret(secret) else {
+            return Ok(None);
+        };
+        let Some(session) = self.callers.live_session(&key)? else {
+            return Ok(None);
+        };
+        let Some(account) = self.callers.active_account(&session.user)? else {
+            return Ok(None);
+        };
         Ok(Some(Caller {
             user: session.user.clone(),
-            server_role: if session.is_from_link { ServerRole::User } else { account.server_role },
+            server_role: if session.is_from_link {
+                ServerRole::User
+            } else {
+                account.server_role
+            },
             scopes: Scopes::Admin,
             only_project: None,
             credentials: Credentials::Session(session),
@@ -144,7 +163,8 @@ impl Logins {
         let account = self.records.user(&caller.user)?.record;
         let now = self.records.latest_now();
         let sessions = self.user_sessions(&caller.user)?.into_iter();
-        let live = sessions.filter(|session| session.is_valid_for(&account) && now < session.expires_at);
+        let live =
+            sessions.filter(|session| session.is_valid_for(&account) && now < session.expires_at);
         let listed = live.map(|session| {
             let last_use = self.records.last_use_by_key(&session.key)?;
             Ok(SessionInfo { session, last_use })
@@ -182,7 +202,9 @@ impl Logins {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn remove_sessions(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
-        self.user_sessions(user)?.iter().for_each(|session| remove_session(changes, session));
+        self.user_sessions(user)?
+            .iter()
+            .for_each(|session| remove_session(changes, session));
         Ok(())
     }
 
@@ -203,7 +225,12 @@ impl Logins {
 
     /// Returns the expiry time of a brief session created now.
     fn brief_session_expiry(&self) -> Timestamp {
-        Timestamp(self.records.latest_now().0.saturating_add(RECENT_LOGIN_WINDOW.as_nanos() as i64))
+        Timestamp(
+            self.records
+                .latest_now()
+                .0
+                .saturating_add(RECENT_LOGIN_WINDOW.as_nanos() as i64),
+        )
     }
 
     /// Returns the sessions of `user`, oldest first, including expired ones.
@@ -211,7 +238,8 @@ impl Logins {
         let range = RecordRange::Exact(user.as_bytes().to_vec());
         let sessions: Vec<Versioned<BrowserSession>> =
             self.records.all(Some(BrowserSession::BY_USER), &range)?;
-        let mut sessions: Vec<BrowserSession> = sessions.into_iter().map(|stored| stored.record).collect();
+        let mut sessions: Vec<BrowserSession> =
+            sessions.into_iter().map(|stored| stored.record).collect();
         sessions.sort_by(|a, b| (a.created_at, &a.id).cmp(&(b.created_at, &b.id)));
         Ok(sessions)
     }

@@ -38,7 +38,10 @@ impl Logins {
         let mut plain = [0; 24];
         (self.random)(&mut plain);
         plain[..8].copy_from_slice(&self.clock.now().0.to_be_bytes());
-        Ok(self.secrets_key.cipher()?.encrypt(CHALLENGE_CONTEXT, &plain))
+        Ok(self
+            .secrets_key
+            .cipher()?
+            .encrypt(CHALLENGE_CONTEXT, &plain))
     }
 
     /// Verifies a new passkey of `user`, and returns its record. The passkey is bound to the origin of the
@@ -46,14 +49,19 @@ impl Logins {
     ///
     /// # Errors
     /// `Invalid` if it does not respond to a valid challenge, or the authenticator did not verify the user.
-    pub(super) fn verify_new_passkey(&self, user: &str, new_passkey: &NewPasskey) -> Result<Passkey> {
+    pub(super) fn verify_new_passkey(
+        &self,
+        user: &str,
+        new_passkey: &NewPasskey,
+    ) -> Result<Passkey> {
         let reject = |reason: &str| Error::invalid(format!("this passkey was rejected: {reason}"));
         let client = ClientData::parse(&new_passkey.client_data).map_err(reject)?;
         if self.challenge_time(&client.challenge)?.is_none() {
             return Err(reject("the challenge has expired"));
         }
-        let registration =
-            client.verify_registration(&new_passkey.credential, &new_passkey.attestation).map_err(reject)?;
+        let registration = client
+            .verify_registration(&new_passkey.credential, &new_passkey.attestation)
+            .map_err(reject)?;
         Ok(Passkey {
             id: passkey_id(&new_passkey.credential),
             user: user.to_owned(),
@@ -86,20 +94,38 @@ impl Logins {
             return Ok(None);
         };
         let [credential, client_data, authenticator_data, signature] = parts;
-        let Ok(client) = ClientData::parse(client_data) else { return Ok(None) };
-        let Some(issued) = self.challenge_time(&client.challenge)? else { return Ok(None) };
-        let found: Option<Versioned<Passkey>> = self.records.find(passkey_id(credential).as_bytes())?;
-        let Some(Versioned { version, record: passkey }) = found else { return Ok(None) };
+        let Ok(client) = ClientData::parse(client_data) else {
+            return Ok(None);
+        };
+        let Some(issued) = self.challenge_time(&client.challenge)? else {
+            return Ok(None);
+        };
+        let found: Option<Versioned<Passkey>> =
+            self.records.find(passkey_id(credential).as_bytes())?;
+        let Some(Versioned {
+            version,
+            record: passkey,
+        }) = found
+        else {
+            return Ok(None);
+        };
         // To prevent replay, reject a challenge that is not newer than the last one signed. If the recorded
         // time is in the future, it was stored while the clock was wrong, and is ignored.
         let latest = Timestamp(self.clock.now().0.saturating_add(CHALLENGE_LIFETIME_NS));
-        if passkey.last_challenge_at.is_some_and(|used| (issued..=latest).contains(&used)) {
+        if passkey
+            .last_challenge_at
+            .is_some_and(|used| (issued..=latest).contains(&used))
+        {
             return Ok(None);
         }
         let Ok(counter) = client.verify_assertion(&passkey, authenticator_data, signature) else {
             return Ok(None);
         };
-        let passkey = Passkey { counter, last_challenge_at: Some(issued), ..passkey };
+        let passkey = Passkey {
+            counter,
+            last_challenge_at: Some(issued),
+            ..passkey
+        };
         changes.put(&passkey, Precondition::Version(version));
         Ok(Some(passkey))
     }
@@ -107,10 +133,12 @@ impl Logins {
     /// Returns when a challenge was issued, or `None` if it has expired or was not issued by this server.
     fn challenge_time(&self, text: &str) -> Result<Option<Timestamp>> {
         let plain = self.secrets_key.cipher()?.decrypt(CHALLENGE_CONTEXT, text);
-        let issued = plain.and_then(|plain| plain.first_chunk().copied()).map(i64::from_be_bytes);
+        let issued = plain
+            .and_then(|plain| plain.first_chunk().copied())
+            .map(i64::from_be_bytes);
         let now = self.clock.now().0;
-        let issued =
-            issued.filter(|issued| (0..CHALLENGE_LIFETIME_NS).contains(&now.saturating_sub(*issued)));
+        let issued = issued
+            .filter(|issued| (0..CHALLENGE_LIFETIME_NS).contains(&now.saturating_sub(*issued)));
         Ok(issued.map(Timestamp))
     }
 }

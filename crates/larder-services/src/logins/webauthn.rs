@@ -71,7 +71,10 @@ impl ClientData {
     pub(super) fn parse(text: &str) -> Result<Self, Rejection> {
         let json = decode(text)?;
         let parsed: Self = serde_json::from_slice(&json).map_err(|_| MALFORMED)?;
-        Ok(Self { hash: Sha256::digest(&json).into(), ..parsed })
+        Ok(Self {
+            hash: Sha256::digest(&json).into(),
+            ..parsed
+        })
     }
 
     /// Verifies a new passkey for this origin (§ 7.1). `credential` is `rawId`, and `attestation` is
@@ -85,7 +88,9 @@ impl ClientData {
         // Larder requests no attestation and trusts no particular manufacturer, so the attestation statement
         // could prove nothing. Every format is treated like "none" (§ 8.7).
         let (attestation, _) = CborMap::decode_prefix(&decode(attestation)?).ok_or(MALFORMED)?;
-        let data = attestation.bytes(&Value::Text("authData".to_owned())).ok_or(MALFORMED)?;
+        let data = attestation
+            .bytes(&Value::Text("authData".to_owned()))
+            .ok_or(MALFORMED)?;
         let data = self.check_authenticator_data(data)?;
         if data.flags & HAS_CREDENTIAL == 0 {
             return Err("it contains no credential");
@@ -94,7 +99,9 @@ impl ClientData {
         // Attested credential data (§ 6.5.1).
         let rest = data.rest.get(AAGUID_BYTES..).ok_or(MALFORMED)?;
         let (length, rest) = rest.split_first_chunk().ok_or(MALFORMED)?;
-        let (id, rest) = rest.split_at_checked(u16::from_be_bytes(*length).into()).ok_or(MALFORMED)?;
+        let (id, rest) = rest
+            .split_at_checked(u16::from_be_bytes(*length).into())
+            .ok_or(MALFORMED)?;
         let (key, extensions) = CoseKey::decode_prefix(rest).ok_or("its key is not supported")?;
         let public_key = &rest[..rest.len() - extensions.len()];
         let trailing = match data.flags & HAS_EXTENSIONS {
@@ -111,7 +118,11 @@ impl ClientData {
             return Err("it is too long");
         }
         let public_key = URL_SAFE_NO_PAD.encode(public_key);
-        Ok(Registration { public_key, algorithm: key.algorithm, counter: data.counter })
+        Ok(Registration {
+            public_key,
+            algorithm: key.algorithm,
+            counter: data.counter,
+        })
     }
 
     /// Verifies a signature made with `passkey` (§ 7.2), and returns the new signature counter. `data` is
@@ -152,7 +163,10 @@ impl ClientData {
     }
 
     /// Checks `rpIdHash` and the flags, which § 7.1 and § 7.2 both require.
-    fn check_authenticator_data<'a>(&self, data: &'a [u8]) -> Result<AuthenticatorData<'a>, Rejection> {
+    fn check_authenticator_data<'a>(
+        &self,
+        data: &'a [u8],
+    ) -> Result<AuthenticatorData<'a>, Rejection> {
         let (rp_id_hash, rest) = data.split_first_chunk::<32>().ok_or(MALFORMED)?;
         let (&flags, rest) = rest.split_first().ok_or(MALFORMED)?;
         let (counter, rest) = rest.split_first_chunk().ok_or(MALFORMED)?;
@@ -169,13 +183,19 @@ impl ClientData {
         if flags & BACKED_UP != 0 && flags & BACKUP_ELIGIBLE == 0 {
             return Err("its backup flags contradict each other");
         }
-        Ok(AuthenticatorData { flags, counter: u32::from_be_bytes(*counter), rest })
+        Ok(AuthenticatorData {
+            flags,
+            counter: u32::from_be_bytes(*counter),
+            rest,
+        })
     }
 }
 
 /// Returns the relying party ID that browsers use by default for `origin`: its domain (§ 5.1.3).
 fn rp_id(origin: &str) -> Option<&str> {
-    let (_, authority) = origin.split_once("://").filter(|_| origin.len() <= MAX_ORIGIN_BYTES)?;
+    let (_, authority) = origin
+        .split_once("://")
+        .filter(|_| origin.len() <= MAX_ORIGIN_BYTES)?;
     authority.split(':').next()
 }
 

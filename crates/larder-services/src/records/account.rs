@@ -101,7 +101,9 @@ impl Account {
     /// Returns an account's key in the linked identity index. The key is a hash, because the issuer and
     /// subject together may exceed the maximum key length.
     pub(crate) fn identity_key(issuer: &str, subject: &str) -> Vec<u8> {
-        blake3::hash(&[issuer.as_bytes(), &[0], subject.as_bytes()].concat()).as_bytes().to_vec()
+        blake3::hash(&[issuer.as_bytes(), &[0], subject.as_bytes()].concat())
+            .as_bytes()
+            .to_vec()
     }
 
     /// Returns the display name, or the user name if there is none.
@@ -127,14 +129,21 @@ impl Account {
 
     /// Returns true if the user has turned on the codes of an authenticator app.
     pub fn has_totp(&self) -> bool {
-        self.second_factor.as_ref().is_some_and(|factor| factor.is_confirmed)
+        self.second_factor
+            .as_ref()
+            .is_some_and(|factor| factor.is_confirmed)
     }
 }
 
 /// Omits the password hash, to keep it out of logs.
 impl std::fmt::Debug for Account {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { name, server_role, state, .. } = self;
+        let Self {
+            name,
+            server_role,
+            state,
+            ..
+        } = self;
         f.debug_struct("Account")
             .field("name", name)
             .field("server_role", server_role)
@@ -151,9 +160,16 @@ impl Stored for Account {
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
-        let email = self.email.iter().map(|email| (Self::BY_EMAIL, Self::email_key(email)));
-        let index_key = |linked: &LinkedIdentity| Self::identity_key(&linked.issuer, &linked.subject);
-        let identities = self.identities.iter().map(|linked| (Self::BY_IDENTITY, index_key(linked)));
+        let email = self
+            .email
+            .iter()
+            .map(|email| (Self::BY_EMAIL, Self::email_key(email)));
+        let index_key =
+            |linked: &LinkedIdentity| Self::identity_key(&linked.issuer, &linked.subject);
+        let identities = self
+            .identities
+            .iter()
+            .map(|linked| (Self::BY_IDENTITY, index_key(linked)));
         email.chain(identities).collect()
     }
 }

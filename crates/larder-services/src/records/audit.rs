@@ -37,8 +37,16 @@ impl RequestClient {
     pub fn new(address: IpAddr, name: &[u8], request_id: &str) -> Self {
         // Keep only characters that JSON does not need to escape.
         let is_plain = |byte: &&u8| (b' '..=b'~').contains(*byte) && !b"\"\\".contains(*byte);
-        let name = name.iter().filter(is_plain).take(MAX_CLIENT_NAME_BYTES).map(|byte| char::from(*byte));
-        Self { address, name: name.collect(), request_id: request_id.to_owned() }
+        let name = name
+            .iter()
+            .filter(is_plain)
+            .take(MAX_CLIENT_NAME_BYTES)
+            .map(|byte| char::from(*byte));
+        Self {
+            address,
+            name: name.collect(),
+            request_id: request_id.to_owned(),
+        }
     }
 }
 
@@ -132,7 +140,12 @@ impl AuditEntry {
     pub(crate) const BY_ACTOR: u8 = 1;
 
     /// Creates the record of an event. `random` distinguishes events with the same timestamp.
-    pub(super) fn new(event: AuditEvent, at: Timestamp, random: [u8; 8], expires: Timestamp) -> Self {
+    pub(super) fn new(
+        event: AuditEvent,
+        at: Timestamp,
+        random: [u8; 8],
+        expires: Timestamp,
+    ) -> Self {
         let AuditEvent {
             actor,
             token_id,
@@ -175,12 +188,18 @@ impl AuditEntry {
 
     /// Turns this into an aggregated record under `key` that also represents `earlier_events` earlier events.
     pub(super) fn into_aggregate(self, key: Vec<u8>, earlier_events: u64) -> Self {
-        Self { key, earlier_events, ..self }
+        Self {
+            key,
+            earlier_events,
+            ..self
+        }
     }
 
     /// Returns true if this event and all events listed after it are older than `since`.
     pub(crate) fn is_before(&self, since: Timestamp) -> bool {
-        self.key.get(..TIME_BYTES).is_some_and(|time| *time > inverted_time(since)[..])
+        self.key
+            .get(..TIME_BYTES)
+            .is_some_and(|time| *time > inverted_time(since)[..])
     }
 
     /// Returns true if the event represents a failure.
@@ -200,14 +219,21 @@ impl AuditEntry {
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
 /// Returns the names whose flag is true, that is, the settings that a change touches.
 pub(crate) fn changed_names(settings: &[(bool, &'static str)]) -> Vec<&'static str> {
-    settings.iter().filter(|(is_changed, _)| *is_changed).map(|(_, name)| *name).collect()
+    settings
+        .iter()
+        .filter(|(is_changed, _)| *is_changed)
+        .map(|(_, name)| *name)
+        .collect()
 }
 
 /// Encodes a timestamp so that later times sort first.
@@ -228,10 +254,21 @@ impl Stored for AuditEntry {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let time = inverted_time(self.at);
-        let by_actor = (Self::BY_ACTOR, [Self::actor_prefix(&self.actor), time.to_vec()].concat());
-        let by_project =
-            |project| (Self::BY_PROJECT, [Self::project_prefix(project), time.to_vec()].concat());
-        self.project.map(by_project).into_iter().chain([by_actor]).collect()
+        let by_actor = (
+            Self::BY_ACTOR,
+            [Self::actor_prefix(&self.actor), time.to_vec()].concat(),
+        );
+        let by_project = |project| {
+            (
+                Self::BY_PROJECT,
+                [Self::project_prefix(project), time.to_vec()].concat(),
+            )
+        };
+        self.project
+            .map(by_project)
+            .into_iter()
+            .chain([by_actor])
+            .collect()
     }
 
     fn expires(&self) -> Option<Timestamp> {
@@ -246,6 +283,9 @@ mod tests {
     #[test]
     fn later_times_sort_first() {
         let times = [i64::MAX, 1, 0, -1, i64::MIN].map(|at| inverted_time(Timestamp(at)));
-        assert!(times.is_sorted_by(|later, earlier| later < earlier), "{times:?}");
+        assert!(
+            times.is_sorted_by(|later, earlier| later < earlier),
+            "{times:?}"
+        );
     }
 }

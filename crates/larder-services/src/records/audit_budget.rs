@@ -41,7 +41,10 @@ impl AuditBudget {
         let mut counts = self.0.lock();
         let hour_number = entry.at.0.div_euclid(HOUR_NS);
         if counts.hour != hour_number {
-            *counts = HourlyCounts { hour: hour_number, ..HourlyCounts::default() };
+            *counts = HourlyCounts {
+                hour: hour_number,
+                ..HourlyCounts::default()
+            };
         }
         let events = counts.events.entry(entry.actor.clone()).or_default();
         *events = events.saturating_add(1);
@@ -50,10 +53,10 @@ impl AuditBudget {
         }
         let hour_end = Timestamp(hour_number.saturating_add(1).saturating_mul(HOUR_NS));
         let kind = (entry.actor.clone(), entry.event.clone(), entry.project);
-        let aggregate = counts
-            .aggregates
-            .entry(kind)
-            .or_insert_with(|| Aggregate { key: entry.key_at(hour_end), events: 0 });
+        let aggregate = counts.aggregates.entry(kind).or_insert_with(|| Aggregate {
+            key: entry.key_at(hour_end),
+            events: 0,
+        });
         aggregate.events += 1;
         entry.into_aggregate(aggregate.key.clone(), aggregate.events - 1)
     }

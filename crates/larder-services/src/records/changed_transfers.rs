@@ -57,7 +57,8 @@ impl Records {
         let first_unseen = unseen.and_then(|unseen| log.recent.len().checked_sub(unseen));
         let keys = first_unseen.map(|first_unseen| {
             let unseen = log.recent.range(first_unseen..);
-            let relevant = unseen.filter(|change| change.project.is_none_or(|changed| changed == project));
+            let relevant =
+                unseen.filter(|change| change.project.is_none_or(|changed| changed == project));
             relevant.map(|change| change.key.clone()).collect()
         });
         (log.count, keys)
@@ -71,9 +72,10 @@ pub(super) fn transfer_changes(ops: &[Op]) -> Vec<ChangedTransfer> {
             key: record.key.clone(),
             project: Transfer::project_from_indexes(&record.indexes),
         }),
-        Op::Remove { table, key } if *table == Transfer::TABLE => {
-            Some(ChangedTransfer { key: key.clone(), project: None })
-        }
+        Op::Remove { table, key } if *table == Transfer::TABLE => Some(ChangedTransfer {
+            key: key.clone(),
+            project: None,
+        }),
         _ => None,
     });
     changes.collect()

@@ -33,13 +33,18 @@ impl RecordChanges {
             Precondition::Absent | Precondition::Version(RecordVersion(0)) => Some(None),
             Precondition::Version(version) => Some(Some(version)),
         };
-        self.require_unchanged.extend(version.map(|version| Expect::RecordVersion {
-            table: T::TABLE,
-            key: key.clone(),
-            version,
-        }));
+        self.require_unchanged
+            .extend(version.map(|version| Expect::RecordVersion {
+                table: T::TABLE,
+                key: key.clone(),
+                version,
+            }));
         let mut indexes = record.indexes();
-        indexes.extend(record.expires().map(|expires_at| (BY_EXPIRY, sortable_time(expires_at).to_vec())));
+        indexes.extend(
+            record
+                .expires()
+                .map(|expires_at| (BY_EXPIRY, sortable_time(expires_at).to_vec())),
+        );
         self.ops.push(Op::Put(Box::new(NewRecord {
             table: T::TABLE,
             key,
@@ -67,7 +72,10 @@ impl RecordChanges {
     pub(crate) fn set_count(&mut self, current: &Versioned<GuardRecord>, count: u64) {
         if count > 0 {
             self.put(
-                &GuardRecord { count, ..current.record.clone() },
+                &GuardRecord {
+                    count,
+                    ..current.record.clone()
+                },
                 Precondition::Version(current.version),
             );
         } else if current.version != RecordVersion(0) {
@@ -93,7 +101,11 @@ impl RecordChanges {
 
     /// Removes a record of one of the tables that are not versioned.
     pub(crate) fn remove_raw(&mut self, table: RawTable, key: Vec<u8>) {
-        self.ops.push(Op::SetRecord { table, key, value: None });
+        self.ops.push(Op::SetRecord {
+            table,
+            key,
+            value: None,
+        });
     }
 
     /// Returns the preconditions and operations of the commit. `make_entry` turns each audit event into its

@@ -71,7 +71,10 @@ impl Stored for InviteRecord {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let by_project = (Self::BY_PROJECT, Self::index_key(self.project, &self.id));
-        vec![by_project, (Self::BY_CREATOR, self.creator.clone().into_bytes())]
+        vec![
+            by_project,
+            (Self::BY_CREATOR, self.creator.clone().into_bytes()),
+        ]
     }
 
     fn expires(&self) -> Option<Timestamp> {

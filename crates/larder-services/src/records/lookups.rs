@@ -18,7 +18,9 @@ impl Records {
     /// # Errors
     /// `NotFound` for an unknown user, and for one who is being removed; catalog errors.
     pub fn user(&self, name: &str) -> Result<Versioned<Account>> {
-        let account = self.account(name)?.filter(|stored| stored.record.state != AccountState::BeingRemoved);
+        let account = self
+            .account(name)?
+            .filter(|stored| stored.record.state != AccountState::BeingRemoved);
         account.ok_or_else(|| unknown_user(name))
     }
 
@@ -35,9 +37,16 @@ impl Records {
     pub(crate) fn account_ignoring_case(&self, typed: &str) -> Result<Option<Versioned<Account>>> {
         // Search even if there is an exact match, so that timing does not reveal which names exist.
         let lowercase = typed.to_lowercase();
-        let scan = RecordScan { table: RecordTable::Accounts, index: None, range: RecordRange::All };
+        let scan = RecordScan {
+            table: RecordTable::Accounts,
+            index: None,
+            range: RecordRange::All,
+        };
         let mut similar = String::new();
-        for record in self.scan_raw(scan, MAX_RECORDS_PER_PAGE).take(MAX_SEARCHED_ACCOUNTS) {
+        for record in self
+            .scan_raw(scan, MAX_RECORDS_PER_PAGE)
+            .take(MAX_SEARCHED_ACCOUNTS)
+        {
             let key = record?.key;
             let name = String::from_utf8_lossy(&key);
             if name.to_lowercase() == lowercase {
@@ -52,7 +61,9 @@ impl Records {
 
     /// Returns the stored spelling of a user name that was typed in any case, or `typed` for an unknown user.
     pub(crate) fn user_name(&self, typed: &str) -> Result<String> {
-        Ok(self.account_ignoring_case(typed)?.map_or_else(|| typed.to_owned(), |stored| stored.record.name))
+        Ok(self
+            .account_ignoring_case(typed)?
+            .map_or_else(|| typed.to_owned(), |stored| stored.record.name))
     }
 
     /// Returns the account of a user who is being removed. Returns `None` once the removal has finished, even
@@ -61,7 +72,9 @@ impl Records {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn account_being_removed(&self, name: &str) -> Result<Option<Versioned<Account>>> {
-        Ok(self.account(name)?.filter(|stored| stored.record.state == AccountState::BeingRemoved))
+        Ok(self
+            .account(name)?
+            .filter(|stored| stored.record.state == AccountState::BeingRemoved))
     }
 
     /// Returns the record of a project, even if the project has been deleted or purged.
@@ -69,7 +82,8 @@ impl Records {
     /// # Errors
     /// `NotFound`; `Corrupt` for a damaged record; catalog errors.
     pub fn project(&self, number: ProjectNumber) -> Result<Versioned<ProjectRecord>> {
-        self.find(&ProjectRecord::key_for(number))?.ok_or_else(unknown_project)
+        self.find(&ProjectRecord::key_for(number))?
+            .ok_or_else(unknown_project)
     }
 
     /// Returns the record of a member.
@@ -90,7 +104,10 @@ impl Records {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn memberships(&self, user: &str) -> Result<Vec<Versioned<MemberRecord>>> {
-        self.all(Some(MemberRecord::BY_USER), &RecordRange::Exact(user.as_bytes().to_vec()))
+        self.all(
+            Some(MemberRecord::BY_USER),
+            &RecordRange::Exact(user.as_bytes().to_vec()),
+        )
     }
 
     /// Returns true if there is a token with this ID.
@@ -146,7 +163,8 @@ pub(crate) fn unknown_user(name: &str) -> Error {
 /// Returns the error for an unknown project. A project that the caller may not see gets the same error, so
 /// that callers cannot probe for its existence.
 pub(crate) fn unknown_project() -> Error {
-    Error::not_found("the project does not exist").with_hint("run `larder project list` to see your projects")
+    Error::not_found("the project does not exist")
+        .with_hint("run `larder project list` to see your projects")
 }
 
 /// Returns the range of keys that start with a project's number, such as the keys of its members.

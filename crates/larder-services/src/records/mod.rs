@@ -176,8 +176,17 @@ impl<T> Prepared<T> {
 }
 
 impl Records {
-    pub(crate) fn new(catalog: Arc<dyn Catalog>, deps: &ServicesDeps, audit_retention_ns: i64) -> Self {
-        let ServicesDeps { home, clock, random, .. } = deps.clone();
+    pub(crate) fn new(
+        catalog: Arc<dyn Catalog>,
+        deps: &ServicesDeps,
+        audit_retention_ns: i64,
+    ) -> Self {
+        let ServicesDeps {
+            home,
+            clock,
+            random,
+            ..
+        } = deps.clone();
         let access_notifications = watch::Sender::default();
         let audit_budget = Arc::default();
         let changed_transfers_log = Arc::default();
@@ -198,7 +207,10 @@ impl Records {
 
     /// Returns a view of the records in a project's catalog. Access rights must not depend on those records.
     pub(crate) fn with_catalog(&self, catalog: Arc<dyn Catalog>) -> Self {
-        Self { catalog, ..self.clone() }
+        Self {
+            catalog,
+            ..self.clone()
+        }
     }
 
     /// Returns the record with this key. An expired record counts as absent.
@@ -207,7 +219,10 @@ impl Records {
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn find<T: Stored>(&self, key: &[u8]) -> Result<Option<Versioned<T>>> {
         let found = self.catalog.versioned_record(T::TABLE, key)?;
-        found.filter(|record| !self.has_expired(record.expires)).map(decode_record).transpose()
+        found
+            .filter(|record| !self.has_expired(record.expires))
+            .map(decode_record)
+            .transpose()
     }
 
     /// Returns true once a record with this expiry counts as absent.
@@ -217,7 +232,11 @@ impl Records {
 
     /// Returns the first record with this key in `index`, or the record with this primary key if `index` is
     /// `None`. Includes expired records.
-    pub(crate) fn find_in<T: Stored>(&self, index: Option<u8>, key: &[u8]) -> Result<Option<Versioned<T>>> {
+    pub(crate) fn find_in<T: Stored>(
+        &self,
+        index: Option<u8>,
+        key: &[u8],
+    ) -> Result<Option<Versioned<T>>> {
         let (found, _) = self.page(index, RecordRange::Exact(key.to_vec()), None, 1)?;
         Ok(found.into_iter().next())
     }
@@ -235,10 +254,17 @@ impl Records {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<(Vec<Versioned<T>>, Option<RecordCursor>)> {
-        let scan = RecordScan { table: T::TABLE, index, range };
+        let scan = RecordScan {
+            table: T::TABLE,
+            index,
+            range,
+        };
         let found = self.catalog.versioned_records_page(&scan, after, limit)?;
         let next = found.last().map(|(cursor, _)| cursor.clone());
-        let records = found.into_iter().map(|(_, record)| decode_record(record)).collect::<Result<_>>()?;
+        let records = found
+            .into_iter()
+            .map(|(_, record)| decode_record(record))
+            .collect::<Result<_>>()?;
         Ok((records, next))
     }
 
@@ -253,7 +279,12 @@ impl Records {
     ) -> Result<RecordPage<T>> {
         let (stored, next) = self.page::<T>(index, range, after, limit)?;
         let records = stored.into_iter().map(|stored| stored.record);
-        Ok(RecordPage { items: records.filter(|record| !self.has_expired(record.expires())).collect(), next })
+        Ok(RecordPage {
+            items: records
+                .filter(|record| !self.has_expired(record.expires()))
+                .collect(),
+            next,
+        })
     }
 
     /// Iterates over the records of a range, which are read `batch_size` at a time. Fails with the same
@@ -264,21 +295,36 @@ impl Records {
         range: RecordRange,
         batch_size: usize,
     ) -> impl Iterator<Item = Result<Versioned<T>>> {
-        let scan = RecordScan { table: T::TABLE, index, range };
-        self.scan_raw(scan, batch_size).map(|found| decode_record(found?))
+        let scan = RecordScan {
+            table: T::TABLE,
+            index,
+            range,
+        };
+        self.scan_raw(scan, batch_size)
+            .map(|found| decode_record(found?))
     }
 
     /// Like `scan`, but does not decode the records.
-    fn scan_raw(&self, scan: RecordScan, batch_size: usize) -> impl Iterator<Item = Result<VersionedRecord>> {
+    fn scan_raw(
+        &self,
+        scan: RecordScan,
+        batch_size: usize,
+    ) -> impl Iterator<Item = Result<VersionedRecord>> {
         let found = paginate(move |last: Option<&(RecordCursor, VersionedRecord)>| {
-            self.catalog.versioned_records_page(&scan, last.map(|(cursor, _)| cursor), batch_size)
+            self.catalog
+                .versioned_records_page(&scan, last.map(|(cursor, _)| cursor), batch_size)
         });
         found.map(|found| found.map(|(_, record)| record))
     }
 
     /// Returns all records in a range. Only use this for ranges of bounded size.
-    pub(crate) fn all<T: Stored>(&self, index: Option<u8>, range: &RecordRange) -> Result<Vec<Versioned<T>>> {
-        self.scan(index, range.clone(), MAX_RECORDS_PER_PAGE).collect()
+    pub(crate) fn all<T: Stored>(
+        &self,
+        index: Option<u8>,
+        range: &RecordRange,
+    ) -> Result<Vec<Versioned<T>>> {
+        self.scan(index, range.clone(), MAX_RECORDS_PER_PAGE)
+            .collect()
     }
 
     /// Passes all records of a kind to `visit`, in the order of their keys.
@@ -286,7 +332,8 @@ impl Records {
         &self,
         mut visit: impl FnMut(Versioned<T>) -> Result<()>,
     ) -> Result<()> {
-        self.scan(None, RecordRange::All, MAX_RECORDS_PER_PAGE).try_for_each(|stored| visit(stored?))
+        self.scan(None, RecordRange::All, MAX_RECORDS_PER_PAGE)
+            .try_for_each(|stored| visit(stored?))
     }
 
     /// Returns the guard with this name. A missing guard has count 0 and version 0.
@@ -297,7 +344,10 @@ impl Records {
         let found = self.find(name.as_bytes())?;
         let absent = || Versioned {
             version: RecordVersion(0),
-            record: GuardRecord { name: name.to_owned(), count: 0 },
+            record: GuardRecord {
+                name: name.to_owned(),
+                count: 0,
+            },
         };
         Ok(found.unwrap_or_else(absent))
     }
@@ -317,7 +367,13 @@ impl Records {
         let (preconditions, ops) = changes.into_parts(|event| self.audit_entry(event, at));
         let affects_access = ops.iter().any(changes::affects_access);
         let transfers = changed_transfers::transfer_changes(&ops);
-        let outcome = self.catalog.commit(Commit { at, op_id: None, preconditions, ops, durability });
+        let outcome = self.catalog.commit(Commit {
+            at,
+            op_id: None,
+            preconditions,
+            ops,
+            durability,
+        });
         self.changed_transfers_log.record(transfers);
         if affects_access {
             // Invalidate the caches even after an error, because a commit that failed to become durable may
@@ -325,7 +381,10 @@ impl Records {
             self.access_version.fetch_add(1, Ordering::Release);
             self.access_notifications.send_replace(());
         }
-        if outcome.as_ref().is_ok_and(|committed| !committed.changes.is_empty()) {
+        if outcome
+            .as_ref()
+            .is_ok_and(|committed| !committed.changes.is_empty())
+        {
             // Followers of a project's change feed wait for notifications from that project's drive or from
             // `home`.
             self.home.subscribers().notify_records();
@@ -347,10 +406,20 @@ impl Records {
     fn audit_entry(&self, event: AuditEvent, at: Timestamp) -> AuditEntry {
         let mut random = [0; 8];
         (self.random)(&mut random);
-        let expires = Timestamp(self.home.retention().known_now().0.saturating_add(self.audit_retention_ns));
+        let expires = Timestamp(
+            self.home
+                .retention()
+                .known_now()
+                .0
+                .saturating_add(self.audit_retention_ns),
+        );
         let is_limited = event.is_rate_limited;
         let entry = AuditEntry::new(event, at, random, expires);
-        if is_limited { self.audit_budget.admit(entry) } else { entry }
+        if is_limited {
+            self.audit_budget.admit(entry)
+        } else {
+            entry
+        }
     }
 
     /// Returns up to `limit` expired records, oldest first.
@@ -358,7 +427,9 @@ impl Records {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn expired<T: Stored>(&self, limit: usize) -> Result<Vec<Versioned<T>>> {
-        Ok(self.page(Some(BY_EXPIRY), self.before_now(), None, limit)?.0)
+        Ok(self
+            .page(Some(BY_EXPIRY), self.before_now(), None, limit)?
+            .0)
     }
 
     /// Removes a batch of expired records from `table`, which must be a table that no other records depend
@@ -367,19 +438,35 @@ impl Records {
     /// # Errors
     /// `Conflict` if a record was replaced concurrently; catalog errors.
     pub(crate) fn remove_expired(&self, table: RecordTable) -> Result<bool> {
-        let scan = RecordScan { table, index: Some(BY_EXPIRY), range: self.before_now() };
-        let found = self.catalog.versioned_records_page(&scan, None, MAX_RECORD_EXPECTS)?;
+        let scan = RecordScan {
+            table,
+            index: Some(BY_EXPIRY),
+            range: self.before_now(),
+        };
+        let found = self
+            .catalog
+            .versioned_records_page(&scan, None, MAX_RECORD_EXPECTS)?;
         let is_last = found.len() < MAX_RECORD_EXPECTS;
         let mut preconditions = Vec::new();
         let mut ops = Vec::new();
         for (_, VersionedRecord { key, version, .. }) in found {
-            preconditions.push(Expect::RecordVersion { table, key: key.clone(), version: Some(version) });
+            preconditions.push(Expect::RecordVersion {
+                table,
+                key: key.clone(),
+                version: Some(version),
+            });
             ops.push(Op::Remove { table, key });
         }
         if !ops.is_empty() {
             let at = self.home.now();
             let durability = Durability::Process;
-            self.catalog.commit(Commit { at, op_id: None, preconditions, ops, durability })?;
+            self.catalog.commit(Commit {
+                at,
+                op_id: None,
+                preconditions,
+                ops,
+                durability,
+            })?;
         }
         Ok(is_last)
     }
@@ -418,12 +505,16 @@ fn sortable_time(at: Timestamp) -> [u8; 8] {
 }
 
 fn decode_record<T: Stored>(record: VersionedRecord) -> Result<Versioned<T>> {
-    let value: T = serde_json::from_slice(&record.value)
-        .map_err(|error| Error::corrupt(format!("damaged record in {:?}", T::TABLE)).with_source(error))?;
+    let value: T = serde_json::from_slice(&record.value).map_err(|error| {
+        Error::corrupt(format!("damaged record in {:?}", T::TABLE)).with_source(error)
+    })?;
     let value = value.with_key(record.key);
     let value = match record.manifest_root {
         Some(root) => value.with_manifest_root(root),
         None => value,
     };
-    Ok(Versioned { version: record.version, record: value })
+    Ok(Versioned {
+        version: record.version,
+        record: value,
+    })
 }

@@ -43,7 +43,9 @@ impl Account {
     /// account.
     pub(crate) fn remove_passkeys(&mut self, changes: &mut RecordChanges) {
         self.needs_passkey = false;
-        self.passkeys.drain(..).for_each(|id| changes.remove_unchecked(Passkey::TABLE, id.into_bytes()));
+        self.passkeys
+            .drain(..)
+            .for_each(|id| changes.remove_unchecked(Passkey::TABLE, id.into_bytes()));
     }
 }
 

@@ -171,8 +171,13 @@ impl Stored for ProjectRecord {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let id = (Self::BY_ID, self.id.clone().into_bytes());
-        let payer = self.payer.iter().map(|payer| (Self::BY_PAYER, payer.clone().into_bytes()));
-        let purge = self.purge_at.map(|at| (Self::BY_PURGE, sortable_time(at).to_vec()));
+        let payer = self
+            .payer
+            .iter()
+            .map(|payer| (Self::BY_PAYER, payer.clone().into_bytes()));
+        let purge = self
+            .purge_at
+            .map(|at| (Self::BY_PURGE, sortable_time(at).to_vec()));
         [id].into_iter().chain(payer).chain(purge).collect()
     }
 }

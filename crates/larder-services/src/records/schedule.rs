@@ -116,8 +116,13 @@ pub(crate) fn truncate_outcome(outcome: &RunOutcome) -> RunOutcome {
         bytes += json_len(count);
         bytes <= MAX_COUNTS_BYTES
     });
-    let counts = counts.map(|(name, amount)| (name.clone(), *amount)).collect();
-    RunOutcome { counts, error: outcome.error.as_deref().map(truncate_error) }
+    let counts = counts
+        .map(|(name, amount)| (name.clone(), *amount))
+        .collect();
+    RunOutcome {
+        counts,
+        error: outcome.error.as_deref().map(truncate_error),
+    }
 }
 
 /// Truncates a long error message for storage, ending it with an ellipsis.
@@ -136,7 +141,9 @@ fn truncate_error(error: &str) -> String {
 
 /// Returns the length of a value in JSON.
 fn json_len(value: impl Serialize) -> usize {
-    serde_json::to_string(&value).expect("text and numbers serialize to JSON").len()
+    serde_json::to_string(&value)
+        .expect("text and numbers serialize to JSON")
+        .len()
 }
 
 impl ScheduledTask {
@@ -165,7 +172,10 @@ impl Schedule {
     /// current lease, after which the runner is considered lost. Returns `None` for a disabled schedule, and
     /// for one without further runs.
     pub(crate) fn due_at(&self) -> Option<Timestamp> {
-        let current_run = self.current_run.as_ref().map(|current_run| current_run.due_at);
+        let current_run = self
+            .current_run
+            .as_ref()
+            .map(|current_run| current_run.due_at);
         current_run.or(self.next_run).filter(|_| self.is_enabled)
     }
 
@@ -178,9 +188,13 @@ impl Schedule {
     /// Returns the times of the next `count` runs. The list is empty if the schedule is disabled, or if the
     /// device watches its folder instead.
     pub fn next_runs(&self, count: usize) -> Vec<Timestamp> {
-        let Some(timing) = self.timing.as_ref().filter(|_| self.is_enabled) else { return Vec::new() };
+        let Some(timing) = self.timing.as_ref().filter(|_| self.is_enabled) else {
+            return Vec::new();
+        };
         let zone = self.zone();
-        let all = std::iter::successors(self.next_run, |last_run| timing.next_after(*last_run, &zone));
+        let all = std::iter::successors(self.next_run, |last_run| {
+            timing.next_after(*last_run, &zone)
+        });
         all.take(count).collect()
     }
 }
@@ -195,7 +209,12 @@ impl Stored for Schedule {
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let by_user = (Self::BY_USER, self.user.clone().into_bytes());
         let runner = Self::runner_prefix(self.task.device());
-        let due_at = self.due_at().map(|at| (Self::BY_RUNNER, [runner, sortable_time(at).to_vec()].concat()));
+        let due_at = self.due_at().map(|at| {
+            (
+                Self::BY_RUNNER,
+                [runner, sortable_time(at).to_vec()].concat(),
+            )
+        });
         [by_user].into_iter().chain(due_at).collect()
     }
 }
@@ -209,22 +228,37 @@ mod tests {
     #[test]
     fn outcome_keeps_numbers_and_list_lengths() {
         let response = json!({ "sent": 3, "damaged": ["a", "b"], "path": "x", "recounted": null });
-        let expected = [("damaged", 2), ("sent", 3)].map(|(name, amount)| (name.to_owned(), amount));
-        assert_eq!(RunOutcome::from_response(&response).counts, BTreeMap::from(expected));
-        assert_eq!(RunOutcome::from_response(&json!([1, 2])), RunOutcome::default());
+        let expected =
+            [("damaged", 2), ("sent", 3)].map(|(name, amount)| (name.to_owned(), amount));
+        assert_eq!(
+            RunOutcome::from_response(&response).counts,
+            BTreeMap::from(expected)
+        );
+        assert_eq!(
+            RunOutcome::from_response(&json!([1, 2])),
+            RunOutcome::default()
+        );
     }
 
     #[test]
     fn a_thousand_runs_fit_in_one_page() {
         for text in ["x", "ü", "\"", "\0", "🙂"] {
-            let counts = (0..1000).map(|number| (format!("{number:03}{text}"), u64::MAX)).collect();
-            let recorded = truncate_outcome(&RunOutcome { counts, error: Some(text.repeat(1000)) });
+            let counts = (0..1000)
+                .map(|number| (format!("{number:03}{text}"), u64::MAX))
+                .collect();
+            let recorded = truncate_outcome(&RunOutcome {
+                counts,
+                error: Some(text.repeat(1000)),
+            });
             let error = recorded.error.as_deref().expect("there is an error");
             assert!(error.starts_with(text) && error.ends_with('…') && !recorded.counts.is_empty());
             // The rest of an event takes up to 510 bytes, including a client name of 100 bytes.
             assert!(1000 * (json_len(&recorded) + 510) < 2 << 20, "{recorded:?}");
         }
-        let short = RunOutcome { counts: BTreeMap::new(), error: Some("x".repeat(510)) };
+        let short = RunOutcome {
+            counts: BTreeMap::new(),
+            error: Some("x".repeat(510)),
+        };
         assert_eq!(truncate_outcome(&short), short);
     }
 }

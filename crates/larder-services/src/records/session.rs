@@ -55,7 +55,10 @@ impl BrowserSession {
     /// Returns the CSRF token, which this server's pages send with every request that changes something.
     /// Other sites cannot know it.
     pub fn csrf_token(&self) -> String {
-        URL_SAFE_NO_PAD.encode(blake3::derive_key("larder 2026 CSRF tokens of sessions", &self.key))
+        URL_SAFE_NO_PAD.encode(blake3::derive_key(
+            "larder 2026 CSRF tokens of sessions",
+            &self.key,
+        ))
     }
 
     /// Returns a fingerprint that changes with the account's password but reveals nothing about it.
@@ -71,7 +74,10 @@ impl BrowserSession {
             && account.state == AccountState::Active
             && self.password_fingerprint == Self::password_fingerprint(account)
             && self.identity_id.as_ref().is_none_or(is_linked)
-            && self.passkey_id.as_ref().is_none_or(|id| account.passkeys.contains(id))
+            && self
+                .passkey_id
+                .as_ref()
+                .is_none_or(|id| account.passkeys.contains(id))
     }
 }
 

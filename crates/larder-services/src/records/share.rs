@@ -89,7 +89,9 @@ impl ShareLink {
 /// Omits the password hash, to keep it out of logs.
 impl std::fmt::Debug for ShareLink {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ShareLink").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("ShareLink")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -106,7 +108,10 @@ impl Stored for ShareLink {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let creator = MemberRecord::key_for(self.project, &self.creator);
-        vec![(Self::BY_CREATOR, creator), (Self::BY_ID, self.id.clone().into_bytes())]
+        vec![
+            (Self::BY_CREATOR, creator),
+            (Self::BY_ID, self.id.clone().into_bytes()),
+        ]
     }
 
     fn expires(&self) -> Option<Timestamp> {

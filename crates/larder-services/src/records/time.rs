@@ -21,6 +21,12 @@ impl Records {
 
     /// Returns the time that is `lifetime_ns` nanoseconds after the current known time.
     pub(crate) fn expiry_after(&self, lifetime_ns: i64) -> Timestamp {
-        Timestamp(self.home.retention().known_now().0.saturating_add(lifetime_ns))
+        Timestamp(
+            self.home
+                .retention()
+                .known_now()
+                .0
+                .saturating_add(lifetime_ns),
+        )
     }
 }

@@ -85,7 +85,10 @@ fn decode_secret(secret: &str) -> Option<Vec<u8>> {
     if secret.len() != SECRET_CHARS {
         return None;
     }
-    URL_SAFE_NO_PAD.decode(secret).ok().filter(|bytes| bytes.len() == SECRET_BYTES)
+    URL_SAFE_NO_PAD
+        .decode(secret)
+        .ok()
+        .filter(|bytes| bytes.len() == SECRET_BYTES)
 }
 
 /// Returns the record key for a secret. Lookups by this key need not take constant time, because an attacker
@@ -107,7 +110,10 @@ impl Stored for Token {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let Self { user, id, .. } = self;
-        vec![(Self::BY_USER, user.clone().into_bytes()), (Self::BY_ID, id.clone().into_bytes())]
+        vec![
+            (Self::BY_USER, user.clone().into_bytes()),
+            (Self::BY_ID, id.clone().into_bytes()),
+        ]
     }
 
     fn expires(&self) -> Option<Timestamp> {
@@ -152,7 +158,16 @@ impl Stored for LastUse {
 
 impl From<LastUse> for TokenUse {
     fn from(last: LastUse) -> Self {
-        let LastUse { at, address, client, .. } = last;
-        Self { time: time::rfc3339(at), address, client }
+        let LastUse {
+            at,
+            address,
+            client,
+            ..
+        } = last;
+        Self {
+            time: time::rfc3339(at),
+            address,
+            client,
+        }
     }
 }

@@ -95,13 +95,21 @@ impl Transfer {
     /// Returns the key prefix of a project's transfers in the index by project, or, with a state, in the
     /// index by state.
     pub(crate) fn project_prefix(project: ProjectNumber, state: Option<TransferState>) -> Vec<u8> {
-        project.0.to_be_bytes().into_iter().chain(state.map(|state| state as u8)).collect()
+        project
+            .0
+            .to_be_bytes()
+            .into_iter()
+            .chain(state.map(|state| state as u8))
+            .collect()
     }
 
     /// Extracts a transfer's project from its index keys.
     pub(super) fn project_from_indexes(indexes: &[IndexKey]) -> Option<ProjectNumber> {
-        let (_, key) = indexes.iter().find(|(index, _)| *index == Self::BY_PROJECT)?;
-        key.first_chunk().map(|number| ProjectNumber(u32::from_be_bytes(*number)))
+        let (_, key) = indexes
+            .iter()
+            .find(|(index, _)| *index == Self::BY_PROJECT)?;
+        key.first_chunk()
+            .map(|number| ProjectNumber(u32::from_be_bytes(*number)))
     }
 
     /// Returns the key prefix of a user's transfers in the by-user index. The format is the same as for
@@ -127,11 +135,18 @@ impl Stored for Transfer {
         let by_project = Self::project_prefix(self.project, None);
         let by_state = Self::project_prefix(self.project, Some(self.file.state()));
         vec![
-            (Self::BY_PROJECT, [by_project, newest_first.clone()].concat()),
+            (
+                Self::BY_PROJECT,
+                [by_project, newest_first.clone()].concat(),
+            ),
             (Self::BY_STATE, [by_state, newest_first].concat()),
             (
                 Self::BY_USER,
-                [Self::user_prefix(&self.user), sortable_time(self.requested_at).to_vec()].concat(),
+                [
+                    Self::user_prefix(&self.user),
+                    sortable_time(self.requested_at).to_vec(),
+                ]
+                .concat(),
             ),
         ]
     }

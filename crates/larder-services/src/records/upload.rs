@@ -158,7 +158,11 @@ impl Upload {
     /// Returns the quota reserved until the file is published. For a concatenated file, the partial uploads
     /// hold the reservation.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        if self.partial_ids.is_empty() { self.size_bytes } else { 0 }
+        if self.partial_ids.is_empty() {
+            self.size_bytes
+        } else {
+            0
+        }
     }
 
     /// Returns the lookup key of the numbered upload that `user` has named `name`.
@@ -175,9 +179,22 @@ impl Upload {
     pub(crate) fn resume_key(&self) -> Option<Vec<u8>> {
         if self.is_numbered {
             let name = self.metadata.as_deref().unwrap_or_default();
-            return self.is_open().then(|| Self::numbered_resume_key(&self.user, name));
+            return self
+                .is_open()
+                .then(|| Self::numbered_resume_key(&self.user, name));
         }
-        let Self { user, project, path, device, size_bytes, part_bytes, hash, mtime, partial_ids, .. } = self;
+        let Self {
+            user,
+            project,
+            path,
+            device,
+            size_bytes,
+            part_bytes,
+            hash,
+            mtime,
+            partial_ids,
+            ..
+        } = self;
         let is_concatenated = !partial_ids.is_empty() && self.state != UploadState::Cancelled;
         let is_identifiable = *part_bytes > 0 && (hash.is_some() || mtime.is_some());
         if !(is_concatenated || is_identifiable && self.is_open()) {
@@ -185,10 +202,23 @@ impl Upload {
         }
         // Ignore the size, because the partial uploads that determine it are gone once the file is published.
         let size_bytes = if is_concatenated { 0 } else { *size_bytes };
-        let fields = (user, project, path, device, size_bytes, part_bytes, hash, mtime, partial_ids);
+        let fields = (
+            user,
+            project,
+            path,
+            device,
+            size_bytes,
+            part_bytes,
+            hash,
+            mtime,
+            partial_ids,
+        );
         // A partial upload must not match an upload of a whole file.
-        let text =
-            if self.is_partial { serde_json::to_vec(&("part", fields)) } else { serde_json::to_vec(&fields) };
+        let text = if self.is_partial {
+            serde_json::to_vec(&("part", fields))
+        } else {
+            serde_json::to_vec(&fields)
+        };
         let text = text.expect("text and numbers serialize to JSON");
         Some(blake3::hash(&text).as_bytes().to_vec())
     }
@@ -197,7 +227,14 @@ impl Upload {
 /// Omits the resume token, to keep it out of logs.
 impl fmt::Debug for Upload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { user, project, path, size_bytes, state, .. } = self;
+        let Self {
+            user,
+            project,
+            path,
+            size_bytes,
+            state,
+            ..
+        } = self;
         f.debug_struct("Upload")
             .field("id", &self.id())
             .field("user", user)
@@ -223,11 +260,20 @@ impl Stored for Upload {
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let user = (Self::BY_USER, self.user.clone().into_bytes());
         let expires_at = (Self::BY_EXPIRY, sortable_time(self.expires_at).to_vec());
-        let purpose = self.resume_key().map(|purpose| (Self::BY_RESUME_KEY, purpose));
-        let last_used_at =
-            [Self::user_prefix(&self.user), sortable_time(self.last_used_at).to_vec()].concat();
+        let purpose = self
+            .resume_key()
+            .map(|purpose| (Self::BY_RESUME_KEY, purpose));
+        let last_used_at = [
+            Self::user_prefix(&self.user),
+            sortable_time(self.last_used_at).to_vec(),
+        ]
+        .concat();
         let last_used_at = self.is_open().then_some((Self::BY_LAST_USE, last_used_at));
-        [user, expires_at].into_iter().chain(purpose).chain(last_used_at).collect()
+        [user, expires_at]
+            .into_iter()
+            .chain(purpose)
+            .chain(last_used_at)
+            .collect()
     }
 
     fn notified_project(&self) -> Option<ProjectNumber> {
@@ -258,7 +304,12 @@ pub(crate) struct Receipt {
 impl Receipt {
     /// Returns the receipt of an upload that has not received anything yet.
     pub(crate) fn new(upload_key: &[u8]) -> Self {
-        Self { key: Self::key_for(upload_key), received_bytes: 0, part_count: 0, published: None }
+        Self {
+            key: Self::key_for(upload_key),
+            received_bytes: 0,
+            part_count: 0,
+            published: None,
+        }
     }
 
     /// Returns the key of the receipt of an upload.
@@ -319,7 +370,10 @@ impl Stored for UploadPart {
     }
 
     fn with_manifest_root(self, root: ManifestRoot) -> Self {
-        Self { manifest_root: root, ..self }
+        Self {
+            manifest_root: root,
+            ..self
+        }
     }
 
     fn manifest_root(&self) -> Option<&ManifestRoot> {
@@ -336,7 +390,14 @@ mod tests {
         let key: Vec<u8> = (0..16).map(|byte| byte * 17).collect();
         let id = hex::encode(&key);
         assert_eq!(Upload::key_for_id(&id).as_ref(), Some(&key));
-        for invalid in ["", "+", &id[1..], &id.to_uppercase(), &format!("+{}", &id[1..]), &"ä".repeat(16)] {
+        for invalid in [
+            "",
+            "+",
+            &id[1..],
+            &id.to_uppercase(),
+            &format!("+{}", &id[1..]),
+            &"ä".repeat(16),
+        ] {
             assert_eq!(Upload::key_for_id(invalid), None, "{invalid}");
         }
     }

@@ -9,8 +9,8 @@ pub use runs::{ClaimedRun, RunClaim, RunReport};
 
 use crate::callers::{Caller, SERVER};
 use crate::records::{
-    FolderPair, Precondition, Prepared, REMOVAL_BATCH_SIZE, RecordChanges, RecordPage, Records, Schedule,
-    ScheduledRun, ScheduledTask, ServerTask, Token, TokenKind, UnknownFields, Versioned,
+    FolderPair, Precondition, Prepared, REMOVAL_BATCH_SIZE, RecordChanges, RecordPage, Records,
+    Schedule, ScheduledRun, ScheduledTask, ServerTask, Token, TokenKind, UnknownFields, Versioned,
 };
 use crate::tokens::Tokens;
 use crate::{SharedDeps, retry};
@@ -74,7 +74,9 @@ impl Schedules {
     /// `Denied`.
     pub fn require_manager(&self, caller: &Caller) -> Result<()> {
         if self.is_admin_only && !self.manages_all(caller) {
-            return Err(Error::denied("only admins may manage schedules on this server"));
+            return Err(Error::denied(
+                "only admins may manage schedules on this server",
+            ));
         }
         Ok(())
     }
@@ -87,11 +89,21 @@ impl Schedules {
     /// already 100 schedules; catalog errors.
     pub fn create(&self, caller: &Caller, spec: &ScheduleSpec) -> Result<Prepared<Schedule>> {
         self.require_manager(caller)?;
-        let ScheduleSpec { task, timing, time_zone } = spec.clone();
-        let zone = TimeZone::get(&time_zone).ok().filter(|zone| !zone.is_unknown());
-        let zone = zone.and_then(|zone| zone.iana_name().map(str::to_owned)).ok_or_else(|| {
-            Error::invalid(format!("unknown time zone {time_zone:?}: expected a name such as Europe/Berlin"))
-        })?;
+        let ScheduleSpec {
+            task,
+            timing,
+            time_zone,
+        } = spec.clone();
+        let zone = TimeZone::get(&time_zone)
+            .ok()
+            .filter(|zone| !zone.is_unknown());
+        let zone = zone
+            .and_then(|zone| zone.iana_name().map(str::to_owned))
+            .ok_or_else(|| {
+                Error::invalid(format!(
+                    "unknown time zone {time_zone:?}: expected a name such as Europe/Berlin"
+                ))
+            })?;
         let mut changes = RecordChanges::default();
         let user = match &task {
             ScheduledTask::Sync(folders) => {
@@ -135,14 +147,20 @@ impl Schedules {
         changes.put(&schedule, Precondition::Absent);
         changes.set_count(&guard, guard.record.count + 1);
         changes.audit(caller.audit_event("schedule-made", &schedule.id));
-        Ok(Prepared { value: schedule, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: schedule,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     fn managed_device(&self, caller: &Caller, id: &str) -> Result<Versioned<Token>> {
         let device = self.tokens.find(caller, id)?;
         let is_managed = (device.record.user == caller.user || self.manages_all(caller))
             && device.record.kind == TokenKind::Device;
-        is_managed.then_some(device).ok_or_else(|| Error::not_found(format!("you have no device {id}")))
+        is_managed
+            .then_some(device)
+            .ok_or_else(|| Error::not_found(format!("you have no device {id}")))
     }
 
     /// Returns a page of schedules, in no particular order: the server's own if `for_server` is true, and
@@ -162,20 +180,29 @@ impl Schedules {
             caller.require_admin()?;
         } else if self.manages_all(caller) {
             let mut page: RecordPage<Schedule> =
-                self.records.list(Some(Schedule::BY_USER), RecordRange::All, after, limit)?;
+                self.records
+                    .list(Some(Schedule::BY_USER), RecordRange::All, after, limit)?;
             page.items.retain(|schedule| schedule.user != SERVER);
             return Ok(page);
         }
-        let user = if for_server { SERVER } else { caller.user.as_str() };
-        self.records.list(Some(Schedule::BY_USER), user_range(user), after, limit)
+        let user = if for_server {
+            SERVER
+        } else {
+            caller.user.as_str()
+        };
+        self.records
+            .list(Some(Schedule::BY_USER), user_range(user), after, limit)
     }
 
     /// Returns one of the user's schedules. Admins can also access the server's schedules.
     fn schedule(&self, caller: &Caller, id: &str) -> Result<Versioned<Schedule>> {
         let found: Option<Versioned<Schedule>> = self.records.find(id.as_bytes())?;
         let is_visible = |user: &str| {
-            let is_managed =
-                if user == SERVER { caller.require_admin().is_ok() } else { self.manages_all(caller) };
+            let is_managed = if user == SERVER {
+                caller.require_admin().is_ok()
+            } else {
+                self.manages_all(caller)
+            };
             user == caller.user || is_managed
         };
         let visible = found.filter(|stored| is_visible(&stored.record.user));
@@ -189,18 +216,31 @@ impl Schedules {
     pub fn set_enabled(&self, caller: &Caller, id: &str, is_enabled: bool) -> Result<Schedule> {
         self.require_manager(caller)?;
         retry(|| {
-            let Versioned { version, record: schedule } = self.schedule(caller, id)?;
+            let Versioned {
+                version,
+                record: schedule,
+            } = self.schedule(caller, id)?;
             if schedule.is_enabled == is_enabled {
                 return self.records.wait_durable().map(|()| schedule);
             }
-            let event = if is_enabled { "schedule-enabled" } else { "schedule-disabled" };
+            let event = if is_enabled {
+                "schedule-enabled"
+            } else {
+                "schedule-disabled"
+            };
             let mut changes = RecordChanges::default();
             let schedule = if is_enabled {
                 enable(schedule, self.clock.now())
             } else {
                 let last_run =
                     runs::audit_cancellation(caller, &schedule, &mut changes).or(schedule.last_run);
-                Schedule { is_enabled, next_run: None, current_run: None, last_run, ..schedule }
+                Schedule {
+                    is_enabled,
+                    next_run: None,
+                    current_run: None,
+                    last_run,
+                    ..schedule
+                }
             };
             changes.put(&schedule, Precondition::Version(version));
             changes.audit(caller.audit_event(event, id));
@@ -216,19 +256,35 @@ impl Schedules {
     /// Errors from [`Schedules::set_enabled`]; `Denied` if the schedule is disabled.
     pub fn run_now(&self, caller: &Caller, id: &str) -> Result<Prepared<Schedule>> {
         self.require_manager(caller)?;
-        let Versioned { version, record: mut schedule } = self.schedule(caller, id)?;
+        let Versioned {
+            version,
+            record: mut schedule,
+        } = self.schedule(caller, id)?;
         if !schedule.is_enabled {
-            return Err(Error::denied(format!("schedule {id} is disabled: enable it first")));
+            return Err(Error::denied(format!(
+                "schedule {id} is disabled: enable it first"
+            )));
         }
         let mut changes = RecordChanges::default();
-        let is_running = schedule.current_run.as_ref().is_some_and(|run| run.lease_id.is_some());
+        let is_running = schedule
+            .current_run
+            .as_ref()
+            .is_some_and(|run| run.lease_id.is_some());
         if !is_running {
             let now = self.clock.now();
-            schedule.current_run =
-                Some(ScheduledRun { lease_id: None, started_at: now, failures: 0, due_at: now });
+            schedule.current_run = Some(ScheduledRun {
+                lease_id: None,
+                started_at: now,
+                failures: 0,
+                due_at: now,
+            });
             changes.put(&schedule, Precondition::Version(version));
         }
-        Ok(Prepared { value: schedule, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: schedule,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Removes a schedule, which also cancels its run.
@@ -252,19 +308,31 @@ impl Schedules {
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn remove_for_user(&self, user: &str) -> Result<()> {
         retry(|| {
-            let all: Vec<Versioned<Schedule>> =
-                self.records.all(Some(Schedule::BY_USER), &user_range(user))?;
+            let all: Vec<Versioned<Schedule>> = self
+                .records
+                .all(Some(Schedule::BY_USER), &user_range(user))?;
             let mut batches = all.chunks(REMOVAL_BATCH_SIZE);
             batches.try_for_each(|batch| self.remove_schedules(RecordChanges::default(), batch))
         })
     }
 
     /// Adds the removal of one user's schedules to `changes`, and commits.
-    fn remove_schedules(&self, mut changes: RecordChanges, schedules: &[Versioned<Schedule>]) -> Result<()> {
-        let Some(first) = schedules.first() else { return Ok(()) };
+    fn remove_schedules(
+        &self,
+        mut changes: RecordChanges,
+        schedules: &[Versioned<Schedule>],
+    ) -> Result<()> {
+        let Some(first) = schedules.first() else {
+            return Ok(());
+        };
         let guard = self.records.guard(&guard_name(&first.record.user))?;
-        schedules.iter().for_each(|schedule| changes.remove(schedule));
-        changes.set_count(&guard, guard.record.count.saturating_sub(schedules.len() as u64));
+        schedules
+            .iter()
+            .for_each(|schedule| changes.remove(schedule));
+        changes.set_count(
+            &guard,
+            guard.record.count.saturating_sub(schedules.len() as u64),
+        );
         self.records.commit(changes)
     }
 
@@ -273,9 +341,13 @@ impl Schedules {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn is_scheduled(&self, task: ServerTask) -> Result<bool> {
-        let all: Vec<Versioned<Schedule>> = self.records.all(Some(Schedule::BY_USER), &user_range(SERVER))?;
+        let all: Vec<Versioned<Schedule>> = self
+            .records
+            .all(Some(Schedule::BY_USER), &user_range(SERVER))?;
         let wanted = ScheduledTask::Server(task);
-        Ok(all.iter().any(|stored| stored.record.is_enabled && stored.record.task == wanted))
+        Ok(all
+            .iter()
+            .any(|stored| stored.record.is_enabled && stored.record.task == wanted))
     }
 
     /// Recomputes the next run of every schedule, and removes the schedules of devices that no longer exist.
@@ -315,14 +387,22 @@ impl Schedules {
 
 /// Returns the schedule, enabled as of `now`.
 fn enable(schedule: Schedule, now: Timestamp) -> Schedule {
-    let schedule = Schedule { is_enabled: true, started_up_to: now, next_run: Some(now), ..schedule };
+    let schedule = Schedule {
+        is_enabled: true,
+        started_up_to: now,
+        next_run: Some(now),
+        ..schedule
+    };
     // A watched folder keeps `now` as its next run. For any other schedule, the next run is computed from its
     // timing.
     runs::with_next_run(schedule, now)
 }
 
 fn check_paths(folders: &FolderPair) -> Result<()> {
-    for (name, path) in [("local_path", &folders.local_path), ("remote_path", &folders.remote_path)] {
+    for (name, path) in [
+        ("local_path", &folders.local_path),
+        ("remote_path", &folders.remote_path),
+    ] {
         if path.is_empty() || path.len() > MAX_PATH_BYTES || path.contains(char::is_control) {
             let rule = "expected 1 to 4096 bytes of text without control characters";
             return Err(Error::invalid(format!("{name}: {rule}")));

@@ -8,8 +8,8 @@
 use super::{CLOCK_SETBACK_TOLERANCE_NS, Schedules};
 use crate::callers::{Caller, SERVER};
 use crate::records::{
-    AuditEvent, LastRun, Precondition, RecordChanges, RunOutcome, Schedule, ScheduledRun, Token, TokenKind,
-    Versioned,
+    AuditEvent, LastRun, Precondition, RecordChanges, RunOutcome, Schedule, ScheduledRun, Token,
+    TokenKind, Versioned,
 };
 use crate::retry;
 use larder_core::{Error, MINUTE_NS, Result, Timestamp};
@@ -87,13 +87,24 @@ impl Schedules {
     /// or its run was given up, in which case the caller should try again with the next schedule.
     fn try_claim(&self, caller: Option<&Caller>, device: Option<&str>) -> Result<Option<RunClaim>> {
         let range = RecordRange::StartsWith(Schedule::runner_prefix(device));
-        let (found, _) = self.records.page::<Schedule>(Some(Schedule::BY_RUNNER), range, None, 1)?;
-        let Some(stored) = found.into_iter().next() else { return Ok(Some(RunClaim::default())) };
+        let (found, _) =
+            self.records
+                .page::<Schedule>(Some(Schedule::BY_RUNNER), range, None, 1)?;
+        let Some(stored) = found.into_iter().next() else {
+            return Ok(Some(RunClaim::default()));
+        };
         let now = self.clock.now();
         if let Some(next) = stored.record.due_at().filter(|due| *due > now) {
-            return Ok(Some(RunClaim { run: None, next_due_at: Some(next) }));
+            return Ok(Some(RunClaim {
+                run: None,
+                next_due_at: Some(next),
+            }));
         }
-        let Schedule { timing, current_run, .. } = &stored.record;
+        let Schedule {
+            timing,
+            current_run,
+            ..
+        } = &stored.record;
         // Postpone the run if it is outside the schedule's time window. This does not apply to a run that has
         // already begun, or that a user has triggered.
         if current_run.is_none() {
@@ -108,22 +119,51 @@ impl Schedules {
                 return Ok(None);
             }
         }
-        let is_runner_lost = current_run.as_ref().is_some_and(|run| run.lease_id.is_some());
-        let failures = current_run.as_ref().map_or(0, |run| run.failures) + u32::from(is_runner_lost);
+        let is_runner_lost = current_run
+            .as_ref()
+            .is_some_and(|run| run.lease_id.is_some());
+        let failures =
+            current_run.as_ref().map_or(0, |run| run.failures) + u32::from(is_runner_lost);
         if failures >= MAX_ATTEMPTS && timing.is_some() {
             let error = Some("the runner stopped without reporting a result".to_owned());
-            let outcome = RunOutcome { error, ..RunOutcome::default() };
-            return self.finish_attempt(caller, stored, outcome, false).map(|()| None);
+            let outcome = RunOutcome {
+                error,
+                ..RunOutcome::default()
+            };
+            return self
+                .finish_attempt(caller, stored, outcome, false)
+                .map(|()| None);
         }
         let lease = Token::new_id(self.random);
         let due_at = add_ns(now, LEASE_NS);
-        let started = ScheduledRun { lease_id: Some(lease.clone()), started_at: now, failures, due_at };
+        let started = ScheduledRun {
+            lease_id: Some(lease.clone()),
+            started_at: now,
+            failures,
+            due_at,
+        };
         let deadline = timing.is_some().then(|| add_ns(now, MAX_RUN_NS));
-        let schedule =
-            Schedule { started_up_to: now, next_run: None, current_run: Some(started), ..stored.record };
+        let schedule = Schedule {
+            started_up_to: now,
+            next_run: None,
+            current_run: Some(started),
+            ..stored.record
+        };
         let schedule = with_next_run(schedule, now);
-        self.store_schedule(&schedule, stored.version, RecordChanges::default(), Durability::Power)?;
-        Ok(Some(RunClaim { run: Some(ClaimedRun { lease, deadline, schedule }), next_due_at: None }))
+        self.store_schedule(
+            &schedule,
+            stored.version,
+            RecordChanges::default(),
+            Durability::Power,
+        )?;
+        Ok(Some(RunClaim {
+            run: Some(ClaimedRun {
+                lease,
+                deadline,
+                schedule,
+            }),
+            next_due_at: None,
+        }))
     }
 
     /// Records the report of a runner about its run.
@@ -138,9 +178,12 @@ impl Schedules {
             let found: Option<Versioned<Schedule>> = self.records.find(id.as_bytes())?;
             let has_lease = |run: &ScheduledRun| run.lease_id.as_ref() == Some(&report.lease);
             let is_own = |schedule: &Schedule| {
-                schedule.task.device() == device && schedule.current_run.as_ref().is_some_and(has_lease)
+                schedule.task.device() == device
+                    && schedule.current_run.as_ref().is_some_and(has_lease)
             };
-            let stored = found.filter(|stored| is_own(&stored.record)).ok_or_else(cancelled_error)?;
+            let stored = found
+                .filter(|stored| is_own(&stored.record))
+                .ok_or_else(cancelled_error)?;
             if report.is_finished {
                 return self.finish_attempt(caller, stored, outcome.clone(), report.may_retry);
             }
@@ -154,12 +197,25 @@ impl Schedules {
         stored: Versioned<Schedule>,
         progress: &RunOutcome,
     ) -> Result<()> {
-        let Versioned { version, record: mut schedule } = stored.clone();
-        let Some(run) = &mut schedule.current_run else { return Err(cancelled_error()) };
+        let Versioned {
+            version,
+            record: mut schedule,
+        } = stored.clone();
+        let Some(run) = &mut schedule.current_run else {
+            return Err(cancelled_error());
+        };
         let now = self.clock.now();
         if schedule.timing.is_some() && now > add_ns(run.started_at, MAX_RUN_NS) {
             let error = Some("it took longer than a day".to_owned());
-            self.finish_attempt(caller, stored, RunOutcome { error, ..progress.clone() }, false)?;
+            self.finish_attempt(
+                caller,
+                stored,
+                RunOutcome {
+                    error,
+                    ..progress.clone()
+                },
+                false,
+            )?;
             return Err(cancelled_error());
         }
         let remaining_ns = run.due_at.0.saturating_sub(now.0);
@@ -171,7 +227,10 @@ impl Schedules {
         run.due_at = add_ns(now, LEASE_NS);
         let mut changes = RecordChanges::default();
         if has_progress {
-            schedule.last_run = Some(LastRun { started_at: now, outcome: progress.clone() });
+            schedule.last_run = Some(LastRun {
+                started_at: now,
+                outcome: progress.clone(),
+            });
             changes.audit(run_event(caller, &schedule.id, progress));
         }
         // This does not need to be durable. After a server crash, the lease just expires earlier.
@@ -186,29 +245,47 @@ impl Schedules {
         outcome: RunOutcome,
         may_retry: bool,
     ) -> Result<()> {
-        let Versioned { version, record: mut schedule } = stored;
-        let Some(run) = schedule.current_run.take() else { return Err(cancelled_error()) };
+        let Versioned {
+            version,
+            record: mut schedule,
+        } = stored;
+        let Some(run) = schedule.current_run.take() else {
+            return Err(cancelled_error());
+        };
         let now = self.clock.now();
         let max_delay_ns = i64::try_from(MAX_RETRY_DELAY.as_nanos()).unwrap_or(i64::MAX);
         // If the folder has been watched for a long time, treat this failure as unrelated to the previous
         // one.
-        let resets_failures = schedule.timing.is_none() && now > add_ns(run.started_at, max_delay_ns);
+        let resets_failures =
+            schedule.timing.is_none() && now > add_ns(run.started_at, max_delay_ns);
         let failures = if resets_failures { 1 } else { run.failures + 1 };
         let mut changes = RecordChanges::default();
         if outcome.error.is_some() && may_retry && failures < MAX_ATTEMPTS {
             let wait = delay(failures, MAX_RETRY_DELAY, self.home.jitter());
             let due_at = add_ns(now, i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX));
-            schedule.current_run = Some(ScheduledRun { lease_id: None, failures, due_at, ..run });
+            schedule.current_run = Some(ScheduledRun {
+                lease_id: None,
+                failures,
+                due_at,
+                ..run
+            });
         } else {
             if schedule.timing.is_none() {
                 // If the device stopped watching without an error, it resumes as soon as it restarts.
                 // Otherwise, it waits for the maximum retry delay.
                 let was_stopped = outcome.error.is_none() && may_retry;
-                schedule.next_run = Some(if was_stopped { now } else { add_ns(now, max_delay_ns) });
+                schedule.next_run = Some(if was_stopped {
+                    now
+                } else {
+                    add_ns(now, max_delay_ns)
+                });
             }
             changes.audit(run_event(caller, &schedule.id, &outcome));
         }
-        schedule.last_run = Some(LastRun { started_at: run.started_at, outcome });
+        schedule.last_run = Some(LastRun {
+            started_at: run.started_at,
+            outcome,
+        });
         self.store_schedule(&schedule, version, changes, Durability::Power)
     }
 
@@ -262,10 +339,19 @@ pub(super) fn audit_cancellation(
     schedule: &Schedule,
     changes: &mut RecordChanges,
 ) -> Option<LastRun> {
-    let run = schedule.current_run.as_ref().filter(|_| schedule.timing.is_some())?;
+    let run = schedule
+        .current_run
+        .as_ref()
+        .filter(|_| schedule.timing.is_some())?;
     let last_run = if run.lease_id.is_some() {
         let error = Some("it was canceled".to_owned());
-        LastRun { started_at: run.started_at, outcome: RunOutcome { error, ..RunOutcome::default() } }
+        LastRun {
+            started_at: run.started_at,
+            outcome: RunOutcome {
+                error,
+                ..RunOutcome::default()
+            },
+        }
     } else {
         // The run is waiting for an attempt. Report the last failed attempt, or nothing if a user has just
         // triggered the run and no attempt has been made.
@@ -277,16 +363,24 @@ pub(super) fn audit_cancellation(
 
 /// Returns the ID of the calling device; `None` for the server.
 fn runner_device(caller: Option<&Caller>) -> Result<Option<&str>> {
-    let Some(caller) = caller else { return Ok(None) };
-    let device = caller.token().filter(|token| token.kind == TokenKind::Device);
-    let device =
-        device.ok_or_else(|| Error::invalid("only devices can run schedules: use a device token"))?;
+    let Some(caller) = caller else {
+        return Ok(None);
+    };
+    let device = caller
+        .token()
+        .filter(|token| token.kind == TokenKind::Device);
+    let device = device
+        .ok_or_else(|| Error::invalid("only devices can run schedules: use a device token"))?;
     Ok(Some(device.id.as_str()))
 }
 
 /// Returns the audit event for the end of a run, or for a sync of a watched folder.
 fn run_event(caller: Option<&Caller>, id: &str, outcome: &RunOutcome) -> AuditEvent {
-    let kind = if outcome.error.is_none() { "schedule-run" } else { "schedule-failed" };
+    let kind = if outcome.error.is_none() {
+        "schedule-run"
+    } else {
+        "schedule-failed"
+    };
     let base = caller.map_or_else(
         || AuditEvent {
             actor: SERVER.to_owned(),
@@ -296,7 +390,10 @@ fn run_event(caller: Option<&Caller>, id: &str, outcome: &RunOutcome) -> AuditEv
         },
         |caller| caller.audit_event(kind, id),
     );
-    AuditEvent { outcome: Some(outcome.clone()), ..base }
+    AuditEvent {
+        outcome: Some(outcome.clone()),
+        ..base
+    }
 }
 
 fn add_ns(at: Timestamp, ns: i64) -> Timestamp {

@@ -32,7 +32,10 @@ pub(super) struct FetchBudget {
 
 impl FetchBudget {
     fn has_room(&self, bytes: u64) -> bool {
-        let limit = self.shared_bytes.saturating_mul(SIZE_FACTOR).saturating_add(BASE_BYTES);
+        let limit = self
+            .shared_bytes
+            .saturating_mul(SIZE_FACTOR)
+            .saturating_add(BASE_BYTES);
         bytes <= limit.saturating_sub(self.spent_bytes)
     }
 }
@@ -48,7 +51,10 @@ pub(super) fn meter(
         let mut budget = budget.lock();
         let now = drive.clock().monotonic();
         if now >= budget.period_end {
-            *budget = FetchBudget { period_end: now + PERIOD, ..FetchBudget::default() };
+            *budget = FetchBudget {
+                period_end: now + PERIOD,
+                ..FetchBudget::default()
+            };
         }
         if !budget.has_room(bytes) && now >= budget.next_measurement {
             budget.shared_bytes = if target.is_folder() {
@@ -58,12 +64,17 @@ pub(super) fn meter(
             };
             budget.next_measurement = now + MEASURE_INTERVAL;
             if !budget.has_room(bytes) {
-                tracing::warn!(link = link_id, "share link has used up its budget for offloaded files");
+                tracing::warn!(
+                    link = link_id,
+                    "share link has used up its budget for offloaded files"
+                );
             }
         }
         if !budget.has_room(bytes) {
             let message = "this link has reached its traffic limit: ask its sender for a new link";
-            return Err(Error::new(ErrorKind::RateLimited, message).with_code(ErrorCode::LinkTrafficLimit));
+            return Err(
+                Error::new(ErrorKind::RateLimited, message).with_code(ErrorCode::LinkTrafficLimit)
+            );
         }
         budget.spent_bytes += bytes;
         Ok(())

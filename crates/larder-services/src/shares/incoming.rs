@@ -44,7 +44,9 @@ impl ShareLinks {
     pub(crate) fn admit_upload(&self, link: &ShareLink, size_bytes: u64) -> Result<()> {
         let target = self.open_for_upload(link)?;
         if target.upload_bytes_left == 0 {
-            return Err(Error::denied("this link accepts no more files").with_code(ErrorCode::LinkFull));
+            return Err(
+                Error::denied("this link accepts no more files").with_code(ErrorCode::LinkFull)
+            );
         }
         if size_bytes > target.upload_bytes_left {
             return Err(over_upload_limit());
@@ -58,11 +60,16 @@ impl ShareLinks {
     /// `TooLarge` if the link has recorded too many.
     pub(crate) fn count_record(&self, link: &ShareLink) -> Result<()> {
         // A file needs one record for its upload, and at least one for a part.
-        let needed =
-            file_limit(link).saturating_mul(2).saturating_add(byte_limit(link) / MIN_AVERAGE_PART_BYTES);
+        let needed = file_limit(link)
+            .saturating_mul(2)
+            .saturating_add(byte_limit(link) / MIN_AVERAGE_PART_BYTES);
         let mut received = self.received.lock();
         let count = &mut received.entry(link.id.clone()).or_default().records;
-        if *count >= needed.saturating_mul(RECEIVE_LIMIT_FACTOR).saturating_add(SPARE_RECORDS) {
+        if *count
+            >= needed
+                .saturating_mul(RECEIVE_LIMIT_FACTOR)
+                .saturating_add(SPARE_RECORDS)
+        {
             return Err(over_upload_limit());
         }
         *count += 1;
@@ -108,15 +115,19 @@ impl ShareLinks {
         extra_ops: impl Fn(NodeId) -> Vec<Op>,
     ) -> Result<Name> {
         target.name = without_leading_dot(target.name);
-        let records = self.records.with_catalog(self.drives.open(link.project)?.shared_catalog());
+        let records = self
+            .records
+            .with_catalog(self.drives.open(link.project)?.shared_catalog());
         // One file at a time: concurrent commits would conflict on the counter.
         let _lock = self.upload_locks.lock(&link.id)?;
         let counter = records.guard(&file_counter(link))?;
         let max = file_limit(link);
         if counter.record.count >= max {
-            return Err(Error::denied(format!("this link has reached its limit of {max} files"))
-                .with_code(ErrorCode::LinkFull)
-                .with_params(ErrorParams::max(max)));
+            return Err(
+                Error::denied(format!("this link has reached its limit of {max} files"))
+                    .with_code(ErrorCode::LinkFull)
+                    .with_params(ErrorParams::max(max)),
+            );
         }
         let bytes = records.guard(&byte_counter(link))?;
         let total_bytes = bytes.record.count.saturating_add(content.root().size_bytes);
@@ -128,7 +139,9 @@ impl ShareLinks {
         changes.set_count(&bytes, total_bytes);
         let (expect, ops) = records.commit_parts(changes);
         target.expect.extend(expect);
-        content.publish_with_unique_name(actor, target, |node| [ops.clone(), extra_ops(node)].concat())
+        content.publish_with_unique_name(actor, target, |node| {
+            [ops.clone(), extra_ops(node)].concat()
+        })
     }
 
     /// Returns how many more bytes a link accepts, or 0 if it accepts no more files.
@@ -141,8 +154,14 @@ impl ShareLinks {
             return Ok(0);
         }
         let published = records.guard(&byte_counter(link))?.record.count;
-        let received = self.received.lock().get(&link.id).map_or(0, |received| received.bytes);
-        Ok(byte_limit(link).saturating_sub(published).min(receive_limit(link).saturating_sub(received)))
+        let received = self
+            .received
+            .lock()
+            .get(&link.id)
+            .map_or(0, |received| received.bytes);
+        Ok(byte_limit(link)
+            .saturating_sub(published)
+            .min(receive_limit(link).saturating_sub(received)))
     }
 
     /// Copies the counters of a link into the project that it is about to move to.
@@ -150,7 +169,9 @@ impl ShareLinks {
         if !link.kind.allows_upload() {
             return Ok(());
         }
-        let old = self.records.with_catalog(self.drives.open(link.project)?.shared_catalog());
+        let old = self
+            .records
+            .with_catalog(self.drives.open(link.project)?.shared_catalog());
         let mut changes = RecordChanges::default();
         for counter in [file_counter(link), byte_counter(link)] {
             changes.put(&old.guard(&counter)?.record, Precondition::Any);
@@ -168,7 +189,9 @@ impl ShareLinks {
             return;
         }
         let remove = || {
-            let records = self.records.with_catalog(self.drives.open(link.project)?.shared_catalog());
+            let records = self
+                .records
+                .with_catalog(self.drives.open(link.project)?.shared_catalog());
             let mut changes = RecordChanges::default();
             for counter in [file_counter(link), byte_counter(link)] {
                 changes.remove_unchecked(GuardRecord::TABLE, counter.into_bytes());
@@ -184,7 +207,10 @@ impl ShareLinks {
 
 /// Returns the error for a file that a link has no room for.
 pub(crate) fn over_upload_limit() -> Error {
-    Error::new(ErrorKind::TooLarge, "this file exceeds the link's upload limit")
+    Error::new(
+        ErrorKind::TooLarge,
+        "this file exceeds the link's upload limit",
+    )
 }
 
 /// Replaces a leading dot with an underscore. Dotfiles are hidden, and applications read settings from some
@@ -225,7 +251,11 @@ mod tests {
 
     #[test]
     fn visitors_cannot_upload_dotfiles() {
-        let names = [(".larderignore", "_larderignore"), ("...", "_.."), ("a.txt", "a.txt")];
+        let names = [
+            (".larderignore", "_larderignore"),
+            ("...", "_.."),
+            ("a.txt", "a.txt"),
+        ];
         for (sent, stored) in names {
             assert_eq!(
                 without_leading_dot(Name::new(sent).expect("the name is valid")).as_bytes(),

@@ -25,7 +25,9 @@ impl ShareLinks {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<Share>> {
-        let handle = self.access.open_project(caller, project, ProjectAction::Share)?;
+        let handle = self
+            .access
+            .open_project(caller, project, ProjectAction::Share)?;
         self.list_range(caller, &project_range(handle.number), after, limit)
     }
 
@@ -40,16 +42,30 @@ impl ShareLinks {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<Share>> {
-        let page = self.access.list_across_projects(caller, after, limit, |project, after, limit| {
-            // A viewer's links do not work.
-            if project.role == Role::Viewer {
-                return Ok(RecordPage { items: Vec::new(), next: None });
-            }
-            authorize(caller, project.number, Some(project.role), ProjectAction::Share)?;
-            let own = RecordRange::Exact(MemberRecord::key_for(project.number, &caller.user));
-            self.list_range(caller, &own, after, limit)
-        })?;
-        Ok(RecordPage { items: page.items.into_iter().map(|(_, share)| share).collect(), next: page.next })
+        let page =
+            self.access
+                .list_across_projects(caller, after, limit, |project, after, limit| {
+                    // A viewer's links do not work.
+                    if project.role == Role::Viewer {
+                        return Ok(RecordPage {
+                            items: Vec::new(),
+                            next: None,
+                        });
+                    }
+                    authorize(
+                        caller,
+                        project.number,
+                        Some(project.role),
+                        ProjectAction::Share,
+                    )?;
+                    let own =
+                        RecordRange::Exact(MemberRecord::key_for(project.number, &caller.user));
+                    self.list_range(caller, &own, after, limit)
+                })?;
+        Ok(RecordPage {
+            items: page.items.into_iter().map(|(_, share)| share).collect(),
+            next: page.next,
+        })
     }
 
     /// Returns the number of unexpired links that a user has created, across all projects.
@@ -61,8 +77,12 @@ impl ShareLinks {
         let mut count = 0;
         for project in self.access.own_projects(user)?.active.iter() {
             let own = RecordRange::Exact(MemberRecord::key_for(project.number, user));
-            let links: Vec<Versioned<ShareLink>> = self.records.all(Some(ShareLink::BY_CREATOR), &own)?;
-            count += links.iter().filter(|link| link.record.expires.is_none_or(|at| at > now)).count();
+            let links: Vec<Versioned<ShareLink>> =
+                self.records.all(Some(ShareLink::BY_CREATOR), &own)?;
+            count += links
+                .iter()
+                .filter(|link| link.record.expires.is_none_or(|at| at > now))
+                .count();
         }
         Ok(count)
     }
@@ -85,11 +105,15 @@ impl ShareLinks {
     ) -> Result<RecordPage<Share>> {
         loop {
             let page: RecordPage<ShareLink> =
-                self.records.list(Some(ShareLink::BY_CREATOR), range.clone(), after, limit)?;
+                self.records
+                    .list(Some(ShareLink::BY_CREATOR), range.clone(), after, limit)?;
             let count = page.items.len();
             let items = self.with_paths(caller, page.items)?;
             if items.len() == count {
-                return Ok(RecordPage { items, next: page.next });
+                return Ok(RecordPage {
+                    items,
+                    next: page.next,
+                });
             }
             // The page was cut short. Read it again with the smaller limit, so that the cursor points just
             // past the last link returned.
@@ -119,14 +143,23 @@ impl ShareLinks {
         let id = link.current_node(drive.catalog())?;
         let path = existing(drive.path_of(id))?;
         let node = existing(drive.node(id))?;
-        let encrypted = link.encrypted_secret.as_deref().filter(|_| link.creator == caller.user);
+        let encrypted = link
+            .encrypted_secret
+            .as_deref()
+            .filter(|_| link.creator == caller.user);
         let decrypted = match encrypted {
-            Some(encrypted) => self.secrets_key.cipher()?.decrypt(&secret_context(&link.id), encrypted),
+            Some(encrypted) => self
+                .secrets_key
+                .cipher()?
+                .decrypt(&secret_context(&link.id), encrypted),
             None => None,
         };
         let visits: Option<Versioned<LinkVisits>> = self.records.find(&link.key)?;
         let secret = decrypted.and_then(|secret| String::from_utf8(secret).ok());
-        let upload_bytes = link.kind.allows_upload().then(|| incoming::byte_limit(&link));
+        let upload_bytes = link
+            .kind
+            .allows_upload()
+            .then(|| incoming::byte_limit(&link));
         Ok(Share {
             id: link.id,
             project: self.records.project(link.project)?.record.id,

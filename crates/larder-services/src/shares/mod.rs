@@ -19,8 +19,9 @@ use crate::access::{Access, ProjectAction, authorize};
 use crate::callers::{Caller, Callers, TokenUses};
 use crate::drives::Drives;
 use crate::records::{
-    AuditEvent, LinkVisits, MemberRecord, Precondition, Prepared, REMOVAL_BATCH_SIZE, RecordChanges, Records,
-    ShareKind, ShareLink, Stored, Token, UnknownFields, Versioned, project_range, unknown_project,
+    AuditEvent, LinkVisits, MemberRecord, Precondition, Prepared, REMOVAL_BATCH_SIZE,
+    RecordChanges, Records, ShareKind, ShareLink, Stored, Token, UnknownFields, Versioned,
+    project_range, unknown_project,
 };
 use crate::secrets_key::SecretsKey;
 use crate::{SharedDeps, passwords, retry};
@@ -90,12 +91,24 @@ impl ShareLinks {
         project: &str,
         new_share: &NewShare,
     ) -> Result<Prepared<(ShareLink, String)>> {
-        let NewShare { path, kind, expires, password, downloads, files, upload_bytes, parcel } = new_share;
+        let NewShare {
+            path,
+            kind,
+            expires,
+            password,
+            downloads,
+            files,
+            upload_bytes,
+            parcel,
+        } = new_share;
         let is_parcel = parcel.unwrap_or_default();
-        let path = &DrivePath::from_text(path).map_err(|error| Error::invalid(format!("path: {error}")))?;
+        let path = &DrivePath::from_text(path)
+            .map_err(|error| Error::invalid(format!("path: {error}")))?;
         let kind = kind.unwrap_or_default();
         let expires = time::parse_optional("expires", expires.as_deref())?;
-        let handle = self.access.open_project(caller, project, ProjectAction::Share)?;
+        let handle = self
+            .access
+            .open_project(caller, project, ProjectAction::Share)?;
         let node = handle.drive.resolve(path)?;
         check_kind(node.kind, kind, path)?;
         if kind.allows_upload() || is_parcel {
@@ -108,21 +121,31 @@ impl ShareLinks {
         // Require the account and the membership to be unchanged, so that the commit fails and creates no
         // link if the member is removed concurrently.
         let account = self.records.user(&caller.user)?;
-        let member = self.records.member(handle.number, &caller.user)?.ok_or_else(unknown_project)?;
+        let member = self
+            .records
+            .member(handle.number, &caller.user)?
+            .ok_or_else(unknown_project)?;
         // Remove expired links first, so that they do not count toward the limit. Errors can be ignored here,
         // because the periodic sweep reports them.
         let _ = self.remove_expired();
         let guard = self.records.guard(&guard_name(handle.number))?;
         if guard.record.count >= MAX_SHARES_PER_PROJECT {
-            let message =
-                format!("{} has {MAX_SHARES_PER_PROJECT} share links: remove one first", handle.name);
+            let message = format!(
+                "{} has {MAX_SHARES_PER_PROJECT} share links: remove one first",
+                handle.name
+            );
             return Err(Error::denied(message));
         }
-        let password_hash =
-            password.as_deref().map(|password| passwords::hash(password, self.random)).transpose()?;
+        let password_hash = password
+            .as_deref()
+            .map(|password| passwords::hash(password, self.random))
+            .transpose()?;
         let catalog = handle.drive.catalog();
-        let (document, ops) =
-            if is_parcel { (node.id, Vec::new()) } else { documents::track(catalog, &node)? };
+        let (document, ops) = if is_parcel {
+            (node.id, Vec::new())
+        } else {
+            documents::track(catalog, &node)?
+        };
         if !ops.is_empty() {
             // All projects share one log, so this is durable once the link is.
             catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))?;
@@ -132,7 +155,9 @@ impl ShareLinks {
         let link = ShareLink {
             key,
             encrypted_secret: Some(
-                self.secrets_key.cipher()?.encrypt(&secret_context(&id), secret.as_bytes()),
+                self.secrets_key
+                    .cipher()?
+                    .encrypt(&secret_context(&id), secret.as_bytes()),
             ),
             id,
             project: handle.number,
@@ -140,12 +165,15 @@ impl ShareLinks {
             kind,
             creator: caller.user.clone(),
             created_at: self.clock.now(),
-            expires: expires
-                .or_else(|| is_parcel.then(|| self.records.expiry_after(parcels::PARCEL_LIFETIME_NS))),
+            expires: expires.or_else(|| {
+                is_parcel.then(|| self.records.expiry_after(parcels::PARCEL_LIFETIME_NS))
+            }),
             password_hash,
             downloads_left: downloads.or(is_parcel.then_some(1)),
             parcel_version: is_parcel.then_some(node.version),
-            max_uploads: kind.allows_upload().then(|| files.unwrap_or(incoming::DEFAULT_FILE_LIMIT)),
+            max_uploads: kind
+                .allows_upload()
+                .then(|| files.unwrap_or(incoming::DEFAULT_FILE_LIMIT)),
             max_upload_bytes: *upload_bytes,
             unknown_fields: UnknownFields::new(),
         };
@@ -155,7 +183,11 @@ impl ShareLinks {
         changes.set_count(&guard, guard.record.count + 1);
         changes.put(&link, Precondition::Absent);
         changes.audit(share_event(&link, caller, "share-made"));
-        Ok(Prepared { value: (link, secret), changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: (link, secret),
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Revokes a share link. Members can revoke their own links, and owners can revoke any link.
@@ -179,11 +211,17 @@ impl ShareLinks {
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project or link; catalog errors.
-    fn find_editable(&self, caller: &Caller, project: &str, id: &str) -> Result<Versioned<ShareLink>> {
+    fn find_editable(
+        &self,
+        caller: &Caller,
+        project: &str,
+        id: &str,
+    ) -> Result<Versioned<ShareLink>> {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Share)?;
-        let link: Option<Versioned<ShareLink>> =
-            self.records.find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
+        let link: Option<Versioned<ShareLink>> = self
+            .records
+            .find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
         let link = link.filter(|link| link.record.project == found.number);
         let link = link.ok_or_else(|| Error::not_found(format!("there is no share link {id}")))?;
         if link.record.creator != caller.user {
@@ -208,7 +246,9 @@ impl ShareLinks {
             return Err(Error::invalid("expires: expected a time in the future"));
         }
         if downloads == Some(0) || (downloads.is_some() && !kind.allows_read()) {
-            return Err(Error::invalid("downloads: expected at least 1, on a link that allows downloads"));
+            return Err(Error::invalid(
+                "downloads: expected at least 1, on a link that allows downloads",
+            ));
         }
         for (field, limit) in [("files", files), ("upload_bytes", upload_bytes)] {
             if limit == Some(0) || (limit.is_some() && !kind.allows_upload()) {
@@ -225,7 +265,10 @@ impl ShareLinks {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn remove_created_by(&self, project: ProjectNumber, user: &str) -> Result<()> {
-        self.remove_range(project, &RecordRange::Exact(MemberRecord::key_for(project, user)))
+        self.remove_range(
+            project,
+            &RecordRange::Exact(MemberRecord::key_for(project, user)),
+        )
     }
 
     /// Removes all share links of a project, which no longer has any members.
@@ -247,14 +290,25 @@ impl ShareLinks {
         to: ProjectNumber,
         find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
     ) -> Result<()> {
-        let links: Vec<Versioned<ShareLink>> =
-            self.records.all(Some(ShareLink::BY_CREATOR), &project_range(from))?;
+        let links: Vec<Versioned<ShareLink>> = self
+            .records
+            .all(Some(ShareLink::BY_CREATOR), &project_range(from))?;
         let old_catalog = self.drives.open(from)?.shared_catalog();
         let new_catalog = self.drives.open(to)?.shared_catalog();
-        for Versioned { version, record: link } in links {
-            let Some(copy) = find_copy(link.current_node(&*old_catalog)?)? else { continue };
+        for Versioned {
+            version,
+            record: link,
+        } in links
+        {
+            let Some(copy) = find_copy(link.current_node(&*old_catalog)?)? else {
+                continue;
+            };
             self.copy_counters(&link, to)?;
-            let mut moved = ShareLink { project: to, node: copy.id, ..link.clone() };
+            let mut moved = ShareLink {
+                project: to,
+                node: copy.id,
+                ..link.clone()
+            };
             if let Some(shared_version) = link.parcel_version {
                 // No node has version 0, so a file that was changed after it was shared is still not deleted.
                 let is_unchanged = old_catalog.node(link.node)?.version == shared_version;
@@ -280,9 +334,11 @@ impl ShareLinks {
 
     fn remove_range(&self, project: ProjectNumber, range: &RecordRange) -> Result<()> {
         retry(|| {
-            let links: Vec<Versioned<ShareLink>> = self.records.all(Some(ShareLink::BY_CREATOR), range)?;
+            let links: Vec<Versioned<ShareLink>> =
+                self.records.all(Some(ShareLink::BY_CREATOR), range)?;
             let mut batches = links.chunks(REMOVAL_BATCH_SIZE);
-            batches.try_for_each(|links| self.remove_links(RecordChanges::default(), project, links))
+            batches
+                .try_for_each(|links| self.remove_links(RecordChanges::default(), project, links))
         })
     }
 
@@ -298,9 +354,14 @@ impl ShareLinks {
             changes.remove(link);
             changes.remove_unchecked(LinkVisits::TABLE, link.record.key.clone());
         }
-        changes.set_count(&guard, guard.record.count.saturating_sub(links.len() as u64));
+        changes.set_count(
+            &guard,
+            guard.record.count.saturating_sub(links.len() as u64),
+        );
         self.records.commit(changes)?;
-        links.iter().for_each(|link| self.remove_counters(&link.record));
+        links
+            .iter()
+            .for_each(|link| self.remove_counters(&link.record));
         Ok(())
     }
 }
@@ -309,10 +370,12 @@ impl ShareLinks {
 fn check_kind(node: NodeKind, kind: ShareKind, path: &DrivePath) -> Result<()> {
     match (node, kind) {
         (NodeKind::Folder, _) | (NodeKind::File, ShareKind::Read) => Ok(()),
-        (NodeKind::File, ShareKind::Upload | ShareKind::Both) => {
-            Err(Error::invalid(format!("{path} is a file: only folders accept uploads")))
-        }
-        _ => Err(Error::invalid(format!("{path} is neither a file nor a folder"))),
+        (NodeKind::File, ShareKind::Upload | ShareKind::Both) => Err(Error::invalid(format!(
+            "{path} is a file: only folders accept uploads"
+        ))),
+        _ => Err(Error::invalid(format!(
+            "{path} is neither a file nor a folder"
+        ))),
     }
 }
 
@@ -328,5 +391,8 @@ fn secret_context(id: &str) -> String {
 
 /// Returns an audit event about a share link.
 fn share_event(link: &ShareLink, caller: &Caller, event: &'static str) -> AuditEvent {
-    AuditEvent { project: Some(link.project), ..caller.audit_event(event, &link.id) }
+    AuditEvent {
+        project: Some(link.project),
+        ..caller.audit_event(event, &link.id)
+    }
 }

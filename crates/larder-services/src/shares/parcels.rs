@@ -36,10 +36,14 @@ impl ShareLinks {
     /// [`ShareLinks::remove_expired`] then cleans up.
     pub fn expire_parcel(&self, link: &ShareLink) -> Result<()> {
         retry(|| {
-            let Some(Versioned { version, record }) = self.records.find::<ShareLink>(&link.key)? else {
+            let Some(Versioned { version, record }) = self.records.find::<ShareLink>(&link.key)?
+            else {
                 return Ok(());
             };
-            let expired = ShareLink { expires: Some(Timestamp(0)), ..record };
+            let expired = ShareLink {
+                expires: Some(Timestamp(0)),
+                ..record
+            };
             let mut changes = RecordChanges::default();
             changes.put(&expired, Precondition::Version(version));
             self.records.commit(changes)
@@ -55,36 +59,56 @@ impl ShareLinks {
         let expired: Vec<Versioned<ShareLink>> = self.records.expired(MAX_RECORDS_PER_PAGE)?;
         let mut outcome = Ok(());
         for link in expired {
-            let removed = self
-                .delete_parcel_file(&link.record)
-                .and_then(|()| self.remove_links(RecordChanges::default(), link.record.project, &[link]));
+            let removed = self.delete_parcel_file(&link.record).and_then(|()| {
+                self.remove_links(RecordChanges::default(), link.record.project, &[link])
+            });
             outcome = outcome.and(removed.or_else(ignore_if_busy));
         }
         outcome?;
-        let (first, _) = self.records.page::<ShareLink>(Some(BY_EXPIRY), RecordRange::All, None, 1)?;
+        let (first, _) =
+            self.records
+                .page::<ShareLink>(Some(BY_EXPIRY), RecordRange::All, None, 1)?;
         let now = self.home.retention().accepted_now();
         let expiry = first.first().and_then(|link| link.record.expires);
-        Ok(expiry.map(|expiry| Duration::from_nanos(expiry.0.saturating_sub(now.0).max(0).unsigned_abs())))
+        Ok(expiry.map(|expiry| {
+            Duration::from_nanos(expiry.0.saturating_sub(now.0).max(0).unsigned_abs())
+        }))
     }
 
     /// Deletes the file of a one-time link on behalf of its creator. The deletion is permanent if the creator
     /// is an owner of the project.
     fn delete_parcel_file(&self, link: &ShareLink) -> Result<()> {
-        let Some(version) = link.parcel_version else { return Ok(()) };
-        let role = self.records.member(link.project, &link.creator)?.map(|member| member.record.role);
-        if !self.access.permits_user(&link.creator, link.project, ProjectAction::Write)? {
+        let Some(version) = link.parcel_version else {
+            return Ok(());
+        };
+        let role = self
+            .records
+            .member(link.project, &link.creator)?
+            .map(|member| member.record.role);
+        if !self
+            .access
+            .permits_user(&link.creator, link.project, ProjectAction::Write)?
+        {
             return Ok(());
         }
         let drive = self.drives.open(link.project)?;
-        let Some(node) = existing(drive.catalog().node(link.node))? else { return Ok(()) };
+        let Some(node) = existing(drive.catalog().node(link.node))? else {
+            return Ok(());
+        };
         let actor = Actor::new(Frontend::Api, node.uid, node.gid, &link.creator);
         if node.nlink > 0 {
-            let Some(name) = node.name.filter(|_| node.version == version) else { return Ok(()) };
+            let Some(name) = node.name.filter(|_| node.version == version) else {
+                return Ok(());
+            };
             let expect = vec![
                 Expect::Version(node.id, version),
                 Expect::Name(node.parent, name.clone(), Some(node.id)),
             ];
-            let unlink = Op::Unlink { parent: node.parent, name, mode: Unlink::File };
+            let unlink = Op::Unlink {
+                parent: node.parent,
+                name,
+                mode: Unlink::File,
+            };
             // Ignore `NotFound`, because the file's folder may have been deleted.
             existing(drive.commit(&actor, expect, vec![unlink], Durability::Power))?;
         } else if node.version > version + 1 {
@@ -94,12 +118,18 @@ impl ShareLinks {
         if role != Some(Role::Owner) {
             return Ok(());
         }
-        let Some(deletion) = existing(drive.history().find_deletion(link.node))? else { return Ok(()) };
+        let Some(deletion) = existing(drive.history().find_deletion(link.node))? else {
+            return Ok(());
+        };
         existing(drive.history().purge_deleted(&actor, &deletion)).map(drop)
     }
 }
 
 /// Ignores transient errors, since the next attempt is likely to succeed.
 fn ignore_if_busy(error: Error) -> Result<()> {
-    if matches!(error.kind(), ErrorKind::Locked | ErrorKind::Conflict) { Ok(()) } else { Err(error) }
+    if matches!(error.kind(), ErrorKind::Locked | ErrorKind::Conflict) {
+        Ok(())
+    } else {
+        Err(error)
+    }
 }

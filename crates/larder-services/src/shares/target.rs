@@ -68,12 +68,33 @@ impl ShareLinks {
         } else {
             // The node stores only the name of its newest hard link, and that link has been removed. Use one
             // of the remaining names.
-            drive.catalog().names(node.id)?.into_iter().next().map(|(_, name)| name)
+            drive
+                .catalog()
+                .names(node.id)?
+                .into_iter()
+                .next()
+                .map(|(_, name)| name)
         };
         let upload_bytes_left = self.upload_bytes_left(link, &drive)?;
-        let budget = self.fetch_budgets.lock().entry(link.id.clone()).or_default().clone();
-        let drive = drive.metered(fetch_budget::meter(budget, link.id.clone(), drive.clone(), node.clone()));
-        Ok(ShareTarget { drive, id_offset, node, name: name.ok_or_else(unknown_link)?, upload_bytes_left })
+        let budget = self
+            .fetch_budgets
+            .lock()
+            .entry(link.id.clone())
+            .or_default()
+            .clone();
+        let drive = drive.metered(fetch_budget::meter(
+            budget,
+            link.id.clone(),
+            drive.clone(),
+            node.clone(),
+        ));
+        Ok(ShareTarget {
+            drive,
+            id_offset,
+            node,
+            name: name.ok_or_else(unknown_link)?,
+            upload_bytes_left,
+        })
     }
 
     /// Returns the target of a link, if the link still accepts uploads.
@@ -81,15 +102,20 @@ impl ShareLinks {
     /// # Errors
     /// `NotFound` if it does not; errors from [`ShareLinks::open`].
     pub(crate) fn open_for_upload(&self, link: &ShareLink) -> Result<ShareTarget> {
-        let current = self.live_share(&link.key)?.filter(|current| current.kind.allows_upload());
+        let current = self
+            .live_share(&link.key)?
+            .filter(|current| current.kind.allows_upload());
         self.open(&current.ok_or_else(unknown_link)?)
     }
 
     /// Returns true if the link with this ID still accepts uploads to `project`.
     pub(crate) fn accepts_uploads(&self, id: &str, project: ProjectNumber) -> Result<bool> {
-        let found: Option<Versioned<ShareLink>> =
-            self.records.find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
-        let Some(Versioned { record: link, .. }) = found else { return Ok(false) };
+        let found: Option<Versioned<ShareLink>> = self
+            .records
+            .find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
+        let Some(Versioned { record: link, .. }) = found else {
+            return Ok(false);
+        };
         Ok(link.project == project && existing(self.open_for_upload(&link))?.is_some())
     }
 
@@ -99,19 +125,31 @@ impl ShareLinks {
     /// If a record cannot be read, the link is assumed to be valid. One-time links always pass, because they
     /// expire while their last bytes are in flight and cannot be downloaded again.
     pub fn is_still_valid(&self, link: &ShareLink) -> bool {
-        link.parcel_version.is_some() || self.live_share(&link.key).map_or(true, |found| found.is_some())
+        link.parcel_version.is_some()
+            || self
+                .live_share(&link.key)
+                .map_or(true, |found| found.is_some())
     }
 
     /// Returns the link with this key, unless its creator has lost the right to share.
     fn live_share(&self, key: &[u8]) -> Result<Option<ShareLink>> {
         let found: Option<Versioned<ShareLink>> = self.records.find(key)?;
-        let Some(Versioned { record: link, .. }) = found else { return Ok(None) };
-        if link.expires.is_some_and(|expires_at| expires_at <= self.records.latest_now()) {
+        let Some(Versioned { record: link, .. }) = found else {
+            return Ok(None);
+        };
+        if link
+            .expires
+            .is_some_and(|expires_at| expires_at <= self.records.latest_now())
+        {
             return Ok(None);
         }
         let creator = Caller::operator(&link.creator);
         let is_active = self.callers.active_account(&link.creator)?.is_some();
-        Ok((is_active && self.access.permits(&creator, link.project, ProjectAction::Share)?).then_some(link))
+        Ok((is_active
+            && self
+                .access
+                .permits(&creator, link.project, ProjectAction::Share)?)
+        .then_some(link))
     }
 
     /// Returns true if `password` is correct or the link has no password. Verification takes as long as a
@@ -120,7 +158,9 @@ impl ShareLinks {
     /// # Errors
     /// `Corrupt` for a damaged record.
     pub fn check_password(&self, link: &ShareLink, password: &str) -> Result<bool> {
-        link.password_hash.as_deref().map_or(Ok(true), |hash| verify_password(password, hash))
+        link.password_hash
+            .as_deref()
+            .map_or(Ok(true), |hash| verify_password(password, hash))
     }
 
     /// Counts a visit from `client`, at most once a minute so that reloads are not counted. Errors are only
@@ -131,12 +171,19 @@ impl ShareLinks {
             return;
         }
         let counted = retry(|| {
-            let Some(link) = self.records.find::<ShareLink>(&link.key)? else { return Ok(()) };
+            let Some(link) = self.records.find::<ShareLink>(&link.key)? else {
+                return Ok(());
+            };
             let stored: Option<Versioned<LinkVisits>> = self.records.find(&link.record.key)?;
-            let (version, count) =
-                stored.map_or((RecordVersion(0), 0), |stored| (stored.version, stored.record.count));
+            let (version, count) = stored.map_or((RecordVersion(0), 0), |stored| {
+                (stored.version, stored.record.count)
+            });
             let key = link.record.key.clone();
-            let visits = LinkVisits { key, count: count + 1, last_visit_at: self.clock.now() };
+            let visits = LinkVisits {
+                key,
+                count: count + 1,
+                last_visit_at: self.clock.now(),
+            };
             let mut changes = RecordChanges::default();
             // Do not leave an orphaned record if the link is removed concurrently.
             changes.require_unchanged(&link);
@@ -157,15 +204,23 @@ impl ShareLinks {
             return Ok(true);
         }
         retry(|| {
-            let Some(Versioned { version, record }) = self.records.find::<ShareLink>(&link.key)? else {
+            let Some(Versioned { version, record }) = self.records.find::<ShareLink>(&link.key)?
+            else {
                 return Ok(false);
             };
             // The limit may have been removed during the download.
-            let Some(downloads_left) = record.downloads_left else { return Ok(true) };
-            let Some(remaining) = downloads_left.checked_sub(1) else { return Ok(false) };
+            let Some(downloads_left) = record.downloads_left else {
+                return Ok(true);
+            };
+            let Some(remaining) = downloads_left.checked_sub(1) else {
+                return Ok(false);
+            };
             let mut changes = RecordChanges::default();
             changes.put(
-                &ShareLink { downloads_left: Some(remaining), ..record },
+                &ShareLink {
+                    downloads_left: Some(remaining),
+                    ..record
+                },
                 Precondition::Version(version),
             );
             self.records.commit(changes).map(|()| true)

@@ -14,14 +14,30 @@ impl ShareLinks {
     /// # Errors
     /// Errors from `authorize`; `NotFound` for an unknown project or link; `Invalid` as for
     /// [`ShareLinks::create`]; store errors.
-    pub fn change(&self, caller: &Caller, project: &str, id: &str, change: &ShareUpdate) -> Result<()> {
-        let ShareUpdate { kind, expires, password, downloads, files, upload_bytes } = change;
+    pub fn change(
+        &self,
+        caller: &Caller,
+        project: &str,
+        id: &str,
+        change: &ShareUpdate,
+    ) -> Result<()> {
+        let ShareUpdate {
+            kind,
+            expires,
+            password,
+            downloads,
+            files,
+            upload_bytes,
+        } = change;
         let expires = expires
             .as_ref()
             .map(|expires_at| time::parse_optional("expires", expires_at.as_deref()))
             .transpose()?;
         let hash_password = |password: &Option<String>| {
-            password.as_deref().map(|password| passwords::hash(password, self.random)).transpose()
+            password
+                .as_deref()
+                .map(|password| passwords::hash(password, self.random))
+                .transpose()
         };
         let hash = password.as_ref().map(hash_password).transpose()?;
         retry(|| {
@@ -35,23 +51,38 @@ impl ShareLinks {
                 let node = drive.node(current.record.current_node(drive.catalog())?)?;
                 check_kind(node.kind, kind, &drive.path_of(node.id)?)?;
             }
-            self.check_limits(kind, expires.flatten(), downloads.flatten(), *files, *upload_bytes)?;
+            self.check_limits(
+                kind,
+                expires.flatten(),
+                downloads.flatten(),
+                *files,
+                *upload_bytes,
+            )?;
             let before = current.record;
             if before.parcel_version.is_some() {
                 // A one-time link that was downloaded or revoked is stored as expired until the next sweep.
-                if before.expires.is_some_and(|expires_at| expires_at <= self.records.latest_now()) {
+                if before
+                    .expires
+                    .is_some_and(|expires_at| expires_at <= self.records.latest_now())
+                {
                     return Err(Error::not_found(format!("there is no share link {id}")));
                 }
                 if downloads.is_some_and(|downloads| downloads != before.downloads_left) {
-                    return Err(Error::invalid("downloads: a one-time link allows exactly one download"));
+                    return Err(Error::invalid(
+                        "downloads: a one-time link allows exactly one download",
+                    ));
                 }
             }
-            let files = files.or(before.max_uploads).unwrap_or(incoming::DEFAULT_FILE_LIMIT);
+            let files = files
+                .or(before.max_uploads)
+                .unwrap_or(incoming::DEFAULT_FILE_LIMIT);
             let link = ShareLink {
                 kind,
                 expires: expires.unwrap_or(before.expires),
                 password_hash: hash.clone().unwrap_or(before.password_hash),
-                downloads_left: downloads.unwrap_or(before.downloads_left).filter(|_| kind.allows_read()),
+                downloads_left: downloads
+                    .unwrap_or(before.downloads_left)
+                    .filter(|_| kind.allows_read()),
                 max_uploads: kind.allows_upload().then_some(files),
                 max_upload_bytes: upload_bytes.or(before.max_upload_bytes),
                 ..before

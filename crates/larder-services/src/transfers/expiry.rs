@@ -22,7 +22,8 @@ impl Transfers {
             if transfer.record.file.state().is_finished() {
                 self.remove_transfer(&transfer)
             } else {
-                self.advance_transfer(transfer, TransferInput::Expired)?.map(drop)
+                self.advance_transfer(transfer, TransferInput::Expired)?
+                    .map(drop)
             }
         })
     }
@@ -40,18 +41,27 @@ impl Transfers {
     /// # Errors
     /// `Conflict` if one of them changed concurrently; catalog errors.
     pub(crate) fn remove_for_project(&self, project: ProjectNumber) -> Result<()> {
-        self.remove_transfers(Transfer::BY_PROJECT, Transfer::project_prefix(project, None))
+        self.remove_transfers(
+            Transfer::BY_PROJECT,
+            Transfer::project_prefix(project, None),
+        )
     }
 
     fn remove_transfers(&self, index: u8, prefix: Vec<u8>) -> Result<()> {
         let range = RecordRange::StartsWith(prefix);
         loop {
-            let (found, _) =
-                self.records.page::<Transfer>(Some(index), range.clone(), None, REMOVAL_BATCH_SIZE)?;
+            let (found, _) = self.records.page::<Transfer>(
+                Some(index),
+                range.clone(),
+                None,
+                REMOVAL_BATCH_SIZE,
+            )?;
             if found.is_empty() {
                 return Ok(());
             }
-            found.iter().try_for_each(|transfer| self.remove_transfer(transfer))?;
+            found
+                .iter()
+                .try_for_each(|transfer| self.remove_transfer(transfer))?;
         }
     }
 

@@ -18,13 +18,16 @@ use crate::access::ProjectHandle;
 use crate::callers::Caller;
 use crate::hosts::HostDevices;
 use crate::records::{
-    LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored, Transfer, Versioned,
+    LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored, Transfer,
+    Versioned,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_policy::Tick;
-use larder_policy::transfer::{TransferEvent, TransferInput, TransferRoles, TransferSource, TransferState};
+use larder_policy::transfer::{
+    TransferEvent, TransferInput, TransferRoles, TransferSource, TransferState,
+};
 use larder_rest_proto::WantedFile;
 use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange};
@@ -101,8 +104,14 @@ impl Transfers {
     ///
     /// # Errors
     /// `NotFound` if the transfer does not exist or the caller may not see it; catalog errors.
-    pub fn status(&self, caller: &Caller, project: &ProjectHandle, id: &str) -> Result<TransferStatus> {
-        self.visible_transfer(caller, project, id).map(|stored| self.transfer_status(stored.record))
+    pub fn status(
+        &self,
+        caller: &Caller,
+        project: &ProjectHandle,
+        id: &str,
+    ) -> Result<TransferStatus> {
+        self.visible_transfer(caller, project, id)
+            .map(|stored| self.transfer_status(stored.record))
     }
 
     /// Returns a page of a project's transfers, newest first. Owners see the transfers of all members. A
@@ -119,7 +128,11 @@ impl Transfers {
         limit: usize,
     ) -> Result<RecordPage<TransferStatus>> {
         let TransferFilter { project, state } = *filter;
-        let index = if state.is_some() { Transfer::BY_STATE } else { Transfer::BY_PROJECT };
+        let index = if state.is_some() {
+            Transfer::BY_STATE
+        } else {
+            Transfer::BY_PROJECT
+        };
         // After a crash, transfers whose device is gone count as pending, but are still indexed as in
         // progress. That state sorts just before pending, so scan from the start of the project's index and
         // stop after the pending transfers.
@@ -128,18 +141,30 @@ impl Transfers {
         let range = RecordRange::StartsWith(Transfer::project_prefix(project.number, indexed));
         // Include expired transfers, because an open transfer that expires counts as failed and must stay in
         // the list.
-        let (found, mut next) = self.records.page::<Transfer>(Some(index), range, after, limit)?;
-        if is_pending && found.last().is_some_and(|last| last.record.file.state() > TransferState::Pending) {
+        let (found, mut next) = self
+            .records
+            .page::<Transfer>(Some(index), range, after, limit)?;
+        if is_pending
+            && found
+                .last()
+                .is_some_and(|last| last.record.file.state() > TransferState::Pending)
+        {
             next = None;
         }
         let found = found.into_iter().map(|stored| stored.record);
         let is_visible = |transfer: &Transfer| {
             !self.is_past_retention(transfer) && transfer.roles_of(caller, project.role).may_see()
         };
-        let visible = found.filter(is_visible).map(|transfer| self.transfer_status(transfer));
+        let visible = found
+            .filter(is_visible)
+            .map(|transfer| self.transfer_status(transfer));
         // An expired transfer stays indexed under its last state until the next sweep.
-        let items = visible.filter(|status| state.is_none_or(|state| status.transfer.file.state() == state));
-        Ok(RecordPage { items: items.collect(), next })
+        let items = visible
+            .filter(|status| state.is_none_or(|state| status.transfer.file.state() == state));
+        Ok(RecordPage {
+            items: items.collect(),
+            next,
+        })
     }
 
     /// Returns the files in `project` that the calling device should fetch, most urgent first.
@@ -147,11 +172,16 @@ impl Transfers {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn wanted_by(&self, caller: &Caller, project: ProjectNumber) -> Result<Vec<WantedFile>> {
-        let Some(device) = caller.token() else { return Ok(Vec::new()) };
+        let Some(device) = caller.token() else {
+            return Ok(Vec::new());
+        };
         let range = RecordRange::StartsWith(Transfer::user_prefix(&caller.user));
         let all: Vec<Versioned<Transfer>> = self.records.all(Some(Transfer::BY_USER), &range)?;
         let mut wanted = Vec::new();
-        for Versioned { record: transfer, .. } in all {
+        for Versioned {
+            record: transfer, ..
+        } in all
+        {
             let state = transfer.file.state();
             if let Some(priority) = transfer.priority
                 && transfer.project == project
@@ -184,7 +214,12 @@ impl Transfers {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<LoggedTransferEvent>> {
-        self.records.list(None, RecordRange::StartsWith(transfer.key.clone()), after, limit)
+        self.records.list(
+            None,
+            RecordRange::StartsWith(transfer.key.clone()),
+            after,
+            limit,
+        )
     }
 
     /// Applies a caller's command or report to a transfer, and returns the new status.
@@ -201,7 +236,11 @@ impl Transfers {
     ) -> Result<TransferStatus> {
         retry(|| {
             let mut current = self.visible_transfer(caller, project, id)?;
-            if !current.record.roles_of(caller, project.role).may_submit(input) {
+            if !current
+                .record
+                .roles_of(caller, project.role)
+                .may_submit(input)
+            {
                 let message = match input {
                     TransferInput::Arrived(_) | TransferInput::Rejected(_) => {
                         "only the source, the receiver and owners may report progress"
@@ -213,7 +252,8 @@ impl Transfers {
             // Check whether the server can act as the source, but only if the report has new progress,
             // because the check looks up every chunk of the file.
             if matches!(*input, TransferInput::Arrived(bytes) if bytes > current.record.file.done_bytes())
-                && let Some(source_change) = self.server_fallback_input(&project.drive, &current.record)?
+                && let Some(source_change) =
+                    self.server_fallback_input(&project.drive, &current.record)?
             {
                 self.advance_transfer(current, source_change)??;
                 current = self.visible_transfer(caller, project, id)?;
@@ -246,11 +286,14 @@ impl Transfers {
             None => None,
         };
         let is_visible = |transfer: &Transfer| {
-            let is_in_project = transfer.project == project.number && !self.is_past_retention(transfer);
+            let is_in_project =
+                transfer.project == project.number && !self.is_past_retention(transfer);
             is_in_project && transfer.roles_of(caller, project.role).may_see()
         };
         let unknown = || Error::not_found(format!("there is no transfer {id}"));
-        found.filter(|stored| is_visible(&stored.record)).ok_or_else(unknown)
+        found
+            .filter(|stored| is_visible(&stored.record))
+            .ok_or_else(unknown)
     }
 
     /// Returns true for a finished transfer whose retention has passed. The next sweep removes it.
@@ -270,8 +313,13 @@ impl Transfers {
             let _ = transfer.file.handle(TransferInput::Expired);
         }
         let is_moving = transfer.file.state() == TransferState::InProgress;
-        let speed = measured.filter(|_| is_moving).map(|measured| measured.speed_bytes_per_s);
-        TransferStatus { transfer, speed_bytes_per_s: speed.unwrap_or_default() }
+        let speed = measured
+            .filter(|_| is_moving)
+            .map(|measured| measured.speed_bytes_per_s);
+        TransferStatus {
+            transfer,
+            speed_bytes_per_s: speed.unwrap_or_default(),
+        }
     }
 
     /// Applies `input` to a transfer, and notifies subscribers. The result is nested so that callers can
@@ -285,7 +333,10 @@ impl Transfers {
         current: Versioned<Transfer>,
         input: TransferInput,
     ) -> Result<Result<TransferStatus>> {
-        let Versioned { version, record: stored } = current;
+        let Versioned {
+            version,
+            record: stored,
+        } = current;
         let now = uptime(&self.clock);
         let mut transfer = stored.clone();
         if let Some(measured) = self.running.measurement(&stored.key, now) {
@@ -316,7 +367,8 @@ impl Transfers {
             return Ok(Ok(self.transfer_status(transfer)));
         }
         let mut changes = RecordChanges::default();
-        let step = |bytes: u64| bytes.saturating_mul(PROGRESS_STEPS) / stored.file.total_bytes().max(1);
+        let step =
+            |bytes: u64| bytes.saturating_mul(PROGRESS_STEPS) / stored.file.total_bytes().max(1);
         let is_new_step = step(stored.file.done_bytes()) != step(transfer.file.done_bytes());
         for event in events.iter().filter(|_| !is_progress || is_new_step) {
             self.log_event(&mut changes, &mut transfer, *event);
@@ -329,7 +381,11 @@ impl Transfers {
         changes.put(&transfer, Precondition::Version(version));
         // It is fine to lose progress in a power failure, and sources are looked up again anyway.
         let may_be_lost = is_progress || is_about_source;
-        let durability = if may_be_lost { Durability::Process } else { Durability::Power };
+        let durability = if may_be_lost {
+            Durability::Process
+        } else {
+            Durability::Power
+        };
         self.records.commit_with(changes, durability)?;
         if !is_progress {
             self.running.update_meter(&transfer, now);
@@ -338,8 +394,12 @@ impl Transfers {
             let fallback_event = events.is_empty().then_some(TransferEvent::Progress);
             // The start event already includes the progress.
             let has_started = events.contains(&TransferEvent::Started);
-            let should_report = |event: &TransferEvent| !has_started || *event != TransferEvent::Progress;
-            let reported = events.into_iter().filter(should_report).chain(fallback_event);
+            let should_report =
+                |event: &TransferEvent| !has_started || *event != TransferEvent::Progress;
+            let reported = events
+                .into_iter()
+                .filter(should_report)
+                .chain(fallback_event);
             reported.for_each(|event| self.notify(&transfer, Some(event)));
         }
         Ok(Ok(self.transfer_status(transfer)))
@@ -347,7 +407,12 @@ impl Transfers {
 
     /// Adds an event to the log of a transfer. If the event starts or finishes the transfer, also records its
     /// time in the transfer.
-    fn log_event(&self, changes: &mut RecordChanges, transfer: &mut Transfer, event: TransferEvent) {
+    fn log_event(
+        &self,
+        changes: &mut RecordChanges,
+        transfer: &mut Transfer,
+        event: TransferEvent,
+    ) {
         let at = self.clock.now();
         match event {
             TransferEvent::Started => _ = transfer.started_at.get_or_insert(at),
@@ -356,7 +421,10 @@ impl Transfers {
             }
             TransferEvent::Progress | TransferEvent::Paused => {}
         }
-        changes.put(&LoggedTransferEvent::new(transfer, event, at), Precondition::Any);
+        changes.put(
+            &LoggedTransferEvent::new(transfer, event, at),
+            Precondition::Any,
+        );
         if let Some(oldest) = transfer.event_count.checked_sub(MAX_EVENTS) {
             let key = LoggedTransferEvent::key_for(&transfer.key, oldest);
             changes.remove_unchecked(LoggedTransferEvent::TABLE, key);
@@ -366,7 +434,10 @@ impl Transfers {
 
     /// Sends an event to the transfer's subscribers. `None` means a new transfer.
     fn notify(&self, transfer: &Transfer, event: Option<TransferEvent>) {
-        self.running.notify(TransferNotification { event, status: self.transfer_status(transfer.clone()) });
+        self.running.notify(TransferNotification {
+            event,
+            status: self.transfer_status(transfer.clone()),
+        });
     }
 
     /// Returns the expiry of a transfer that changes now.
@@ -375,7 +446,9 @@ impl Transfers {
             return self.records.expiry_after(RETENTION_NS);
         }
         let idle_expiry = self.records.expiry_after(IDLE_TIMEOUT_NS);
-        transfer.deadline.map_or(idle_expiry, |deadline| deadline.min(idle_expiry))
+        transfer
+            .deadline
+            .map_or(idle_expiry, |deadline| deadline.min(idle_expiry))
     }
 }
 

@@ -54,7 +54,10 @@ impl RunningTransfers {
     pub(super) fn measurement(&self, key: &[u8], now: Tick) -> Option<Measurement> {
         let meters = self.meters.lock();
         let meter = meters.get(key)?;
-        Some(Measurement { done_bytes: meter.done_bytes(), speed_bytes_per_s: meter.speed_bytes_per_s(now) })
+        Some(Measurement {
+            done_bytes: meter.done_bytes(),
+            speed_bytes_per_s: meter.speed_bytes_per_s(now),
+        })
     }
 
     /// Records a transfer's progress in its meter, and returns whether it is time to notify subscribers and
@@ -65,9 +68,14 @@ impl RunningTransfers {
         if meters.len() >= MAX_METERS && !meters.contains_key(&transfer.key) {
             meters.clear();
         }
-        let meter = meters.entry(transfer.key.clone()).or_insert_with(|| TransferMeter::new(now, done_bytes));
+        let meter = meters
+            .entry(transfer.key.clone())
+            .or_insert_with(|| TransferMeter::new(now, done_bytes));
         meter.record_progress(now, done_bytes);
-        DueActions { should_notify: meter.claim_report(now), should_store: meter.claim_persist(now) }
+        DueActions {
+            should_notify: meter.claim_report(now),
+            should_store: meter.claim_persist(now),
+        }
     }
 
     /// Starts metering a transfer, or stops if it has finished.

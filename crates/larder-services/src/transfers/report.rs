@@ -41,8 +41,9 @@ impl Transfers {
     ) -> Result<Option<String>> {
         let transfer = self.visible_transfer(caller, project, id)?.record;
         let TransferReport { done_bytes, hash } = report;
-        let may_report =
-            transfer.roles_of(caller, project.role).may_submit(&TransferInput::Arrived(done_bytes));
+        let may_report = transfer
+            .roles_of(caller, project.role)
+            .may_submit(&TransferInput::Arrived(done_bytes));
         let is_complete = done_bytes >= transfer.file.total_bytes();
         // Completing a transfer also verifies the hash given in the request.
         let has_hash_to_check = is_complete && (hash.is_some() || transfer.hash.is_some());
@@ -79,27 +80,43 @@ impl Transfers {
 /// The content is only read if no hash is known, or if the known hash differs from `claimed`, since a device
 /// may have reported a wrong one. Always reading it would mean fetching a published file again at the end of
 /// every transfer.
-fn server_hash(drive: &Drive, content: &ManifestRoot, claimed: Option<&str>) -> Result<Option<String>> {
+fn server_hash(
+    drive: &Drive,
+    content: &ManifestRoot,
+    claimed: Option<&str>,
+) -> Result<Option<String>> {
     let stored_hash = drive.hashes().get(content)?.map(|hash| hash.to_string());
     if stored_hash.is_some() && stored_hash.as_deref() == claimed {
         return Ok(stored_hash);
     }
-    Ok(drive.hashes().compute(content)?.map(|hash| hash.to_string()))
+    Ok(drive
+        .hashes()
+        .compute(content)?
+        .map(|hash| hash.to_string()))
 }
 
 /// Returns the content's BLAKE3 hash if `hash` is its SHA-256 hash. Otherwise returns `hash` unchanged,
 /// including when the content cannot be read within a few seconds.
 pub(super) fn to_blake3(drive: &Drive, content: &ManifestRoot, hash: &str) -> Result<String> {
     let mut hasher = FileHasher::default();
-    let is_read = drive.hashes().visit_content(content, |bytes| hasher.update(bytes))?;
+    let is_read = drive
+        .hashes()
+        .visit_content(content, |bytes| hasher.update(bytes))?;
     let found = if is_read { hasher.verify(hash) } else { None };
     Ok(found.map_or_else(|| hash.to_owned(), |found| found.to_string()))
 }
 
 /// Returns the requested content, or `None` if it no longer exists. The file may have changed since the
 /// request.
-pub(super) fn requested_content(drive: &Drive, transfer: &Transfer) -> Result<Option<ManifestRoot>> {
-    let requested = |node: &Node| node.manifest_root().filter(|root| root.etag() == transfer.etag).cloned();
+pub(super) fn requested_content(
+    drive: &Drive,
+    transfer: &Transfer,
+) -> Result<Option<ManifestRoot>> {
+    let requested = |node: &Node| {
+        node.manifest_root()
+            .filter(|root| root.etag() == transfer.etag)
+            .cloned()
+    };
     let file = match drive.catalog().node(transfer.node) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,

@@ -6,8 +6,8 @@ use super::{MAX_EVENTS, TransferStatus, Transfers, has_passed};
 use crate::access::ProjectHandle;
 use crate::callers::Caller;
 use crate::records::{
-    LoggedTransferEvent, Precondition, Prepared, RecordChanges, Stored, Transfer, UnknownFields, Upload,
-    Versioned,
+    LoggedTransferEvent, Precondition, Prepared, RecordChanges, Stored, Transfer, UnknownFields,
+    Upload, Versioned,
 };
 use larder_core::{Error, ErrorKind, Node, Result, Timestamp};
 use larder_policy::transfer::{FileTransfer, TransferInput, TransferSource, TransferState};
@@ -47,21 +47,42 @@ impl Transfers {
         project: &ProjectHandle,
         spec: &NewTransfer,
     ) -> Result<Transfer> {
-        let NewTransfer { node, path, hash, device, priority, deadline } = spec;
+        let NewTransfer {
+            node,
+            path,
+            hash,
+            device,
+            priority,
+            deadline,
+        } = spec;
         let Some(root) = node.manifest_root() else {
-            let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
+            let kind = if node.is_folder() {
+                ErrorKind::IsADirectory
+            } else {
+                ErrorKind::Invalid
+            };
             return Err(Error::new(kind, format!("{path} is not a file")));
         };
-        let stored_hash = project.drive.hashes().get(root)?.map(|hash| hash.to_string());
+        let stored_hash = project
+            .drive
+            .hashes()
+            .get(root)?
+            .map(|hash| hash.to_string());
         let hash = match hash {
-            Some(hash) if stored_hash.as_ref() != Some(hash) => Some(to_blake3(&project.drive, root, hash)?),
+            Some(hash) if stored_hash.as_ref() != Some(hash) => {
+                Some(to_blake3(&project.drive, root, hash)?)
+            }
             hash => hash.clone(),
         };
         if stored_hash.is_some() && hash.is_some() && stored_hash != hash {
             return Err(Error::conflict(format!("{path} has a different hash")));
         }
         let hosts = host_device_ids(&project.drive, node)?;
-        let sources = if hosts.is_empty() { vec![TransferSource::Server] } else { Vec::new() };
+        let sources = if hosts.is_empty() {
+            vec![TransferSource::Server]
+        } else {
+            Vec::new()
+        };
         let mut transfer = Transfer {
             key: Upload::new_key(self.random),
             user: caller.user.clone(),
@@ -101,19 +122,33 @@ impl Transfers {
     pub fn request(&self, requested: &Transfer) -> Result<Prepared<TransferStatus>> {
         let mut transfer = requested.clone();
         let mut changes = RecordChanges::default();
-        if let Some(Versioned { version, record: earlier }) = self.find_resumable(&transfer)? {
+        if let Some(Versioned {
+            version,
+            record: earlier,
+        }) = self.find_resumable(&transfer)?
+        {
             // The server may have received the content in the meantime.
             let have_hosts_changed = transfer.host_devices != earlier.host_devices;
             transfer.file.inherit_rejected(&earlier.file);
-            let mut file = if have_hosts_changed { transfer.file } else { earlier.file };
+            let mut file = if have_hosts_changed {
+                transfer.file
+            } else {
+                earlier.file
+            };
             if requested.file.source() == Some(&TransferSource::Server) {
                 file.handle(TransferInput::Online(TransferSource::Server))?;
             }
             // Resume a paused transfer, because a user who requests the file again wants it now.
             file.handle(TransferInput::Resume)?;
             let hash = transfer.hash.or_else(|| earlier.hash.clone());
-            let Transfer { expires_at, host_devices: hosts, priority, deadline, requested_hash, .. } =
-                transfer;
+            let Transfer {
+                expires_at,
+                host_devices: hosts,
+                priority,
+                deadline,
+                requested_hash,
+                ..
+            } = transfer;
             transfer = Transfer {
                 expires_at,
                 host_devices: hosts,
@@ -139,7 +174,11 @@ impl Transfers {
             changes.put(&transfer, Precondition::Absent);
         }
         let value = self.transfer_status(transfer);
-        Ok(Prepared { value, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Notifies subscribers of a newly requested transfer.
@@ -158,10 +197,20 @@ impl Transfers {
         if requested.device.is_none() {
             return Ok(None);
         }
-        for state in [TransferState::InProgress, TransferState::Pending, TransferState::Paused] {
-            let range = RecordRange::StartsWith(Transfer::project_prefix(requested.project, Some(state)));
-            let (found, _) = self.records.page(Some(Transfer::BY_STATE), range, None, MAX_SCANNED)?;
-            if let Some(same) = found.into_iter().find(|old: &Versioned<Transfer>| is_same(&old.record)) {
+        for state in [
+            TransferState::InProgress,
+            TransferState::Pending,
+            TransferState::Paused,
+        ] {
+            let range =
+                RecordRange::StartsWith(Transfer::project_prefix(requested.project, Some(state)));
+            let (found, _) =
+                self.records
+                    .page(Some(Transfer::BY_STATE), range, None, MAX_SCANNED)?;
+            if let Some(same) = found
+                .into_iter()
+                .find(|old: &Versioned<Transfer>| is_same(&old.record))
+            {
                 return Ok(Some(same));
             }
         }
@@ -173,12 +222,17 @@ impl Transfers {
     /// sending reports.
     fn replace_old_transfer(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
         let range = RecordRange::StartsWith(Transfer::user_prefix(user));
-        let (oldest, _) = self.records.page::<Transfer>(Some(Transfer::BY_USER), range, None, MAX_SCANNED)?;
+        let (oldest, _) =
+            self.records
+                .page::<Transfer>(Some(Transfer::BY_USER), range, None, MAX_SCANNED)?;
         let is_unused = |old: &Transfer| old.started_at.is_none() && old.file.source().is_some();
-        let finished = oldest.iter().find(|old| old.record.file.state().is_finished());
+        let finished = oldest
+            .iter()
+            .find(|old| old.record.file.state().is_finished());
         let old = finished.or_else(|| oldest.iter().find(|old| is_unused(&old.record)));
         let limit_error = || {
-            let message = format!("user {user} has {MAX_TRANSFERS_PER_USER} transfers: cancel one first");
+            let message =
+                format!("user {user} has {MAX_TRANSFERS_PER_USER} transfers: cancel one first");
             Error::new(ErrorKind::RateLimited, message)
         };
         remove_with_log(changes, old.ok_or_else(limit_error)?);
@@ -194,8 +248,13 @@ pub(super) fn guard_name(user: &str) -> String {
 /// Adds the removal of a transfer and its log to `changes`.
 pub(super) fn remove_with_log(changes: &mut RecordChanges, transfer: &Versioned<Transfer>) {
     changes.remove(transfer);
-    let Transfer { key, event_count, .. } = &transfer.record;
+    let Transfer {
+        key, event_count, ..
+    } = &transfer.record;
     for number in event_count.saturating_sub(MAX_EVENTS)..*event_count {
-        changes.remove_unchecked(LoggedTransferEvent::TABLE, LoggedTransferEvent::key_for(key, number));
+        changes.remove_unchecked(
+            LoggedTransferEvent::TABLE,
+            LoggedTransferEvent::key_for(key, number),
+        );
     }
 }

@@ -34,7 +34,9 @@ pub(super) fn host_device_ids(drive: &Drive, file: &Node) -> Result<Vec<String>>
 
 /// Returns true if every chunk of a transfer is on the server or probably in some device's cache.
 fn server_can_send(drive: &Drive, transfer: &Transfer) -> Result<bool> {
-    let Some(content) = requested_content(drive, transfer)? else { return Ok(false) };
+    let Some(content) = requested_content(drive, transfer)? else {
+        return Ok(false);
+    };
     Ok(!drive.hosted().needs_host(&content)?)
 }
 
@@ -44,7 +46,9 @@ impl Transfers {
         for device in &transfer.host_devices {
             // The result can be ignored: `Online` and `Offline` produce no events to log, and a finished
             // transfer ignores both.
-            let _ = transfer.file.handle(self.presence_input(transfer.project, device));
+            let _ = transfer
+                .file
+                .handle(self.presence_input(transfer.project, device));
         }
     }
 
@@ -59,8 +63,15 @@ impl Transfers {
 
     /// Returns true if a transfer is open and all of its host devices are unreachable.
     fn has_no_reachable_host(&self, transfer: &Transfer) -> bool {
-        let Transfer { file, host_devices: hosts, project, .. } = transfer;
-        let is_any_online = hosts.iter().any(|device| self.hosts.is_online(*project, device));
+        let Transfer {
+            file,
+            host_devices: hosts,
+            project,
+            ..
+        } = transfer;
+        let is_any_online = hosts
+            .iter()
+            .any(|device| self.hosts.is_online(*project, device));
         !hosts.is_empty() && !file.state().is_finished() && !is_any_online
     }
 
@@ -75,8 +86,9 @@ impl Transfers {
         transfer: &Transfer,
     ) -> Result<Option<TransferInput>> {
         let is_already_source = transfer.file.source() == Some(&TransferSource::Server);
-        let is_new =
-            !is_already_source && self.has_no_reachable_host(transfer) && server_can_send(drive, transfer)?;
+        let is_new = !is_already_source
+            && self.has_no_reachable_host(transfer)
+            && server_can_send(drive, transfer)?;
         Ok(is_new.then_some(TransferInput::Online(TransferSource::Server)))
     }
 
@@ -93,14 +105,21 @@ impl Transfers {
         // Cache the result, because many transfers may want the same content and each check looks up all of
         // its chunks.
         let mut availability = HashMap::new();
-        for transfer in
-            self.records.open_transfers(project)?.iter().filter(|open| self.has_no_reachable_host(open))
+        for transfer in self
+            .records
+            .open_transfers(project)?
+            .iter()
+            .filter(|open| self.has_no_reachable_host(open))
         {
             let is_available = match availability.entry(transfer.etag.clone()) {
                 Entry::Occupied(availability) => *availability.get(),
                 Entry::Vacant(slot) => *slot.insert(server_can_send(drive, transfer)?),
             };
-            let input = if is_available { TransferInput::Online } else { TransferInput::Offline };
+            let input = if is_available {
+                TransferInput::Online
+            } else {
+                TransferInput::Offline
+            };
             self.observe(&transfer.key, &input(TransferSource::Server))?;
         }
         Ok(())
@@ -114,7 +133,10 @@ impl Transfers {
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn on_host_changed(&self, project: ProjectNumber, device: &str) -> Result<()> {
         let open = self.records.open_transfers(project)?;
-        for transfer in open.iter().filter(|open| open.host_devices.iter().any(|id| id == device)) {
+        for transfer in open
+            .iter()
+            .filter(|open| open.host_devices.iter().any(|id| id == device))
+        {
             self.observe(&transfer.key, &self.presence_input(project, device))?;
         }
         Ok(())

@@ -5,17 +5,18 @@
 //! evicted. `reservation` does the same for the project's quota.
 
 use super::{
-    MAX_PARTS, UploadStatus, Uploads, count_guard_name, not_a_partial_upload, reservation_guard_name,
-    resolve_location,
+    MAX_PARTS, UploadStatus, Uploads, count_guard_name, not_a_partial_upload,
+    reservation_guard_name, resolve_location,
 };
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
-    GuardRecord, Precondition, Prepared, RecordChanges, ShareLink, UnknownFields, Upload, UploadState,
-    Versioned, random_hex, unknown_project,
+    GuardRecord, Precondition, Prepared, RecordChanges, ShareLink, UnknownFields, Upload,
+    UploadState, Versioned, random_hex, unknown_project,
 };
 use larder_core::{
-    DrivePath, Error, ErrorKind, MAX_FILE_BYTES, MINUTE_NS, Name, ProjectNumber, Result, Timestamp, existing,
+    DrivePath, Error, ErrorKind, MAX_FILE_BYTES, MINUTE_NS, Name, ProjectNumber, Result, Timestamp,
+    existing,
 };
 use larder_drive::Drive;
 use larder_store::catalog::RecordRange;
@@ -123,7 +124,10 @@ impl Uploads {
         let open_counter = self.make_room_for_upload(caller, &[])?;
         self.shares.admit_upload(link, upload.size_bytes)?;
         let reserved_counter = self.records.guard(&reservation_guard_name(&upload))?;
-        let open_bytes = reserved_counter.record.count.saturating_add(upload.reserved_bytes());
+        let open_bytes = reserved_counter
+            .record
+            .count
+            .saturating_add(upload.reserved_bytes());
         let drive = self.drives.open(link.project)?;
         self.make_room_in_quota(&drive, &upload, open_bytes)?;
         self.shares.count_record(link)?;
@@ -131,7 +135,11 @@ impl Uploads {
         changes.set_count(&reserved_counter, open_bytes);
         changes.set_count(&open_counter, open_counter.record.count + 1);
         changes.put(&upload, Precondition::Absent);
-        Ok(Prepared { value: upload, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: upload,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Prepares a file that concatenates earlier partial uploads to the same project. [`Uploads::finish`]
@@ -153,7 +161,12 @@ impl Uploads {
                 partial_ids.len()
             )));
         }
-        let spec = UploadSpec { size_bytes: 0, layout: PartLayout::Sequential, is_partial: false, ..spec };
+        let spec = UploadSpec {
+            size_bytes: 0,
+            layout: PartLayout::Sequential,
+            is_partial: false,
+            ..spec
+        };
         self.prepare_upload(caller, spec, partial_ids)
     }
 
@@ -164,11 +177,17 @@ impl Uploads {
         spec: UploadSpec,
         partial_ids: &[String],
     ) -> Result<Prepared<Upload>> {
-        let project = self.access.open_project(caller, &spec.project, ProjectAction::Write)?;
+        let project = self
+            .access
+            .open_project(caller, &spec.project, ProjectAction::Write)?;
         let mut upload = self.new_record(caller, project.number, spec)?;
         upload.partial_ids = partial_ids.to_vec();
         let mut changes = RecordChanges::default();
-        if let Some(Versioned { version, record: mut earlier }) = self.find_resumable(&upload)? {
+        if let Some(Versioned {
+            version,
+            record: mut earlier,
+        }) = self.find_resumable(&upload)?
+        {
             // Rewriting a published upload would report its completion again.
             if earlier.is_open() {
                 earlier.if_version = upload.if_version;
@@ -176,7 +195,11 @@ impl Uploads {
                 earlier.expires_at = upload.expires_at;
                 changes.put(&earlier, Precondition::Version(version));
             }
-            return Ok(Prepared { value: earlier, changes, records: self.records.clone() });
+            return Ok(Prepared {
+                value: earlier,
+                changes,
+                records: self.records.clone(),
+            });
         }
         for id in partial_ids {
             let partial_bytes = self.partial_upload_size(caller, id, project.number)?;
@@ -185,14 +208,20 @@ impl Uploads {
         // Require the account and the membership to be unchanged, so that the commit fails if the user is
         // removed concurrently.
         let account = self.records.user(&caller.user)?;
-        let member = self.records.member(project.number, &caller.user)?.ok_or_else(unknown_project)?;
+        let member = self
+            .records
+            .member(project.number, &caller.user)?
+            .ok_or_else(unknown_project)?;
         changes.require_unchanged(&account);
         changes.require_unchanged(&member);
         let open_counter = self.make_room_for_upload(caller, partial_ids)?;
         let reserved_counter = self.records.guard(&reservation_guard_name(&upload))?;
         // A partial upload does not replace a file.
-        let replaced_bytes =
-            if upload.is_partial { 0 } else { replaced_bytes(&project.drive, &upload.path)? };
+        let replaced_bytes = if upload.is_partial {
+            0
+        } else {
+            replaced_bytes(&project.drive, &upload.path)?
+        };
         let growth_bytes = upload.reserved_bytes().saturating_sub(replaced_bytes);
         if growth_bytes > 0 {
             let open_bytes = reserved_counter.record.count.saturating_add(growth_bytes);
@@ -201,14 +230,26 @@ impl Uploads {
         changes.set_count(&open_counter, open_counter.record.count + 1);
         changes.set_count(
             &reserved_counter,
-            reserved_counter.record.count.saturating_add(upload.reserved_bytes()),
+            reserved_counter
+                .record
+                .count
+                .saturating_add(upload.reserved_bytes()),
         );
         changes.put(&upload, Precondition::Absent);
-        Ok(Prepared { value: upload, changes, records: self.records.clone() })
+        Ok(Prepared {
+            value: upload,
+            changes,
+            records: self.records.clone(),
+        })
     }
 
     /// Builds the record of a new upload, with an empty list of partial uploads.
-    fn new_record(&self, caller: &Caller, project: ProjectNumber, spec: UploadSpec) -> Result<Upload> {
+    fn new_record(
+        &self,
+        caller: &Caller,
+        project: ProjectNumber,
+        spec: UploadSpec,
+    ) -> Result<Upload> {
         let UploadSpec {
             path,
             size_bytes,
@@ -231,7 +272,11 @@ impl Uploads {
             key: Upload::new_key(self.random),
             user: caller.user.clone(),
             project,
-            path: if is_partial && path.is_empty() { path } else { validate_path(&path)? },
+            path: if is_partial && path.is_empty() {
+                path
+            } else {
+                validate_path(&path)?
+            },
             device,
             size_bytes,
             part_bytes: self.part_size(layout, size_bytes)?,
@@ -258,16 +303,19 @@ impl Uploads {
             PartLayout::Sequential | PartLayout::Numbered => Ok(0),
             PartLayout::Fixed(None) => Ok(self.settings.part_bytes.max(min_bytes)),
             PartLayout::Fixed(Some(bytes)) if bytes >= min_bytes => Ok(bytes),
-            PartLayout::Fixed(Some(_)) => {
-                Err(Error::invalid(format!("parts of this file must be at least {min_bytes} bytes")))
-            }
+            PartLayout::Fixed(Some(_)) => Err(Error::invalid(format!(
+                "parts of this file must be at least {min_bytes} bytes"
+            ))),
         }
     }
 
     /// Returns an earlier upload of the same file to the same destination.
     fn find_resumable(&self, upload: &Upload) -> Result<Option<Versioned<Upload>>> {
-        let Some(resume_key) = upload.resume_key() else { return Ok(None) };
-        self.records.find_in(Some(Upload::BY_RESUME_KEY), &resume_key)
+        let Some(resume_key) = upload.resume_key() else {
+            return Ok(None);
+        };
+        self.records
+            .find_in(Some(Upload::BY_RESUME_KEY), &resume_key)
     }
 
     /// Makes room for another upload of `caller`, and returns the counter record of their open uploads. If
@@ -282,8 +330,11 @@ impl Uploads {
         partial_ids: &[String],
     ) -> Result<Versioned<GuardRecord>> {
         let user = caller.user.as_str();
-        let limit =
-            if caller.link().is_some() { MAX_ACTIVE_PER_LINK } else { self.settings.max_active_per_user };
+        let limit = if caller.link().is_some() {
+            MAX_ACTIVE_PER_LINK
+        } else {
+            self.settings.max_active_per_user
+        };
         // A file's partial uploads may already use up the limit of active uploads, so allow extra room for
         // the upload that concatenates them.
         let max_active = limit * if partial_ids.is_empty() { 1 } else { 2 };
@@ -294,7 +345,8 @@ impl Uploads {
                 return Ok(open_counter);
             }
             let range = RecordRange::StartsWith(Upload::user_prefix(user));
-            let uploads: Vec<Versioned<Upload>> = self.records.all(Some(Upload::BY_LAST_USE), &range)?;
+            let uploads: Vec<Versioned<Upload>> =
+                self.records.all(Some(Upload::BY_LAST_USE), &range)?;
             let uploads = uploads.iter().map(|stored| &stored.record);
             let (active, inactive): (Vec<&Upload>, Vec<&Upload>) =
                 uploads.partition(|upload| self.is_active(upload));
@@ -303,10 +355,13 @@ impl Uploads {
             }
             let is_full = open_counter.record.count >= limit * OPEN_TO_ACTIVE_RATIO;
             let is_needed = |id: &String| {
-                partial_ids.contains(id) || active.iter().any(|upload| upload.partial_ids.contains(id))
+                partial_ids.contains(id)
+                    || active.iter().any(|upload| upload.partial_ids.contains(id))
             };
             let oldest = inactive.iter().find(|upload| !is_needed(&upload.id()));
-            let Some(oldest) = oldest.filter(|_| is_full) else { return Ok(open_counter) };
+            let Some(oldest) = oldest.filter(|_| is_full) else {
+                return Ok(open_counter);
+            };
             self.remove_upload(&oldest.key, |upload| !self.is_active(upload))?;
         }
     }
@@ -320,19 +375,35 @@ impl Uploads {
     }
 
     /// Returns the size of a complete partial upload in `project`.
-    fn partial_upload_size(&self, caller: &Caller, id: &str, project: ProjectNumber) -> Result<u64> {
+    fn partial_upload_size(
+        &self,
+        caller: &Caller,
+        id: &str,
+        project: ProjectNumber,
+    ) -> Result<u64> {
         let status = self.status(caller, id)?;
-        let UploadStatus { upload, received_bytes } = &status;
+        let UploadStatus {
+            upload,
+            received_bytes,
+        } = &status;
         let is_partial = upload.is_partial && upload.is_open() && upload.project == project;
-        if is_partial && status.is_complete() { Ok(*received_bytes) } else { Err(not_a_partial_upload(id)) }
+        if is_partial && status.is_complete() {
+            Ok(*received_bytes)
+        } else {
+            Err(not_a_partial_upload(id))
+        }
     }
 }
 
 /// Returns the error for too many active uploads. The message names one of them, so that the user can cancel
 /// it if it was abandoned.
 fn too_many_uploads(user: &str, count: usize, example: &Upload) -> Error {
-    let message = format!("{user} has {count} active uploads, such as {}", example.id());
-    Error::new(ErrorKind::RateLimited, message).with_hint("finish or cancel one, or wait for 5 minutes")
+    let message = format!(
+        "{user} has {count} active uploads, such as {}",
+        example.id()
+    );
+    Error::new(ErrorKind::RateLimited, message)
+        .with_hint("finish or cancel one, or wait for 5 minutes")
 }
 
 /// Returns the size of the file that an upload to `path` replaces, or 0 for a new file.
@@ -341,11 +412,14 @@ fn too_many_uploads(user: &str, count: usize, example: &Upload) -> Error {
 /// `NotADirectory` if the parent is not a folder; `IsADirectory` if `path` is a folder; catalog errors.
 fn replaced_bytes(drive: &Drive, path: &str) -> Result<u64> {
     // A missing folder is created along with the file.
-    let Some((folder, name)) = existing(resolve_location(drive, path))? else { return Ok(0) };
+    let Some((folder, name)) = existing(resolve_location(drive, path))? else {
+        return Ok(0);
+    };
     match drive.lookup(folder, &name) {
-        Ok(node) if node.is_folder() => {
-            Err(Error::new(ErrorKind::IsADirectory, format!("{name} is a folder")))
-        }
+        Ok(node) if node.is_folder() => Err(Error::new(
+            ErrorKind::IsADirectory,
+            format!("{name} is a folder"),
+        )),
         Ok(node) => Ok(node.size_bytes()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),
@@ -369,12 +443,16 @@ fn validate_hash(hash: &str) -> Result<String> {
     if hash.len() == HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Ok(hash.to_ascii_lowercase());
     }
-    Err(Error::invalid(format!("hash: expected SHA-256 or BLAKE3 in {HASH_DIGITS} hexadecimal digits")))
+    Err(Error::invalid(format!(
+        "hash: expected SHA-256 or BLAKE3 in {HASH_DIGITS} hexadecimal digits"
+    )))
 }
 
 fn check_length(field: &str, text: Option<&String>, max_bytes: usize) -> Result<()> {
     if text.is_some_and(|text| text.len() > max_bytes) {
-        return Err(Error::invalid(format!("{field}: expected at most {max_bytes} bytes")));
+        return Err(Error::invalid(format!(
+            "{field}: expected at most {max_bytes} bytes"
+        )));
     }
     Ok(())
 }

@@ -20,7 +20,8 @@ impl FileHasher {
     /// Returns the BLAKE3 hash if either hash equals `expected`, which is in lowercase hexadecimal.
     pub(crate) fn verify(self, expected: &str) -> Option<ChunkId> {
         let blake3 = ChunkId(*self.blake3.finalize().as_bytes());
-        let is_expected = blake3.to_string() == expected || hex::encode(&self.sha256.finalize()) == expected;
+        let is_expected =
+            blake3.to_string() == expected || hex::encode(&self.sha256.finalize()) == expected;
         is_expected.then_some(blake3)
     }
 }

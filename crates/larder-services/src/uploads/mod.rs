@@ -29,12 +29,14 @@ use crate::access::{Access, ProjectAction};
 use crate::callers::{Caller, Callers};
 use crate::drives::Drives;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadPart, UploadState, UploadedFile,
-    Versioned, unknown_project,
+    Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadPart, UploadState,
+    UploadedFile, Versioned, unknown_project,
 };
 use crate::shares::ShareLinks;
 use crate::{SharedDeps, retry};
-use larder_core::{DAY_NS, DrivePath, Error, ErrorKind, Location, ProjectNumber, Result, Timestamp};
+use larder_core::{
+    DAY_NS, DrivePath, Error, ErrorKind, Location, ProjectNumber, Result, Timestamp,
+};
 use larder_drive::{Drive, KeyedLocks};
 use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange, RecordVersion};
@@ -61,7 +63,11 @@ pub struct UploadSettings {
 
 impl Default for UploadSettings {
     fn default() -> Self {
-        Self { part_bytes: 5 << 20, max_active_per_user: 10, retention_days: 7 }
+        Self {
+            part_bytes: 5 << 20,
+            max_active_per_user: 10,
+            retention_days: 7,
+        }
     }
 }
 
@@ -78,8 +84,15 @@ pub struct UploadStatus {
 impl UploadStatus {
     fn new(upload: Upload, receipt: &Receipt) -> Self {
         let is_fully_received = !upload.is_open() || !upload.partial_ids.is_empty();
-        let received_bytes = if is_fully_received { upload.size_bytes } else { receipt.received_bytes };
-        Self { upload, received_bytes }
+        let received_bytes = if is_fully_received {
+            upload.size_bytes
+        } else {
+            receipt.received_bytes
+        };
+        Self {
+            upload,
+            received_bytes,
+        }
     }
 
     /// Returns the total number of parts, or 0 if parts may have any size.
@@ -94,7 +107,11 @@ impl UploadStatus {
 
     fn parts_in(&self, bytes: u64) -> u64 {
         // Only the last part can be shorter.
-        if self.upload.part_bytes == 0 { 0 } else { bytes.div_ceil(self.upload.part_bytes) }
+        if self.upload.part_bytes == 0 {
+            0
+        } else {
+            bytes.div_ceil(self.upload.part_bytes)
+        }
     }
 
     /// Returns true if all bytes have arrived.
@@ -124,12 +141,20 @@ struct UploadSession {
 impl UploadSession {
     /// Returns the published file if it is in the receipt but not yet in the upload record.
     fn unrecorded_publication(&self) -> Option<&UploadedFile> {
-        self.receipt.record.published.as_ref().filter(|_| self.upload.is_open())
+        self.receipt
+            .record
+            .published
+            .as_ref()
+            .filter(|_| self.upload.is_open())
     }
 
     /// Returns true for a complete, unpublished partial upload in this project.
     fn is_complete_partial_in(&self, project: ProjectNumber) -> bool {
-        let Upload { is_partial, project: upload_project, .. } = self.upload;
+        let Upload {
+            is_partial,
+            project: upload_project,
+            ..
+        } = self.upload;
         let is_open = self.upload.is_open() && self.unrecorded_publication().is_none();
         is_open && is_partial && upload_project == project && self.status().is_complete()
     }
@@ -156,7 +181,11 @@ pub struct Uploads {
 }
 
 impl Uploads {
-    pub(crate) fn new(deps: &SharedDeps, shares: &Arc<ShareLinks>, settings: UploadSettings) -> Arc<Self> {
+    pub(crate) fn new(
+        deps: &SharedDeps,
+        shares: &Arc<ShareLinks>,
+        settings: UploadSettings,
+    ) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             home: deps.home.clone(),
@@ -199,10 +228,13 @@ impl Uploads {
         limit: usize,
     ) -> Result<RecordPage<UploadStatus>> {
         let range = RecordRange::Exact(caller.user.clone().into_bytes());
-        let found: RecordPage<Upload> = self.records.list(Some(Upload::BY_USER), range, after, limit)?;
+        let found: RecordPage<Upload> =
+            self.records
+                .list(Some(Upload::BY_USER), range, after, limit)?;
         let mut items = Vec::new();
-        let is_listed =
-            |upload: &&Upload| upload.is_open() && !self.records.has_expired(Some(upload.expires_at));
+        let is_listed = |upload: &&Upload| {
+            upload.is_open() && !self.records.has_expired(Some(upload.expires_at))
+        };
         for upload in found.items.iter().filter(is_listed) {
             match self.status(caller, &upload.id()) {
                 Ok(status) if status.upload.is_open() => items.push(status),
@@ -212,7 +244,10 @@ impl Uploads {
                 Err(error) => return Err(error),
             }
         }
-        Ok(RecordPage { items, next: found.next })
+        Ok(RecordPage {
+            items,
+            next: found.next,
+        })
     }
 
     /// Returns the first `limit` missing byte ranges, in order.
@@ -224,7 +259,9 @@ impl Uploads {
         if !upload.is_open() || !upload.partial_ids.is_empty() || upload.is_numbered {
             return Ok(missing_ranges);
         }
-        let records = self.records.with_catalog(self.drives.open(upload.project)?.shared_catalog());
+        let records = self
+            .records
+            .with_catalog(self.drives.open(upload.project)?.shared_catalog());
         let mut end = 0;
         for_each_part(&records, &upload.key, |part| {
             let offset = part.offset();
@@ -251,15 +288,26 @@ impl Uploads {
     ///
     /// # Errors
     /// `NotFound` and `Denied`, as for [`Uploads::status`]; store errors.
-    pub fn renew(&self, caller: &Caller, id: &str, if_version: Option<Option<u64>>) -> Result<UploadStatus> {
+    pub fn renew(
+        &self,
+        caller: &Caller,
+        id: &str,
+        if_version: Option<Option<u64>>,
+    ) -> Result<UploadStatus> {
         retry(|| {
             let status = self.status(caller, id)?;
-            let Versioned { version, record: upload } = self.own_upload(caller, id)?;
+            let Versioned {
+                version,
+                record: upload,
+            } = self.own_upload(caller, id)?;
             if !upload.is_open() {
                 return Ok(status);
             }
             let if_version = if_version.unwrap_or(upload.if_version);
-            let upload = self.touch(Upload { if_version, ..upload });
+            let upload = self.touch(Upload {
+                if_version,
+                ..upload
+            });
             let mut changes = RecordChanges::default();
             changes.put(&upload, Precondition::Version(version));
             self.records.commit(changes)?;
@@ -271,12 +319,21 @@ impl Uploads {
     fn touch(&self, upload: Upload) -> Upload {
         let last_used_at = self.home.retention().known_now();
         let retention_ns = i64::from(self.settings.retention_days).saturating_mul(DAY_NS);
-        Upload { last_used_at, expires_at: Timestamp(last_used_at.0.saturating_add(retention_ns)), ..upload }
+        Upload {
+            last_used_at,
+            expires_at: Timestamp(last_used_at.0.saturating_add(retention_ns)),
+            ..upload
+        }
     }
 
     /// Returns true if the last use of an upload was less than `window_ns` nanoseconds ago.
     fn was_used_within(&self, upload: &Upload, window_ns: i64) -> bool {
-        let unused_ns = self.home.retention().known_now().0.saturating_sub(upload.last_used_at.0);
+        let unused_ns = self
+            .home
+            .retention()
+            .known_now()
+            .0
+            .saturating_sub(upload.last_used_at.0);
         // The last use may be in the future if the clock was ahead at the time. That does not count as a
         // recent use.
         (0..window_ns).contains(&unused_ns)
@@ -290,7 +347,9 @@ impl Uploads {
         };
         let is_visible =
             |upload: &Upload| upload.user == caller.user && upload.state != UploadState::Cancelled;
-        found.filter(|stored| is_visible(&stored.record)).ok_or_else(|| unknown_upload(id))
+        found
+            .filter(|stored| is_visible(&stored.record))
+            .ok_or_else(|| unknown_upload(id))
     }
 
     /// Returns an upload with its project, if the caller may still write there.
@@ -302,12 +361,19 @@ impl Uploads {
         let drive = self.writable_drive(caller, project)?;
         let records = self.records.with_catalog(drive.shared_catalog());
         let receipt: Option<Versioned<Receipt>> = records.find(&Receipt::key_for(&key))?;
-        let receipt =
-            receipt.unwrap_or_else(|| Versioned { version: RecordVersion(0), record: Receipt::new(&key) });
+        let receipt = receipt.unwrap_or_else(|| Versioned {
+            version: RecordVersion(0),
+            record: Receipt::new(&key),
+        });
         // Read the upload again, because the receipt must be read before the upload; see the module
         // documentation.
         let upload = self.own_upload(caller, id)?.record;
-        Ok(UploadSession { upload, receipt, drive, records })
+        Ok(UploadSession {
+            upload,
+            receipt,
+            drive,
+            records,
+        })
     }
 
     /// Like `session`, but for changing an open upload. Such a change needs a precondition on the receipt, so
@@ -317,7 +383,12 @@ impl Uploads {
         if session.receipt.version != RecordVersion(0) || !session.upload.is_open() {
             return Ok(session);
         }
-        let UploadSession { upload, receipt, records, .. } = session;
+        let UploadSession {
+            upload,
+            receipt,
+            records,
+            ..
+        } = session;
         let mut changes = RecordChanges::default();
         changes.put(&receipt.record, Precondition::Absent);
         match records.commit_with(changes, Durability::Process) {
@@ -340,8 +411,14 @@ impl Uploads {
             return Ok(self.shares.open_for_upload(link)?.drive);
         }
         let active = self.access.own_projects(&caller.user)?.active;
-        let visible = active.iter().find(|visible| visible.number == project).ok_or_else(unknown_project)?;
-        Ok(self.access.open_project(caller, &visible.id, ProjectAction::Write)?.drive)
+        let visible = active
+            .iter()
+            .find(|visible| visible.number == project)
+            .ok_or_else(unknown_project)?;
+        Ok(self
+            .access
+            .open_project(caller, &visible.id, ProjectAction::Write)?
+            .drive)
     }
 }
 
@@ -366,7 +443,9 @@ fn for_each_part(
 /// `NotFound` or `NotADirectory` if the folder does not exist; catalog errors.
 fn resolve_location(drive: &Drive, path: &str) -> Result<Location> {
     let path = DrivePath::from_text(path)?;
-    let (folder, name) = path.split().ok_or_else(|| Error::invalid("expected the path of a file"))?;
+    let (folder, name) = path
+        .split()
+        .ok_or_else(|| Error::invalid("expected the path of a file"))?;
     Ok((drive.resolve(&folder)?.id, name.clone()))
 }
 
@@ -383,7 +462,9 @@ fn reservation_guard_name(upload: &Upload) -> String {
 }
 
 fn not_a_partial_upload(id: &str) -> Error {
-    Error::invalid(format!("upload {id} is not a complete partial upload in this project"))
+    Error::invalid(format!(
+        "upload {id} is not a complete partial upload in this project"
+    ))
 }
 
 fn unknown_upload(id: &str) -> Error {

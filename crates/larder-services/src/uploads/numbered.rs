@@ -7,7 +7,8 @@ use super::{PartWriter, UploadSession, UploadStatus, Uploads, for_each_part, res
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, Stored, Upload, UploadPart, UploadState, UploadedFile, Versioned,
+    Precondition, Receipt, RecordChanges, Stored, Upload, UploadPart, UploadState, UploadedFile,
+    Versioned,
 };
 use crate::{PartLayout, UploadSpec, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, ManifestRoot, Result, Role};
@@ -82,8 +83,9 @@ impl Uploads {
     /// `NotFound`; errors from [`Uploads::status`].
     pub fn find_numbered(&self, caller: &Caller, name: &str) -> Result<UploadStatus> {
         let resume_key = Upload::numbered_resume_key(&caller.user, name);
-        let found: Option<Versioned<Upload>> =
-            self.records.find_in(Some(Upload::BY_RESUME_KEY), &resume_key)?;
+        let found: Option<Versioned<Upload>> = self
+            .records
+            .find_in(Some(Upload::BY_RESUME_KEY), &resume_key)?;
         let Some(Versioned { record: upload, .. }) = &found else {
             return Err(Error::not_found(format!("there is no upload {name}")));
         };
@@ -98,7 +100,10 @@ impl Uploads {
         let session = self.session(caller, id)?;
         let mut parts = Vec::new();
         for_each_part(&session.records, &session.upload.key, |part| {
-            parts.push(NumberedPart { number: part.offset(), size_bytes: part.manifest_root.size_bytes });
+            parts.push(NumberedPart {
+                number: part.offset(),
+                size_bytes: part.manifest_root.size_bytes,
+            });
             Ok(parts.len() < MAX_LISTED_PARTS)
         })?;
         Ok(parts)
@@ -116,7 +121,12 @@ impl Uploads {
         number: u64,
         size_bytes: u64,
     ) -> Result<PartWriter> {
-        let UploadSession { upload, receipt, drive, records } = self.session(caller, id)?;
+        let UploadSession {
+            upload,
+            receipt,
+            drive,
+            records,
+        } = self.session(caller, id)?;
         let replaced: Option<Versioned<UploadPart>> =
             records.find(&UploadPart::key_for(&upload.key, number))?;
         let replaced_bytes = replaced.map_or(0, |stored| stored.record.manifest_root.size_bytes);
@@ -133,12 +143,21 @@ impl Uploads {
     /// `NotFound` if there is no part with this number; errors from [`Uploads::status`].
     pub fn remove_numbered_part(&self, caller: &Caller, id: &str, number: u64) -> Result<()> {
         retry(|| {
-            let UploadSession { upload, receipt, records, .. } = self.session_for_update(caller, id)?;
+            let UploadSession {
+                upload,
+                receipt,
+                records,
+                ..
+            } = self.session_for_update(caller, id)?;
             let key = UploadPart::key_for(&upload.key, number);
             let found: Option<Versioned<UploadPart>> = records.find(&key)?;
-            let part = found.ok_or_else(|| Error::not_found(format!("there is no part {number}")))?.record;
+            let part = found
+                .ok_or_else(|| Error::not_found(format!("there is no part {number}")))?
+                .record;
             let mut after = receipt.record;
-            after.received_bytes = after.received_bytes.saturating_sub(part.manifest_root.size_bytes);
+            after.received_bytes = after
+                .received_bytes
+                .saturating_sub(part.manifest_root.size_bytes);
             after.part_count = after.part_count.saturating_sub(1);
             let mut changes = RecordChanges::default();
             changes.remove_unchecked(UploadPart::TABLE, key);
@@ -161,21 +180,31 @@ impl Uploads {
         size_bytes: Option<u64>,
     ) -> Result<FinalizedUpload> {
         let session = self.session(caller, id)?;
-        let UploadSession { upload, receipt, records, .. } = &session;
+        let UploadSession {
+            upload,
+            receipt,
+            records,
+            ..
+        } = &session;
         let mut content = drive.upload();
         for_each_part(records, &upload.key, |part| {
-            content.append_from(&session.drive, &part.manifest_root).map(|()| true)
+            content
+                .append_from(&session.drive, &part.manifest_root)
+                .map(|()| true)
         })?;
         // Garbage collection may have deleted chunks before `content` took a lease on them. That cannot have
         // happened if the part records still reference the chunks, so check that the receipt is unchanged.
         let current: Option<Versioned<Receipt>> = records.find(&receipt.record.key)?;
         if current.map_or(RecordVersion(0), |current| current.version) != receipt.version {
-            return Err(Error::conflict(format!("the parts of upload {id} were changed concurrently")));
+            return Err(Error::conflict(format!(
+                "the parts of upload {id} were changed concurrently"
+            )));
         }
         let total_bytes = content.written_bytes();
         if size_bytes.is_some_and(|size_bytes| size_bytes != total_bytes) {
-            let message =
-                format!("the parts add up to {total_bytes} bytes, which is not the size of the file");
+            let message = format!(
+                "the parts add up to {total_bytes} bytes, which is not the size of the file"
+            );
             return Err(Error::invalid(message));
         }
         content.finalize()
@@ -196,16 +225,22 @@ impl Uploads {
     /// Records a finished upload for the file's project, which may differ from the project that held the
     /// parts. Like other finished uploads, the record expires after a day.
     fn report_numbered(&self, caller: &Caller, upload: &Upload, names: &[String]) -> Result<()> {
-        let (project, path) =
-            names.split_first().ok_or_else(|| Error::invalid("expected a project name and a file path"))?;
-        let handle = self.access.open_project(caller, project, ProjectAction::Write)?;
+        let (project, path) = names
+            .split_first()
+            .ok_or_else(|| Error::invalid("expected a project name and a file path"))?;
+        let handle = self
+            .access
+            .open_project(caller, project, ProjectAction::Write)?;
         let path = path.join("/");
         let (folder, name) = resolve_location(&handle.drive, &path)?;
         let node = handle.drive.lookup(folder, &name)?;
         let file = UploadedFile {
             node: node.id,
             version: node.version,
-            etag: node.manifest_root().map(ManifestRoot::etag).unwrap_or_default(),
+            etag: node
+                .manifest_root()
+                .map(ManifestRoot::etag)
+                .unwrap_or_default(),
             is_new: false,
             is_concatenated: false,
         };

@@ -15,11 +15,12 @@ use crate::records::{
 };
 use crate::retry;
 use larder_core::{
-    ChunkId, DAY_NS, DrivePath, Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing,
-    name_text,
+    ChunkId, DAY_NS, DrivePath, Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result,
+    existing, name_text,
 };
 use larder_drive::{
-    Actor, Drive, FinalizedUpload, Frontend, WriteTarget, preconditions_if_disconnected, store_hash_op,
+    Actor, Drive, FinalizedUpload, Frontend, WriteTarget, preconditions_if_disconnected,
+    store_hash_op,
 };
 use larder_store::Expect;
 use std::sync::Arc;
@@ -83,7 +84,10 @@ impl Uploads {
         destination: &UploadDestination,
     ) -> Result<UploadedFile> {
         let status = self.finish_at(caller, id, Some(destination))?;
-        status.published().cloned().ok_or_else(|| not_a_partial_upload(id))
+        status
+            .published()
+            .cloned()
+            .ok_or_else(|| not_a_partial_upload(id))
     }
 
     /// Publishes an upload at its own path or, if `destination` is given, publishes a partial upload there.
@@ -101,7 +105,8 @@ impl Uploads {
         loop {
             let session = self.session_for_update(caller, id)?;
             if attempts == 0
-                && destination.is_some_and(|destination| !session.is_complete_partial_in(destination.project))
+                && destination
+                    .is_some_and(|destination| !session.is_complete_partial_in(destination.project))
             {
                 return Err(not_a_partial_upload(id));
             }
@@ -128,7 +133,10 @@ impl Uploads {
                 caller,
                 &session,
                 &receipts,
-                PublishTarget { destination, existing_file: existing_file.as_ref() },
+                PublishTarget {
+                    destination,
+                    existing_file: existing_file.as_ref(),
+                },
             ) {
                 Ok(()) => {}
                 Err(_) if attempts < MAX_ATTEMPTS && is_outdated(&session.records, &receipts)? => {}
@@ -151,12 +159,23 @@ impl Uploads {
     }
 
     /// Returns the receipts of an upload and of its partial uploads.
-    fn load_receipts(&self, caller: &Caller, session: &UploadSession) -> Result<Vec<Versioned<Receipt>>> {
+    fn load_receipts(
+        &self,
+        caller: &Caller,
+        session: &UploadSession,
+    ) -> Result<Vec<Versioned<Receipt>>> {
         let partials = session.upload.partial_ids.iter().map(|id| {
             let partial = self.session_for_update(caller, id)?;
-            if partial.upload.is_open() { Ok(partial.receipt) } else { Err(not_a_partial_upload(id)) }
+            if partial.upload.is_open() {
+                Ok(partial.receipt)
+            } else {
+                Err(not_a_partial_upload(id))
+            }
         });
-        [Ok(session.receipt.clone())].into_iter().chain(partials).collect()
+        [Ok(session.receipt.clone())]
+            .into_iter()
+            .chain(partials)
+            .collect()
     }
 
     /// Publishes the file and updates its receipt in one commit.
@@ -165,37 +184,75 @@ impl Uploads {
         caller: &Caller,
         session: &UploadSession,
         receipts: &[Versioned<Receipt>],
-        PublishTarget { destination, existing_file }: PublishTarget<'_>,
+        PublishTarget {
+            destination,
+            existing_file,
+        }: PublishTarget<'_>,
     ) -> Result<()> {
-        let UploadSession { upload, receipt, records, .. } = session;
-        let drive = destination.as_ref().map_or(&session.drive, |destination| &destination.drive);
+        let UploadSession {
+            upload,
+            receipt,
+            records,
+            ..
+        } = session;
+        let drive = destination
+            .as_ref()
+            .map_or(&session.drive, |destination| &destination.drive);
         let content = concatenate_parts(drive, records, receipts)?;
         if content.root().size_bytes != upload.size_bytes {
-            return Err(Error::corrupt(format!("parts of upload {} are missing", upload.id())));
+            return Err(Error::corrupt(format!(
+                "parts of upload {} are missing",
+                upload.id()
+            )));
         }
-        let hash = upload.hash.as_ref().map(|expected| verify_hash(&content, expected)).transpose()?;
+        let hash = upload
+            .hash
+            .as_ref()
+            .map(|expected| verify_hash(&content, expected))
+            .transpose()?;
         let hash = hash.and_then(|hash| store_hash_op(content.root(), hash));
         let is_permitted = match caller.link() {
             Some(link) => self.shares.is_still_valid(link),
-            None => self.access.still_permits(caller, upload.project, ProjectAction::Write),
+            None => self
+                .access
+                .still_permits(caller, upload.project, ProjectAction::Write),
         };
         if !is_permitted {
             return Err(Error::denied("this user or device no longer has access"));
         }
-        let UploadDestination { actor, mut target, .. } =
-            destination.map_or_else(|| create_destination_folder(caller, session), Ok)?;
+        let UploadDestination {
+            actor, mut target, ..
+        } = destination.map_or_else(|| create_destination_folder(caller, session), Ok)?;
         let mut preconditions = RecordChanges::default();
-        receipts.iter().for_each(|receipt| preconditions.require_unchanged(receipt));
+        receipts
+            .iter()
+            .for_each(|receipt| preconditions.require_unchanged(receipt));
         target.expect.extend(records.commit_parts(preconditions).0);
         target.mtime = target.mtime.or(upload.mtime);
         let etag = content.root().etag();
         let record = |node, is_new| {
             let etag = etag.clone();
-            let file =
-                UploadedFile { node, version: PROVISIONAL_VERSION, etag, is_new, is_concatenated: false };
+            let file = UploadedFile {
+                node,
+                version: PROVISIONAL_VERSION,
+                etag,
+                is_new,
+                is_concatenated: false,
+            };
             let mut changes = RecordChanges::default();
-            changes.put(&Receipt { published: Some(file), ..receipt.record.clone() }, Precondition::Any);
-            records.commit_parts(changes).1.into_iter().chain(hash.clone()).collect()
+            changes.put(
+                &Receipt {
+                    published: Some(file),
+                    ..receipt.record.clone()
+                },
+                Precondition::Any,
+            );
+            records
+                .commit_parts(changes)
+                .1
+                .into_iter()
+                .chain(hash.clone())
+                .collect()
         };
         if let Some(link) = caller.link() {
             return self
@@ -203,24 +260,44 @@ impl Uploads {
                 .publish_upload_with(link, content, &actor, target, |node| record(node, true))
                 .map(drop);
         }
-        target
-            .expect
-            .extend(preconditions_if_disconnected((target.parent, target.name.clone()), existing_file));
+        target.expect.extend(preconditions_if_disconnected(
+            (target.parent, target.name.clone()),
+            existing_file,
+        ));
         content.publish_with(&actor, target, record).map(drop)
     }
 
     /// Marks an upload and its partial uploads as published, and removes their parts.
     pub(super) fn record_publication(&self, session: UploadSession) -> Result<UploadStatus> {
-        let UploadSession { upload, receipt, drive, records } = session;
+        let UploadSession {
+            upload,
+            receipt,
+            drive,
+            records,
+        } = session;
         let Some(file) = receipt.record.published else {
-            return Err(Error::invalid(format!("upload {} is not published", upload.id())));
+            return Err(Error::invalid(format!(
+                "upload {} is not published",
+                upload.id()
+            )));
         };
-        let file = UploadedFile { version: current_version(&drive, &file), ..file };
-        let recorded =
-            self.mark_published(&upload.key, &file)?.ok_or_else(|| unknown_upload(&upload.id()))?;
+        let file = UploadedFile {
+            version: current_version(&drive, &file),
+            ..file
+        };
+        let recorded = self
+            .mark_published(&upload.key, &file)?
+            .ok_or_else(|| unknown_upload(&upload.id()))?;
         let mut cleanup = remove_parts(&records, &upload.key);
-        let file = UploadedFile { is_concatenated: true, ..file };
-        for partial in upload.partial_ids.iter().filter_map(|partial| Upload::key_for_id(partial)) {
+        let file = UploadedFile {
+            is_concatenated: true,
+            ..file
+        };
+        for partial in upload
+            .partial_ids
+            .iter()
+            .filter_map(|partial| Upload::key_for_id(partial))
+        {
             // Mark the partial uploads as published instead of removing them. A client that missed the
             // response checks them first, and would otherwise resend them.
             let marked = self.mark_published(&partial, &file);
@@ -230,7 +307,10 @@ impl Uploads {
             // Any remaining parts are removed together with the upload records.
             tracing::debug!(%error, upload = %upload.id(), "cannot remove the parts of a published file");
         }
-        Ok(UploadStatus { received_bytes: recorded.size_bytes, upload: recorded })
+        Ok(UploadStatus {
+            received_bytes: recorded.size_bytes,
+            upload: recorded,
+        })
     }
 
     /// Marks an upload as published as `file`, and returns the upload, or `None` if it was removed. The
@@ -240,14 +320,24 @@ impl Uploads {
         retry(|| {
             let found: Option<Versioned<Upload>> = self.records.find(key)?;
             let found = found.filter(|stored| stored.record.state != UploadState::Cancelled);
-            let Some(Versioned { version, record: upload }) = found else { return Ok(None) };
+            let Some(Versioned {
+                version,
+                record: upload,
+            }) = found
+            else {
+                return Ok(None);
+            };
             if !upload.is_open() {
                 return Ok(Some(upload));
             }
             let mut changes = RecordChanges::default();
             self.release(&mut changes, &upload)?;
             let expires_at = upload.expires_at.min(retry_deadline);
-            let after = Upload { state: UploadState::Published(file.clone()), expires_at, ..upload };
+            let after = Upload {
+                state: UploadState::Published(file.clone()),
+                expires_at,
+                ..upload
+            };
             changes.put(&after, Precondition::Version(version));
             self.records.commit(changes).map(|()| Some(after))
         })
@@ -269,7 +359,10 @@ fn is_outdated(records: &Records, receipts: &[Versioned<Receipt>]) -> Result<boo
 ///
 /// # Errors
 /// Errors from [`expected_version`]; `NotADirectory` if the parent is not a folder.
-fn default_destination(caller: &Caller, session: &UploadSession) -> Result<Option<UploadDestination>> {
+fn default_destination(
+    caller: &Caller,
+    session: &UploadSession,
+) -> Result<Option<UploadDestination>> {
     let UploadSession { upload, drive, .. } = session;
     let location = match caller.link() {
         Some(link) => Some((link.node, Name::new(name_text::decode(&upload.path))?)),
@@ -282,14 +375,30 @@ fn default_destination(caller: &Caller, session: &UploadSession) -> Result<Optio
             Err(no_longer_exists(&upload.path))
         };
     };
-    let expect = expected_version(drive, parent, &name, upload.if_version)?.into_iter().collect();
-    let target = WriteTarget { parent, name, expect, mtime: None, mode: FILE_MODE };
+    let expect = expected_version(drive, parent, &name, upload.if_version)?
+        .into_iter()
+        .collect();
+    let target = WriteTarget {
+        parent,
+        name,
+        expect,
+        mtime: None,
+        mode: FILE_MODE,
+    };
     let actor = upload_actor(caller, drive)?;
-    Ok(Some(UploadDestination { project: upload.project, drive: drive.clone(), actor, target }))
+    Ok(Some(UploadDestination {
+        project: upload.project,
+        drive: drive.clone(),
+        actor,
+        target,
+    }))
 }
 
 /// Creates the folder of an upload, and returns the destination in it.
-fn create_destination_folder(caller: &Caller, session: &UploadSession) -> Result<UploadDestination> {
+fn create_destination_folder(
+    caller: &Caller,
+    session: &UploadSession,
+) -> Result<UploadDestination> {
     let UploadSession { upload, drive, .. } = session;
     let path = DrivePath::from_text(&upload.path)?;
     if let Some((folder, _)) = path.split() {
@@ -302,7 +411,10 @@ fn create_destination_folder(caller: &Caller, session: &UploadSession) -> Result
 fn upload_actor(caller: &Caller, drive: &Drive) -> Result<Actor> {
     let root = drive.node(NodeId::ROOT)?;
     let device = caller.device();
-    Ok(Actor { device, ..Actor::new(Frontend::Api, root.uid, root.gid, caller.user.as_str()) })
+    Ok(Actor {
+        device,
+        ..Actor::new(Frontend::Api, root.uid, root.gid, caller.user.as_str())
+    })
 }
 
 fn no_longer_exists(name: impl std::fmt::Display) -> Error {
@@ -319,11 +431,16 @@ fn expected_version(
     name: &Name,
     if_version: Option<u64>,
 ) -> Result<Option<Expect>> {
-    let Some(expected) = if_version else { return Ok(None) };
+    let Some(expected) = if_version else {
+        return Ok(None);
+    };
     match drive.lookup(parent, name) {
         Ok(node) if node.version == expected => Ok(Some(Expect::Version(node.id, expected))),
         Ok(node) => {
-            let message = format!("{name} has version {}: {expected} was expected", node.version);
+            let message = format!(
+                "{name} has version {}: {expected} was expected",
+                node.version
+            );
             Err(Error::conflict(message))
         }
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -354,13 +471,18 @@ fn verify_hash(content: &FinalizedUpload, expected: &str) -> Result<ChunkId> {
     let mut hasher = FileHasher::default();
     content.read(|bytes| hasher.update(bytes))?;
     let mismatch = || Error::invalid("the file does not have the expected hash");
-    hasher.verify(expected).ok_or_else(|| mismatch().with_hint("send the changed parts again"))
+    hasher
+        .verify(expected)
+        .ok_or_else(|| mismatch().with_hint("send the changed parts again"))
 }
 
 /// Returns the file's current version if it still has the published content, and an earlier version
 /// otherwise.
 fn current_version(drive: &Drive, file: &UploadedFile) -> u64 {
     let node = drive.node(file.node).ok();
-    let unchanged = node.filter(|node| node.manifest_root().is_some_and(|root| root.etag() == file.etag));
+    let unchanged = node.filter(|node| {
+        node.manifest_root()
+            .is_some_and(|root| root.etag() == file.etag)
+    });
     unchanged.map_or(file.version, |node| node.version)
 }

@@ -4,8 +4,8 @@
 use super::{PART_BATCH_SIZE, Uploads, count_guard_name, reservation_guard_name};
 use crate::callers::Caller;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, Records, ShareLink, Stored, Upload, UploadPart, UploadState,
-    Versioned,
+    Precondition, Receipt, RecordChanges, Records, ShareLink, Stored, Upload, UploadPart,
+    UploadState, Versioned,
 };
 use crate::retry;
 use larder_core::{ErrorKind, ProjectNumber, Result, Timestamp};
@@ -32,7 +32,9 @@ impl Uploads {
     /// of the others.
     pub(crate) fn remove_expired(&self) -> Result<()> {
         let now = self.home.retention().accepted_now();
-        self.remove_uploads(Upload::BY_EXPIRY, &self.records.before_now(), |upload| upload.expires_at < now)
+        self.remove_uploads(Upload::BY_EXPIRY, &self.records.before_now(), |upload| {
+            upload.expires_at < now
+        })
     }
 
     /// Removes the unfinished uploads of share links that no longer accept them.
@@ -43,7 +45,9 @@ impl Uploads {
         let range = RecordRange::StartsWith(ShareLink::GUEST_PREFIX.as_bytes().to_vec());
         self.remove_uploads(Upload::BY_LAST_USE, &range, |upload| {
             let id = upload.user.strip_prefix(ShareLink::GUEST_PREFIX);
-            id.is_some_and(|id| matches!(self.shares.accepts_uploads(id, upload.project), Ok(false)))
+            id.is_some_and(|id| {
+                matches!(self.shares.accepts_uploads(id, upload.project), Ok(false))
+            })
         })
     }
 
@@ -54,7 +58,8 @@ impl Uploads {
     /// of the others.
     pub(crate) fn remove_for_user(&self, user: &str, project: Option<ProjectNumber>) -> Result<()> {
         let range = RecordRange::Exact(user.as_bytes().to_vec());
-        let should_remove = |upload: &Upload| project.is_none_or(|project| upload.project == project);
+        let should_remove =
+            |upload: &Upload| project.is_none_or(|project| upload.project == project);
         self.remove_uploads(Upload::BY_USER, &range, should_remove)
     }
 
@@ -65,7 +70,10 @@ impl Uploads {
         should_remove: impl Fn(&Upload) -> bool,
     ) -> Result<()> {
         let mut outcome = Ok(());
-        for upload in self.records.scan::<Upload>(Some(index), range.clone(), UPLOAD_BATCH_SIZE) {
+        for upload in self
+            .records
+            .scan::<Upload>(Some(index), range.clone(), UPLOAD_BATCH_SIZE)
+        {
             let upload = upload?.record;
             if should_remove(&upload) {
                 outcome = outcome.and(self.remove_upload(&upload.key, &should_remove));
@@ -79,11 +87,17 @@ impl Uploads {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; store errors.
-    pub(super) fn remove_upload(&self, key: &[u8], should_remove: impl Fn(&Upload) -> bool) -> Result<()> {
+    pub(super) fn remove_upload(
+        &self,
+        key: &[u8],
+        should_remove: impl Fn(&Upload) -> bool,
+    ) -> Result<()> {
         let upload_project = retry(|| {
             let found: Option<Versioned<Upload>> = self.records.find(key)?;
-            let Some(Versioned { version, record: upload }) =
-                found.filter(|stored| should_remove(&stored.record))
+            let Some(Versioned {
+                version,
+                record: upload,
+            }) = found.filter(|stored| should_remove(&stored.record))
             else {
                 return Ok(None);
             };
@@ -93,13 +107,19 @@ impl Uploads {
                 self.release(&mut changes, &upload)?;
                 // Set the expiry to the past, so that the next sweep finishes the removal if it is
                 // interrupted.
-                let cancelled = Upload { state: UploadState::Cancelled, expires_at: Timestamp(0), ..upload };
+                let cancelled = Upload {
+                    state: UploadState::Cancelled,
+                    expires_at: Timestamp(0),
+                    ..upload
+                };
                 changes.put(&cancelled, Precondition::Version(version));
                 self.records.commit(changes)?;
             }
             Ok(Some(project))
         })?;
-        let Some(project) = upload_project else { return Ok(()) };
+        let Some(project) = upload_project else {
+            return Ok(());
+        };
         match self.drives.open(project) {
             Ok(drive) => remove_parts(&self.records.with_catalog(drive.shared_catalog()), key)?,
             // A purged project has nothing left to remove.
@@ -122,7 +142,10 @@ impl Uploads {
         let reserved_counter = self.records.guard(&reservation_guard_name(upload))?;
         changes.set_count(
             &reserved_counter,
-            reserved_counter.record.count.saturating_sub(upload.reserved_bytes()),
+            reserved_counter
+                .record
+                .count
+                .saturating_sub(upload.reserved_bytes()),
         );
         Ok(())
     }
@@ -144,7 +167,9 @@ pub(super) fn remove_parts(records: &Records, upload_key: &[u8]) -> Result<()> {
             return Ok(());
         }
         let mut changes = RecordChanges::default();
-        parts.into_iter().for_each(|part| changes.remove_unchecked(UploadPart::TABLE, part.record.key));
+        parts
+            .into_iter()
+            .for_each(|part| changes.remove_unchecked(UploadPart::TABLE, part.record.key));
         records.commit_with(changes, Durability::Process)?;
     }
 }

@@ -23,7 +23,10 @@ impl Uploads {
     /// were evicted or the reservation changed, in which case the caller retries; store errors.
     pub(super) fn grow_reservation(&self, drive: &Drive, key: &[u8], bytes: u64) -> Result<()> {
         let found: Option<Versioned<Upload>> = self.records.find(key)?;
-        let Some(Versioned { version, record: before }) = found.filter(|stored| stored.record.is_open())
+        let Some(Versioned {
+            version,
+            record: before,
+        }) = found.filter(|stored| stored.record.is_open())
         else {
             return Ok(());
         };
@@ -36,7 +39,13 @@ impl Uploads {
         self.make_room_in_quota(drive, &before, open_bytes)?;
         let mut changes = RecordChanges::default();
         changes.set_count(&reserved_counter, open_bytes);
-        changes.put(&Upload { size_bytes: bytes, ..before }, Precondition::Version(version));
+        changes.put(
+            &Upload {
+                size_bytes: bytes,
+                ..before
+            },
+            Precondition::Version(version),
+        );
         // If a power failure loses this, the next part reserves the bytes again.
         self.records.commit_with(changes, Durability::Process)
     }
@@ -47,18 +56,33 @@ impl Uploads {
     /// # Errors
     /// `QuotaExceeded` if eviction would not free enough, in which case nothing is evicted. `Conflict` after
     /// an eviction, because it invalidates what the caller has read. Store errors.
-    pub(super) fn make_room_in_quota(&self, drive: &Drive, incoming: &Upload, open_bytes: u64) -> Result<()> {
-        let Some(QuotaExcess { bytes, rejection }) = drive.quota().excess(open_bytes)? else { return Ok(()) };
+    pub(super) fn make_room_in_quota(
+        &self,
+        drive: &Drive,
+        incoming: &Upload,
+        open_bytes: u64,
+    ) -> Result<()> {
+        let Some(QuotaExcess { bytes, rejection }) = drive.quota().excess(open_bytes)? else {
+            return Ok(());
+        };
         // If the excess is larger than all reservations together, eviction cannot help, so skip scanning
         // every member's uploads. This is the usual case, because the quota is mostly filled by files.
-        if bytes > self.records.guard(&reservation_guard_name(incoming))?.record.count {
+        if bytes
+            > self
+                .records
+                .guard(&reservation_guard_name(incoming))?
+                .record
+                .count
+        {
             return Err(rejection);
         }
         let evicted = select_for_eviction(self.idle_uploads(incoming)?, bytes).ok_or(rejection)?;
-        evicted
-            .iter()
-            .try_for_each(|upload| self.remove_upload(&upload.key, |current| !self.is_active(current)))?;
-        Err(Error::conflict("other uploads were evicted to make room for this one"))
+        evicted.iter().try_for_each(|upload| {
+            self.remove_upload(&upload.key, |current| !self.is_active(current))
+        })?;
+        Err(Error::conflict(
+            "other uploads were evicted to make room for this one",
+        ))
     }
 
     /// Returns the uploads that may be evicted for `incoming`, least recently used first.
@@ -67,14 +91,19 @@ impl Uploads {
         if incoming.is_from_guest {
             prefixes.push(ShareLink::GUEST_PREFIX.as_bytes().to_vec());
         } else {
-            for member in self.records.all::<MemberRecord>(None, &project_range(incoming.project))? {
+            for member in self
+                .records
+                .all::<MemberRecord>(None, &project_range(incoming.project))?
+            {
                 prefixes.push(Upload::user_prefix(&member.record.user));
             }
         }
         let mut uploads: Vec<Upload> = Vec::new();
         for prefix in prefixes {
             let range = RecordRange::StartsWith(prefix);
-            for stored in self.records.scan::<Upload>(Some(Upload::BY_LAST_USE), range, MAX_RECORDS_PER_PAGE)
+            for stored in
+                self.records
+                    .scan::<Upload>(Some(Upload::BY_LAST_USE), range, MAX_RECORDS_PER_PAGE)
             {
                 let upload = stored?.record;
                 if upload.project == incoming.project {
@@ -82,9 +111,11 @@ impl Uploads {
                 }
             }
         }
-        let (active, mut idle): (Vec<Upload>, Vec<Upload>) =
-            uploads.into_iter().partition(|upload| self.is_active(upload));
-        let is_being_concatenated = |id: &String| active.iter().any(|upload| upload.partial_ids.contains(id));
+        let (active, mut idle): (Vec<Upload>, Vec<Upload>) = uploads
+            .into_iter()
+            .partition(|upload| self.is_active(upload));
+        let is_being_concatenated =
+            |id: &String| active.iter().any(|upload| upload.partial_ids.contains(id));
         idle.retain(|upload| {
             upload.key != incoming.key
                 && !may_belong_together(upload, incoming)

@@ -45,11 +45,19 @@ impl WriteGuard {
     /// Takes over writing a part, and stops any earlier writer.
     fn acquire(uploads: Arc<Uploads>, key: PartKey) -> Self {
         let is_superseded = Arc::new(AtomicBool::new(false));
-        let older = uploads.writers.0.lock().insert(key.clone(), is_superseded.clone());
+        let older = uploads
+            .writers
+            .0
+            .lock()
+            .insert(key.clone(), is_superseded.clone());
         if let Some(older) = older {
             older.store(true, Ordering::Release);
         }
-        Self { uploads, key, is_superseded }
+        Self {
+            uploads,
+            key,
+            is_superseded,
+        }
     }
 
     fn check_not_superseded(&self) -> Result<()> {
@@ -63,7 +71,10 @@ impl WriteGuard {
 impl Drop for WriteGuard {
     fn drop(&mut self) {
         let mut writers = self.uploads.writers.0.lock();
-        if writers.get(&self.key).is_some_and(|newest| Arc::ptr_eq(newest, &self.is_superseded)) {
+        if writers
+            .get(&self.key)
+            .is_some_and(|newest| Arc::ptr_eq(newest, &self.is_superseded))
+        {
             writers.remove(&self.key);
         }
     }
@@ -98,7 +109,11 @@ impl PartWriter {
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
         if let Some(link) = self.caller.link()
-            && !self.guard.uploads.shares.count_received(link, bytes.len() as u64)
+            && !self
+                .guard
+                .uploads
+                .shares
+                .count_received(link, bytes.len() as u64)
         {
             return Err(over_upload_limit());
         }
@@ -122,7 +137,15 @@ impl PartWriter {
     /// `Invalid` if a fixed-size part is too short; `Conflict` if another request is sending or has sent the
     /// same part; errors from [`Uploads::status`].
     pub fn store(self) -> Result<UploadStatus> {
-        let Self { guard, caller, id, max_bytes, is_exact, written_bytes, content } = self;
+        let Self {
+            guard,
+            caller,
+            id,
+            max_bytes,
+            is_exact,
+            written_bytes,
+            content,
+        } = self;
         guard.check_not_superseded()?;
         if is_exact && written_bytes != max_bytes {
             let message = format!("the part has {written_bytes} bytes: {max_bytes} were expected");
@@ -148,7 +171,12 @@ impl Uploads {
     /// # Errors
     /// `Conflict` if the upload is sequential and expects a different offset; `Invalid` if no part starts at
     /// `offset`; `Denied` for a concatenation of partial uploads; errors from [`Uploads::status`].
-    pub fn begin_part(self: &Arc<Self>, caller: &Caller, id: &str, offset: u64) -> Result<PartWriter> {
+    pub fn begin_part(
+        self: &Arc<Self>,
+        caller: &Caller,
+        id: &str,
+        offset: u64,
+    ) -> Result<PartWriter> {
         let session = self.session_for_update(caller, id)?;
         if !session.upload.partial_ids.is_empty() {
             return Err(Error::denied(
@@ -157,10 +185,15 @@ impl Uploads {
         }
         let is_needed = session.upload.is_open() && session.receipt.record.published.is_none();
         let content = is_needed.then(|| session.drive.upload());
-        let UploadStatus { upload, received_bytes } = session.status();
+        let UploadStatus {
+            upload,
+            received_bytes,
+        } = session.status();
         let is_sequential = upload.part_bytes == 0 && !upload.is_numbered;
         if is_sequential && offset != received_bytes {
-            return Err(unexpected_offset(offset).with_hint(format!("resume at byte {received_bytes}")));
+            return Err(
+                unexpected_offset(offset).with_hint(format!("resume at byte {received_bytes}"))
+            );
         }
         let max_bytes = max_part_size(&upload, offset)?;
         if is_needed && !self.was_used_within(&upload, TOUCH_INTERVAL_NS) {
@@ -169,7 +202,15 @@ impl Uploads {
         let is_exact = upload.part_bytes > 0;
         let guard = WriteGuard::acquire(self.clone(), (upload.key, offset));
         let id = id.to_owned();
-        Ok(PartWriter { guard, caller: caller.clone(), id, max_bytes, is_exact, written_bytes: 0, content })
+        Ok(PartWriter {
+            guard,
+            caller: caller.clone(),
+            id,
+            max_bytes,
+            is_exact,
+            written_bytes: 0,
+            content,
+        })
     }
 
     /// Records a part. Returns `None` if a sequential upload expects a different offset.
@@ -184,7 +225,12 @@ impl Uploads {
         if !session.upload.is_open() || session.receipt.record.published.is_some() {
             return self.status(caller, id).map(Some);
         }
-        let UploadSession { upload, receipt, drive, records } = session;
+        let UploadSession {
+            upload,
+            receipt,
+            drive,
+            records,
+        } = session;
         let part = UploadPart {
             key: UploadPart::key_for(&upload.key, offset),
             manifest_root: content.root().clone(),
@@ -200,7 +246,9 @@ impl Uploads {
         if upload.part_bytes == 0 && !upload.is_numbered && offset != after.received_bytes {
             return Ok(None);
         }
-        let replaced_bytes = earlier.as_ref().map_or(0, |stored| stored.record.manifest_root.size_bytes);
+        let replaced_bytes = earlier
+            .as_ref()
+            .map_or(0, |stored| stored.record.manifest_root.size_bytes);
         after.received_bytes =
             (after.received_bytes + part.manifest_root.size_bytes).saturating_sub(replaced_bytes);
         after.part_count += u64::from(earlier.is_none());
@@ -227,7 +275,11 @@ impl Uploads {
 /// # Errors
 /// `Invalid` if no part starts there.
 fn max_part_size(upload: &Upload, offset: u64) -> Result<u64> {
-    let Upload { size_bytes, part_bytes, .. } = *upload;
+    let Upload {
+        size_bytes,
+        part_bytes,
+        ..
+    } = *upload;
     if upload.is_numbered {
         return Ok(MAX_NUMBERED_PART_BYTES);
     }

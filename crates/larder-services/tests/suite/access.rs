@@ -1,12 +1,13 @@
 //! Tests what each kind of caller may do in a project.
 
 use crate::support::{
-    SECOND, add_home_member, add_project, error_kind, log_in, operator, services, set_role, user, users,
+    SECOND, add_home_member, add_project, error_kind, log_in, operator, services, set_role, user,
+    users,
 };
 use larder_core::{ErrorKind, ProjectNumber, Result, Role};
 use larder_services::{
-    Caller, HOME, NewMember, NewToken, ProjectAction, Scopes, ServerRole, Services, TokenKind, UserChange,
-    authorize,
+    Caller, HOME, NewMember, NewToken, ProjectAction, Scopes, ServerRole, Services, TokenKind,
+    UserChange, authorize,
 };
 
 /// Returns the HTTP status that a client would get for `outcome`.
@@ -22,10 +23,22 @@ fn status(outcome: Result<()>) -> u16 {
 #[test]
 fn permissions_match_the_table() {
     let here = ProjectNumber(7);
-    let user = Caller { server_role: ServerRole::User, ..Caller::operator("ann") };
-    let admin = Caller { server_role: ServerRole::Admin, ..user.clone() };
-    let elsewhere = Caller { only_project: Some(ProjectNumber(8)), ..admin.clone() };
-    let with = |caller: &Caller, scopes| Caller { scopes, ..caller.clone() };
+    let user = Caller {
+        server_role: ServerRole::User,
+        ..Caller::operator("ann")
+    };
+    let admin = Caller {
+        server_role: ServerRole::Admin,
+        ..user.clone()
+    };
+    let elsewhere = Caller {
+        only_project: Some(ProjectNumber(8)),
+        ..admin.clone()
+    };
+    let with = |caller: &Caller, scopes| Caller {
+        scopes,
+        ..caller.clone()
+    };
     // The table's columns, each a caller and its user's role in the project.
     let callers = [
         (&user, None),
@@ -40,13 +53,34 @@ fn permissions_match_the_table() {
         (&with(&admin, Scopes::Write), None),
     ];
     for (action, expected) in [
-        (ProjectAction::Describe, [404, 404, 200, 200, 200, 200, 200, 200, 200, 200]),
-        (ProjectAction::Read, [404, 404, 200, 200, 200, 404, 200, 200, 200, 404]),
-        (ProjectAction::Star, [404, 404, 200, 200, 200, 404, 200, 403, 200, 404]),
-        (ProjectAction::Write, [404, 404, 403, 200, 200, 404, 403, 403, 200, 404]),
-        (ProjectAction::Share, [404, 404, 403, 200, 200, 404, 403, 403, 403, 404]),
-        (ProjectAction::Manage, [404, 404, 403, 403, 200, 200, 200, 403, 403, 403]),
-        (ProjectAction::Administer, [404, 404, 403, 403, 403, 200, 200, 403, 403, 403]),
+        (
+            ProjectAction::Describe,
+            [404, 404, 200, 200, 200, 200, 200, 200, 200, 200],
+        ),
+        (
+            ProjectAction::Read,
+            [404, 404, 200, 200, 200, 404, 200, 200, 200, 404],
+        ),
+        (
+            ProjectAction::Star,
+            [404, 404, 200, 200, 200, 404, 200, 403, 200, 404],
+        ),
+        (
+            ProjectAction::Write,
+            [404, 404, 403, 200, 200, 404, 403, 403, 200, 404],
+        ),
+        (
+            ProjectAction::Share,
+            [404, 404, 403, 200, 200, 404, 403, 403, 403, 404],
+        ),
+        (
+            ProjectAction::Manage,
+            [404, 404, 403, 403, 200, 200, 200, 403, 403, 403],
+        ),
+        (
+            ProjectAction::Administer,
+            [404, 404, 403, 403, 403, 200, 200, 403, 403, 403],
+        ),
     ] {
         let statuses = callers.map(|(caller, role)| status(authorize(caller, here, role, action)));
         assert_eq!(statuses, expected, "{action:?}");
@@ -58,10 +92,23 @@ fn effective_role_depends_on_user_and_token() {
     let (services, _) = services();
     add_home_member(&services, "ann", Role::Editor);
     let ann = log_in(&services, "ann").expect("the password is right");
-    let handle = services.access().open_project(&ann, HOME, ProjectAction::Write).expect("editors can write");
-    assert_eq!((handle.role, handle.number), (Role::Editor, ProjectNumber::HOME));
-    let new = NewToken { kind: TokenKind::App, scopes: Scopes::Read, ..NewToken::device("reader") };
-    let prepared = services.tokens().create(&ann, new).and_then(|prepared| prepared.commit());
+    let handle = services
+        .access()
+        .open_project(&ann, HOME, ProjectAction::Write)
+        .expect("editors can write");
+    assert_eq!(
+        (handle.role, handle.number),
+        (Role::Editor, ProjectNumber::HOME)
+    );
+    let new = NewToken {
+        kind: TokenKind::App,
+        scopes: Scopes::Read,
+        ..NewToken::device("reader")
+    };
+    let prepared = services
+        .tokens()
+        .create(&ann, new)
+        .and_then(|prepared| prepared.commit());
     let (_, secret) = prepared.expect("the token is created");
     let reader = services
         .callers()
@@ -69,16 +116,28 @@ fn effective_role_depends_on_user_and_token() {
         .expect("the record is readable")
         .expect("the token is known");
     assert_eq!(
-        services.access().open_project(&reader, HOME, ProjectAction::Read).expect("it may read").role,
+        services
+            .access()
+            .open_project(&reader, HOME, ProjectAction::Read)
+            .expect("it may read")
+            .role,
         Role::Viewer
     );
     assert_eq!(
-        error_kind(services.access().open_project(&reader, HOME, ProjectAction::Write)),
+        error_kind(
+            services
+                .access()
+                .open_project(&reader, HOME, ProjectAction::Write)
+        ),
         ErrorKind::Denied
     );
     for project in ["", "work", "HOME", "0"] {
         assert_eq!(
-            error_kind(services.access().open_project(&ann, project, ProjectAction::Read)),
+            error_kind(
+                services
+                    .access()
+                    .open_project(&ann, project, ProjectAction::Read)
+            ),
             ErrorKind::NotFound,
             "{project}"
         );
@@ -91,11 +150,19 @@ fn single_project_token_cannot_manage_the_server() {
     add_home_member(&services, "ann", Role::Owner);
     add_home_member(&services, "ben", Role::Editor);
     let ann = log_in(&services, "ann").expect("the password is right");
-    let limited = Caller { only_project: Some(ProjectNumber::HOME), ..ann.clone() };
+    let limited = Caller {
+        only_project: Some(ProjectNumber::HOME),
+        ..ann.clone()
+    };
     assert!(ann.is_admin() && ann.manages_all_tokens());
     assert!(!limited.is_admin() && !limited.manages_all_tokens());
-    assert_eq!(error_kind(services.remove_user(&limited, "ben")), ErrorKind::Denied);
-    services.remove_user(&ann, "ben").expect("admins are allowed");
+    assert_eq!(
+        error_kind(services.remove_user(&limited, "ben")),
+        ErrorKind::Denied
+    );
+    services
+        .remove_user(&ann, "ben")
+        .expect("admins are allowed");
 }
 
 /// Returns four callers for an admin, none of which sent the password: an app password, a device, a browser
@@ -111,17 +178,28 @@ fn callers_without_password(
             .create(admin, new)
             .and_then(|prepared| prepared.commit())
             .expect("it is created");
-        services.callers().token_caller(&secret).expect("the record is readable").expect("the token is known")
+        services
+            .callers()
+            .token_caller(&secret)
+            .expect("the record is readable")
+            .expect("the token is known")
     };
     let session = || {
-        let (_, secret) = services.logins().begin_session(admin).expect("the session begins");
+        let (_, secret) = services
+            .logins()
+            .begin_session(admin)
+            .expect("the session begins");
         services
             .logins()
             .session_caller(&secret)
             .expect("the record is readable")
             .expect("the session is valid")
     };
-    let app = token(NewToken { kind: TokenKind::App, scopes: Scopes::Admin, ..NewToken::device("backup") });
+    let app = token(NewToken {
+        kind: TokenKind::App,
+        scopes: Scopes::Admin,
+        ..NewToken::device("backup")
+    });
     let device = token(NewToken::device("laptop"));
     let old = session();
     advance_an_hour();
@@ -136,11 +214,23 @@ fn changing_access_requires_a_recent_login() {
     let ann = log_in(&services, "ann").expect("the password is right");
     let callers = callers_without_password(&services, &ann, || store.clock.advance(3600 * SECOND));
     let change = |caller: &Caller, name: &str, change: &UserChange| {
-        services.accounts().change(caller, &services.records().user(name)?, change.clone()).map(drop)
+        services
+            .accounts()
+            .change(caller, &services.records().user(name)?, change.clone())
+            .map(drop)
     };
-    let password = UserChange { password: Some("a thief's choice".into()), ..UserChange::default() };
-    let no_code = UserChange { remove_totp: true, ..UserChange::default() };
-    let admin = UserChange { server_role: Some(ServerRole::Admin), ..UserChange::default() };
+    let password = UserChange {
+        password: Some("a thief's choice".into()),
+        ..UserChange::default()
+    };
+    let no_code = UserChange {
+        remove_totp: true,
+        ..UserChange::default()
+    };
+    let admin = UserChange {
+        server_role: Some(ServerRole::Admin),
+        ..UserChange::default()
+    };
     let device = callers[1].token().expect("it has a token").id.clone();
     let outcomes = |caller: &Caller| {
         [
@@ -148,8 +238,14 @@ fn changing_access_requires_a_recent_login() {
             change(caller, "ann", &no_code),
             change(caller, "ben", &password),
             change(caller, "ben", &admin),
-            services.accounts().add(caller, user("eve", ServerRole::Admin, None)).map(drop),
-            services.tokens().create(caller, NewToken::device("another")).map(drop),
+            services
+                .accounts()
+                .add(caller, user("eve", ServerRole::Admin, None))
+                .map(drop),
+            services
+                .tokens()
+                .create(caller, NewToken::device("another"))
+                .map(drop),
             services.tokens().remove(caller, &device),
             services.remove_user(caller, "ben"),
         ]
@@ -165,10 +261,17 @@ fn changing_access_requires_a_recent_login() {
     );
     // A device can revoke only its own token.
     assert_eq!(
-        error_kind(services.tokens().remove(own_device, &app.token().expect("it has one").id)),
+        error_kind(
+            services
+                .tokens()
+                .remove(own_device, &app.token().expect("it has one").id)
+        ),
         ErrorKind::Denied
     );
-    assert!(services.callers().is_still_valid(&ann), "she still has her password");
+    assert!(
+        services.callers().is_still_valid(&ann),
+        "she still has her password"
+    );
     assert_eq!(status(change(&ann, "ann", &password)), 200);
 }
 
@@ -178,30 +281,82 @@ fn strangers_cannot_add_users_without_an_invitation() {
     let [ann, bob] = users(&services, ["ann", "bob"]);
     let spam = add_project(&services, &bob, "spam").id;
     let add = |caller: &Caller, project: &str| {
-        let new = NewMember { user: "ann".to_owned(), role: Role::Owner };
-        status(services.members().set(caller, project, new).and_then(|set| set.commit()).map(drop))
+        let new = NewMember {
+            user: "ann".to_owned(),
+            role: Role::Owner,
+        };
+        status(
+            services
+                .members()
+                .set(caller, project, new)
+                .and_then(|set| set.commit())
+                .map(drop),
+        )
     };
     assert_eq!(add(&bob, &spam), 403);
-    assert_eq!(status(services.members().transfer_project(&bob, &spam, "ann")), 403);
-    assert_eq!(add(&Caller::operator("bob"), &spam), 200, "admins need no invitation");
+    assert_eq!(
+        status(services.members().transfer_project(&bob, &spam, "ann")),
+        403
+    );
+    assert_eq!(
+        add(&Caller::operator("bob"), &spam),
+        200,
+        "admins need no invitation"
+    );
     // Now that they share a project, Bob may add Ann, but only up to a limit that also counts deleted
     // projects.
-    let mut others = (1..120).map(|number| add_project(&services, &bob, &format!("spam {number}")).id);
+    let mut others =
+        (1..120).map(|number| add_project(&services, &bob, &format!("spam {number}")).id);
     let rejected_project = others.find(|project| {
         let status = add(&bob, project);
-        services.projects().delete(&bob, project).expect("owners are allowed");
+        services
+            .projects()
+            .delete(&bob, project)
+            .expect("owners are allowed");
         status == 403
     });
     let rejected_project = rejected_project.expect("there is a limit");
     // Her private project and the first shared one count toward the limit of 100, too.
-    assert_eq!(services.projects().list(&ann, true, None, 1000).expect("they are readable").items.len(), 98);
+    assert_eq!(
+        services
+            .projects()
+            .list(&ann, true, None, 1000)
+            .expect("they are readable")
+            .items
+            .len(),
+        98
+    );
     // Ann can still get new projects, and can leave all of Bob's.
     add_project(&services, &ann, "own");
-    services.projects().restore(&bob, &rejected_project).expect("owners are allowed");
-    set_role(&services, &operator(), &rejected_project, "ann", Role::Viewer).expect("admins are allowed");
-    let deleted_projects = services.projects().list(&ann, true, None, 1000).expect("they are readable").items;
+    services
+        .projects()
+        .restore(&bob, &rejected_project)
+        .expect("owners are allowed");
+    set_role(
+        &services,
+        &operator(),
+        &rejected_project,
+        "ann",
+        Role::Viewer,
+    )
+    .expect("admins are allowed");
+    let deleted_projects = services
+        .projects()
+        .list(&ann, true, None, 1000)
+        .expect("they are readable")
+        .items;
     for deleted in deleted_projects {
-        services.members().remove(&ann, &deleted.project.record.id, "ann").expect("a member may leave");
+        services
+            .members()
+            .remove(&ann, &deleted.project.record.id, "ann")
+            .expect("a member may leave");
     }
-    assert!(services.projects().list(&ann, true, None, 1000).expect("they are readable").items.is_empty());
+    assert!(
+        services
+            .projects()
+            .list(&ann, true, None, 1000)
+            .expect("they are readable")
+            .items
+            .is_empty()
+    );
 }

@@ -8,7 +8,11 @@ use larder_store::catalog::RawTable;
 use larder_testkit::faulty::StoreCall;
 
 fn store_old_record(store: &Store, table: RawTable) {
-    store.commit(vec![Op::SetRecord { table, key: b"ann".to_vec(), value: Some(b"{}".to_vec()) }]);
+    store.commit(vec![Op::SetRecord {
+        table,
+        key: b"ann".to_vec(),
+        value: Some(b"{}".to_vec()),
+    }]);
 }
 
 #[test]
@@ -18,7 +22,9 @@ fn the_old_format_is_rejected_without_a_commit() {
         store_old_record(&store, table);
         // Make all commits fail with `Unavailable`. Getting `Unsupported` then shows that no commit was
         // attempted.
-        store.faults.fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
+        store
+            .faults
+            .fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
         assert_eq!(error_kind(store.open()), ErrorKind::Unsupported);
     }
 }
@@ -27,13 +33,24 @@ fn the_old_format_is_rejected_without_a_commit() {
 fn a_newer_format_is_rejected_without_a_commit() {
     let store = Store::new();
     let services = store.open().expect("a new store opens");
-    let format = services.records().guard("format").expect("the format is recorded");
-    let newer = GuardRecord { count: format.record.count + 1, ..format.record };
+    let format = services
+        .records()
+        .guard("format")
+        .expect("the format is recorded");
+    let newer = GuardRecord {
+        count: format.record.count + 1,
+        ..format.record
+    };
     let mut changes = RecordChanges::default();
     changes.put(&newer, Precondition::Version(format.version));
-    services.records().commit(changes).expect("the format is raised");
+    services
+        .records()
+        .commit(changes)
+        .expect("the format is raised");
     drop(services);
-    store.faults.fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
+    store
+        .faults
+        .fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
     assert_eq!(error_kind(store.open()), ErrorKind::Unsupported);
 }
 

@@ -14,11 +14,17 @@ use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
 /// Logs in with the password, and returns the session and its cookie secret.
 fn begin(services: &Services, user: &str) -> (BrowserSession, String) {
     let user_caller = log_in(services, user).expect("the password is right");
-    services.logins().begin_session(&user_caller).expect("the session begins")
+    services
+        .logins()
+        .begin_session(&user_caller)
+        .expect("the session begins")
 }
 
 fn caller(services: &Services, secret: &str) -> Option<Caller> {
-    services.logins().session_caller(secret).expect("the record is readable")
+    services
+        .logins()
+        .session_caller(secret)
+        .expect("the record is readable")
 }
 
 #[test]
@@ -31,7 +37,10 @@ fn session_expires_30_days_after_its_last_use() {
         store.clock.advance(20 * DAY);
         // The sweep also advances the known time.
         services.sweep().expect("nothing fails");
-        services.callers().record_use(&sent_by(caller(&services, &used).expect("it was used"), "Firefox"));
+        services.callers().record_use(&sent_by(
+            caller(&services, &used).expect("it was used"),
+            "Firefox",
+        ));
     }
     assert!(caller(&services, &unused).is_none());
     let remaining = services
@@ -39,12 +48,23 @@ fn session_expires_30_days_after_its_last_use() {
         .sessions(&caller(&services, &used).expect("it was used"))
         .expect("the records are readable");
     assert_eq!(remaining.len(), 1);
-    assert_eq!(remaining[0].last_use.as_ref().expect("the use is recorded").client, "Firefox");
+    assert_eq!(
+        remaining[0]
+            .last_use
+            .as_ref()
+            .expect("the use is recorded")
+            .client,
+        "Firefox"
+    );
     store.clock.advance(30 * DAY + SECOND);
     services.sweep().expect("nothing fails");
     assert!(caller(&services, &used).is_none());
     for table in [RecordTable::Sessions, RecordTable::LastUses] {
-        let scan = RecordScan { table, index: None, range: RecordRange::All };
+        let scan = RecordScan {
+            table,
+            index: None,
+            range: RecordRange::All,
+        };
         assert!(
             store
                 .catalog
@@ -60,9 +80,14 @@ fn brief_session_expires_even_if_used() {
     let (services, store) = services();
     add_home_member(&services, "ann", Role::Editor);
     let user_caller = log_in(&services, "ann").expect("the password is right");
-    let (_, secret) = services.logins().begin_brief_session(&user_caller).expect("the session begins");
+    let (_, secret) = services
+        .logins()
+        .begin_brief_session(&user_caller)
+        .expect("the session begins");
     store.clock.advance(9 * 60 * SECOND);
-    services.callers().record_use(&caller(&services, &secret).expect("it lasts for 10 minutes"));
+    services
+        .callers()
+        .record_use(&caller(&services, &secret).expect("it lasts for 10 minutes"));
     store.clock.advance(2 * 60 * SECOND);
     assert!(caller(&services, &secret).is_none());
 }
@@ -77,11 +102,21 @@ fn old_sessions_are_rejected_after_weeks_of_downtime() {
     assert!(caller(&services, &old).is_none());
     let (_, new) = begin(&services, "ann");
     let ann = caller(&services, &new).expect("it has just begun");
-    assert_eq!(services.logins().sessions(&ann).expect("the records are readable").len(), 1);
+    assert_eq!(
+        services
+            .logins()
+            .sessions(&ann)
+            .expect("the records are readable")
+            .len(),
+        1
+    );
     store.clock.jump(-40 * DAY);
     services.callers().record_use(&sent_by(ann, "Firefox"));
     store.clock.advance(31 * DAY);
-    assert!(caller(&services, &new).is_none(), "the session again expires 30 days after its last use");
+    assert!(
+        caller(&services, &new).is_none(),
+        "the session again expires 30 days after its last use"
+    );
 }
 
 #[test]
@@ -92,12 +127,24 @@ fn password_change_revokes_all_other_sessions() {
     let [(_, own_cookie), (_, other_cookie), (_, bens_cookie)] =
         ["ann", "ann", "ben"].map(|user| begin(&services, user));
     let ann = log_in(&services, "ann").expect("the password is right");
-    let new = NewPassword { password: "another one".into(), revoke_devices: false };
+    let new = NewPassword {
+        password: "another one".into(),
+        revoke_devices: false,
+    };
     let in_session = caller(&services, &own_cookie).expect("the session is valid");
-    let rejected = services.accounts().change_password(&in_session, &new, Some(&own_cookie));
-    assert_eq!(error_kind(rejected), ErrorKind::Denied, "a stolen cookie must not lock her out");
+    let rejected = services
+        .accounts()
+        .change_password(&in_session, &new, Some(&own_cookie));
+    assert_eq!(
+        error_kind(rejected),
+        ErrorKind::Denied,
+        "a stolen cookie must not lock her out"
+    );
     // Passing another user's cookie has no effect on which sessions are revoked.
-    services.accounts().change_password(&ann, &new, Some(&bens_cookie)).expect("the password is changed");
+    services
+        .accounts()
+        .change_password(&ann, &new, Some(&bens_cookie))
+        .expect("the password is changed");
     assert!(caller(&services, &own_cookie).is_none() && caller(&services, &other_cookie).is_none());
     assert!(caller(&services, &bens_cookie).is_some());
 
@@ -106,10 +153,20 @@ fn password_change_revokes_all_other_sessions() {
         .verify("ann", "another one")
         .expect("the index lookup succeeds")
         .expect("the password is right");
-    let [(_, own_cookie), (_, other_cookie)] =
-        [(); 2].map(|()| services.logins().begin_session(&ann).expect("the session begins"));
-    let new = NewPassword { password: PASSWORD.into(), revoke_devices: false };
-    services.accounts().change_password(&ann, &new, Some(&own_cookie)).expect("the password is changed");
+    let [(_, own_cookie), (_, other_cookie)] = [(); 2].map(|()| {
+        services
+            .logins()
+            .begin_session(&ann)
+            .expect("the session begins")
+    });
+    let new = NewPassword {
+        password: PASSWORD.into(),
+        revoke_devices: false,
+    };
+    services
+        .accounts()
+        .change_password(&ann, &new, Some(&own_cookie))
+        .expect("the password is changed");
     assert!(caller(&services, &own_cookie).is_some() && caller(&services, &other_cookie).is_none());
 }
 
@@ -135,17 +192,32 @@ fn session_follows_the_current_state_of_its_account() {
         assert!(caller(&services, invalid).is_none(), "{invalid}");
     }
     for is_disabled in [true, false] {
-        let change = UserChange { disabled: Some(is_disabled), ..UserChange::default() };
+        let change = UserChange {
+            disabled: Some(is_disabled),
+            ..UserChange::default()
+        };
         let current = services.records().user("ann").expect("she exists");
-        services.accounts().change(&operator(), &current, change).expect("the account is changed");
+        services
+            .accounts()
+            .change(&operator(), &current, change)
+            .expect("the account is changed");
         assert_eq!(
-            (caller(&services, &secret).is_some(), services.callers().is_still_valid(&ann)),
+            (
+                caller(&services, &secret).is_some(),
+                services.callers().is_still_valid(&ann)
+            ),
             (!is_disabled, !is_disabled)
         );
     }
-    services.logins().revoke_session(&ann, &session.id).expect("she logs out");
+    services
+        .logins()
+        .revoke_session(&ann, &session.id)
+        .expect("she logs out");
     assert!(caller(&services, &secret).is_none() && !services.callers().is_still_valid(&ann));
-    assert_eq!(error_kind(services.logins().revoke_session(&ann, &session.id)), ErrorKind::NotFound);
+    assert_eq!(
+        error_kind(services.logins().revoke_session(&ann, &session.id)),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
@@ -155,13 +227,47 @@ fn sessions_are_limited_and_can_be_revoked_together() {
     add_home_member(&services, "ben", Role::Editor);
     let (_, bens_cookie) = begin(&services, "ben");
     let ann = log_in(&services, "ann").expect("the password is right");
-    let secrets: Vec<String> =
-        (0..60).map(|_| services.logins().begin_session(&ann).expect("the session begins").1).collect();
-    assert_eq!(services.logins().sessions(&ann).expect("the records are readable").len(), 50);
-    assert_eq!(secrets.iter().filter(|secret| caller(&services, secret).is_some()).count(), 50);
-    services.logins().revoke_all_sessions(&ann).expect("she signs out everywhere");
-    assert!(secrets.iter().all(|secret| caller(&services, secret).is_none()));
+    let secrets: Vec<String> = (0..60)
+        .map(|_| {
+            services
+                .logins()
+                .begin_session(&ann)
+                .expect("the session begins")
+                .1
+        })
+        .collect();
+    assert_eq!(
+        services
+            .logins()
+            .sessions(&ann)
+            .expect("the records are readable")
+            .len(),
+        50
+    );
+    assert_eq!(
+        secrets
+            .iter()
+            .filter(|secret| caller(&services, secret).is_some())
+            .count(),
+        50
+    );
+    services
+        .logins()
+        .revoke_all_sessions(&ann)
+        .expect("she signs out everywhere");
+    assert!(
+        secrets
+            .iter()
+            .all(|secret| caller(&services, secret).is_none())
+    );
     assert!(caller(&services, &bens_cookie).is_some());
     let ben = log_in(&services, "ben").expect("the password is right");
-    assert_eq!(services.logins().sessions(&ben).expect("the records are readable").len(), 1);
+    assert_eq!(
+        services
+            .logins()
+            .sessions(&ben)
+            .expect("the records are readable")
+            .len(),
+        1
+    );
 }

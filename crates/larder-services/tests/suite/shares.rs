@@ -1,15 +1,15 @@
 //! Tests share links: what they give access to and for how long, and who may create and remove them.
 
 use crate::support::{
-    DAY, PASSWORD, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator, services,
-    set_role, user, users, write,
+    DAY, PASSWORD, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator,
+    services, set_role, user, users, write,
 };
 use larder_core::{DrivePath, ErrorCode, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Drive, Frontend, WriteTarget};
 use larder_rest_proto::time::rfc3339;
 use larder_services::{
-    Caller, NewShare, ProjectAction, ProjectRecord, ServerRole, Services, ShareKind, ShareLink, ShareTarget,
-    ShareUpdate, UserChange, retry,
+    Caller, NewShare, ProjectAction, ProjectRecord, ServerRole, Services, ShareKind, ShareLink,
+    ShareTarget, ShareUpdate, UserChange, retry,
 };
 use larder_store::catalog::{RawTable, RecordTable, Unlink};
 use larder_store::{Durability, Op};
@@ -30,7 +30,13 @@ fn fixture() -> Fixture {
     let [ann] = users(&services, ["ann"]);
     let project = add_project(&services, &ann, "photos").id;
     let drive = write_files(&services, &ann, &project);
-    Fixture { services, store, ann, project, drive }
+    Fixture {
+        services,
+        store,
+        ann,
+        project,
+        drive,
+    }
 }
 
 fn actor() -> Actor {
@@ -43,7 +49,10 @@ fn name(text: &str) -> Name {
 
 /// Returns a request for a link without limits.
 fn new_share(path: &str) -> NewShare {
-    NewShare { path: path.to_owned(), ..NewShare::default() }
+    NewShare {
+        path: path.to_owned(),
+        ..NewShare::default()
+    }
 }
 
 fn create_link(
@@ -52,11 +61,18 @@ fn create_link(
     project: &str,
     new_share: &NewShare,
 ) -> Result<(ShareLink, String)> {
-    retry(|| services.shares().create(caller, project, new_share)?.commit())
+    retry(|| {
+        services
+            .shares()
+            .create(caller, project, new_share)?
+            .commit()
+    })
 }
 
 fn open(services: &Services, secret: &str) -> Result<ShareTarget> {
-    services.shares().open(&services.shares().find_by_secret(secret)?)
+    services
+        .shares()
+        .open(&services.shares().find_by_secret(secret)?)
 }
 
 /// Writes the files `a` and `b` to a project and returns its drive.
@@ -73,11 +89,22 @@ fn write_files(services: &Services, caller: &Caller, project: &str) -> Arc<Drive
 }
 
 /// Adds a file through an upload link and returns the file's name.
-fn add_file(services: &Services, link: &ShareLink, drive: &Arc<Drive>, content: &[u8]) -> Result<Name> {
+fn add_file(
+    services: &Services,
+    link: &ShareLink,
+    drive: &Arc<Drive>,
+    content: &[u8],
+) -> Result<Name> {
     let mut upload = drive.upload();
     upload.write(content)?;
     let name = Name::new("empty")?;
-    let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
+    let target = WriteTarget {
+        parent: NodeId::ROOT,
+        name,
+        expect: Vec::new(),
+        mtime: None,
+        mode: 0o644,
+    };
     services.shares().publish_upload(
         link,
         upload.finalize()?,
@@ -87,39 +114,85 @@ fn add_file(services: &Services, link: &ShareLink, drive: &Arc<Drive>, content: 
 }
 
 fn count(services: &Services, caller: &Caller, project: &str) -> usize {
-    services.shares().list(caller, project, None, 1000).expect("the links are readable").items.len()
+    services
+        .shares()
+        .list(caller, project, None, 1000)
+        .expect("the links are readable")
+        .items
+        .len()
 }
 
 #[test]
 fn link_follows_its_file_until_it_is_deleted() {
-    let Fixture { services, store, ann, project, drive } = fixture();
+    let Fixture {
+        services,
+        store,
+        ann,
+        project,
+        drive,
+    } = fixture();
     let (link, secret) =
         create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
-    assert_eq!(open(&services, &secret).expect("it is there").name.to_string(), "a");
+    assert_eq!(
+        open(&services, &secret)
+            .expect("it is there")
+            .name
+            .to_string(),
+        "a"
+    );
 
     let named = |name: &str| (NodeId::ROOT, Name::new(name).expect("the name is valid"));
-    drive.rename(&actor(), named("a"), named("c")).expect("the file is renamed");
+    drive
+        .rename(&actor(), named("a"), named("c"))
+        .expect("the file is renamed");
     write(&drive, "a", 9).expect("another file has the old name");
     let opened = open(&services, &secret).expect("it is there");
-    assert_eq!((opened.name.to_string(), opened.node.size_bytes()), ("c".to_owned(), 5));
-    let listed = services.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
+    assert_eq!(
+        (opened.name.to_string(), opened.node.size_bytes()),
+        ("c".to_owned(), 5)
+    );
+    let listed = services
+        .shares()
+        .list(&ann, &project, None, 10)
+        .expect("the links are readable")
+        .items;
     assert_eq!(listed[0].path.as_deref(), Some("c"));
 
     // Within a minute, these three steps would count as a save.
     store.clock.advance(61 * SECOND);
-    drive.remove(&actor(), NodeId::ROOT, &named("c").1, Unlink::File).expect("the file is deleted");
+    drive
+        .remove(&actor(), NodeId::ROOT, &named("c").1, Unlink::File)
+        .expect("the file is deleted");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
-    let listed = services.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
+    let listed = services
+        .shares()
+        .list(&ann, &project, None, 10)
+        .expect("the links are readable")
+        .items;
     assert!(listed[0].path.is_none() && listed[0].id == link.id);
 
     let (_, project_secret) =
         create_link(&services, &ann, &project, &new_share("")).expect("the link is created");
-    assert_eq!(open(&services, &project_secret).expect("the project opens").name.to_string(), "photos");
-    for (path, kind, error) in
-        [("none", ShareKind::Read, ErrorKind::NotFound), ("b", ShareKind::Upload, ErrorKind::Invalid)]
-    {
-        let new_share = NewShare { kind: Some(kind), ..new_share(path) };
-        assert_eq!(error_kind(create_link(&services, &ann, &project, &new_share)), error, "{path}");
+    assert_eq!(
+        open(&services, &project_secret)
+            .expect("the project opens")
+            .name
+            .to_string(),
+        "photos"
+    );
+    for (path, kind, error) in [
+        ("none", ShareKind::Read, ErrorKind::NotFound),
+        ("b", ShareKind::Upload, ErrorKind::Invalid),
+    ] {
+        let new_share = NewShare {
+            kind: Some(kind),
+            ..new_share(path)
+        };
+        assert_eq!(
+            error_kind(create_link(&services, &ann, &project, &new_share)),
+            error,
+            "{path}"
+        );
     }
 }
 
@@ -129,9 +202,13 @@ fn link_works_only_while_its_creator_may_share() {
     let [ann, ben] = users(&services, ["ann", "ben"]);
     let project = add_project(&services, &ann, "photos").id;
     write_files(&services, &ann, &project);
-    let change = |role| set_role(&services, &ann, &project, "ben", role).expect("the role is changed");
+    let change =
+        |role| set_role(&services, &ann, &project, "ben", role).expect("the role is changed");
     change(Role::Viewer);
-    assert_eq!(error_kind(create_link(&services, &ben, &project, &new_share("a"))), ErrorKind::Denied);
+    assert_eq!(
+        error_kind(create_link(&services, &ben, &project, &new_share("a"))),
+        ErrorKind::Denied
+    );
     change(Role::Editor);
     let (link, secret) =
         create_link(&services, &ben, &project, &new_share("a")).expect("the link is created");
@@ -143,27 +220,49 @@ fn link_works_only_while_its_creator_may_share() {
     change(Role::Editor);
     assert!(works());
     let disable = |is_disabled| {
-        let change = UserChange { disabled: Some(is_disabled), ..UserChange::default() };
+        let change = UserChange {
+            disabled: Some(is_disabled),
+            ..UserChange::default()
+        };
         let current = services.records().user("ben").expect("the user exists");
-        services.accounts().change(&operator(), &current, change).expect("the user is changed");
+        services
+            .accounts()
+            .change(&operator(), &current, change)
+            .expect("the user is changed");
     };
     disable(true);
     assert!(!works());
     disable(false);
     assert!(works());
-    services.projects().delete(&ann, &project).expect("the project is deleted");
+    services
+        .projects()
+        .delete(&ann, &project)
+        .expect("the project is deleted");
     assert!(!works());
-    services.projects().restore(&ann, &project).expect("the project is restored");
+    services
+        .projects()
+        .restore(&ann, &project)
+        .expect("the project is restored");
     assert!(works());
 
     // Earlier links are not revived for a member who rejoins, or for a new user with the same name.
-    services.members().remove(&ann, &project, "ben").expect("the member is removed");
+    services
+        .members()
+        .remove(&ann, &project, "ben")
+        .expect("the member is removed");
     change(Role::Editor);
     assert!(!works() && count(&services, &ann, &project) == 0);
-    let (_, secret) = create_link(&services, &ben, &project, &new_share("a")).expect("the link is created");
-    services.remove_user(&operator(), "ben").expect("the user is removed");
-    let again = services.accounts().add(&operator(), user("ben", ServerRole::User, None));
-    again.and_then(|added| added.commit()).expect("the name is free");
+    let (_, secret) =
+        create_link(&services, &ben, &project, &new_share("a")).expect("the link is created");
+    services
+        .remove_user(&operator(), "ben")
+        .expect("the user is removed");
+    let again = services
+        .accounts()
+        .add(&operator(), user("ben", ServerRole::User, None));
+    again
+        .and_then(|added| added.commit())
+        .expect("the name is free");
     change(Role::Editor);
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
 }
@@ -179,11 +278,18 @@ fn members_remove_their_own_links_and_owners_remove_any() {
         set_role(&services, &ann, &project, name, Role::Editor).expect("the member is added");
     }
     let create_link = |caller: &Caller| {
-        create_link(&services, caller, &project, &new_share("a")).expect("the link is created").0.id
+        create_link(&services, caller, &project, &new_share("a"))
+            .expect("the link is created")
+            .0
+            .id
     };
     let links = [&ann, &ben, &ben].map(create_link);
-    let remove = |caller: &Caller, project: &str, id: &str| services.shares().remove(caller, project, id);
-    assert_eq!(error_kind(remove(&cat, &project, &links[1])), ErrorKind::Denied);
+    let remove =
+        |caller: &Caller, project: &str, id: &str| services.shares().remove(caller, project, id);
+    assert_eq!(
+        error_kind(remove(&cat, &project, &links[1])),
+        ErrorKind::Denied
+    );
     assert_eq!(
         error_kind(remove(&cat, &other, &links[1])),
         ErrorKind::NotFound,
@@ -191,7 +297,10 @@ fn members_remove_their_own_links_and_owners_remove_any() {
     );
     remove(&ben, &project, &links[1]).expect("it is ben's");
     remove(&ann, &project, &links[2]).expect("ann is an owner");
-    assert_eq!(error_kind(remove(&ann, &project, &links[2])), ErrorKind::NotFound);
+    assert_eq!(
+        error_kind(remove(&ann, &project, &links[2])),
+        ErrorKind::NotFound
+    );
     assert_eq!(count(&services, &cat, &project), 1);
 }
 
@@ -199,18 +308,31 @@ fn members_remove_their_own_links_and_owners_remove_any() {
 fn expired_links_do_not_count_toward_the_limit() {
     let (services, store) = services();
     let [ann] = users(&services, ["ann"]);
-    let ProjectRecord { id: project, number, .. } = add_project(&services, &ann, "photos");
+    let ProjectRecord {
+        id: project,
+        number,
+        ..
+    } = add_project(&services, &ann, "photos");
     write_files(&services, &ann, &project);
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);
-    let short = NewShare { expires: Some(rfc3339(minute)), ..new_share("a") };
+    let short = NewShare {
+        expires: Some(rfc3339(minute)),
+        ..new_share("a")
+    };
     let (_, secret) = create_link(&services, &ann, &project, &short).expect("the link is created");
     for _ in 1..1000 {
         create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
     }
-    assert_eq!(error_kind(create_link(&services, &ann, &project, &new_share("a"))), ErrorKind::Denied);
+    assert_eq!(
+        error_kind(create_link(&services, &ann, &project, &new_share("a"))),
+        ErrorKind::Denied
+    );
     store.clock.advance(61 * SECOND);
     assert_eq!(
-        (error_kind(open(&services, &secret)), count(&services, &ann, &project)),
+        (
+            error_kind(open(&services, &secret)),
+            count(&services, &ann, &project)
+        ),
         (ErrorKind::NotFound, 999)
     );
     assert_eq!(
@@ -221,10 +343,18 @@ fn expired_links_do_not_count_toward_the_limit() {
     create_link(&services, &ann, &project, &new_share("a")).expect("one link has expired");
 
     let stored_count = || {
-        services.records().guard(&format!("shares/{number}")).expect("the index lookup succeeds").record.count
+        services
+            .records()
+            .guard(&format!("shares/{number}"))
+            .expect("the index lookup succeeds")
+            .record
+            .count
     };
     assert_eq!(stored_count(), 1000);
-    services.projects().delete(&ann, &project).expect("the project is deleted");
+    services
+        .projects()
+        .delete(&ann, &project)
+        .expect("the project is deleted");
     store.clock.advance(31 * DAY);
     services.sweep().expect("nothing fails");
     assert_eq!(stored_count(), 0);
@@ -232,31 +362,80 @@ fn expired_links_do_not_count_toward_the_limit() {
 
 #[test]
 fn parcel_file_is_deleted_with_its_link() {
-    let Fixture { services, store, ann, project, drive } = fixture();
-    let parcel =
-        |path| create_link(&services, &ann, &project, &NewShare { parcel: Some(true), ..new_share(path) });
-    let exists = |path| drive.resolve(&DrivePath::parse(path).expect("the path is valid")).is_ok();
-    let remove_expired =
-        || services.shares().remove_expired().expect("nothing fails").map(|wait| wait.as_secs());
+    let Fixture {
+        services,
+        store,
+        ann,
+        project,
+        drive,
+    } = fixture();
+    let parcel = |path| {
+        create_link(
+            &services,
+            &ann,
+            &project,
+            &NewShare {
+                parcel: Some(true),
+                ..new_share(path)
+            },
+        )
+    };
+    let exists = |path| {
+        drive
+            .resolve(&DrivePath::parse(path).expect("the path is valid"))
+            .is_ok()
+    };
+    let remove_expired = || {
+        services
+            .shares()
+            .remove_expired()
+            .expect("nothing fails")
+            .map(|wait| wait.as_secs())
+    };
     assert_eq!(error_kind(parcel("")), ErrorKind::Invalid, "a folder");
     write(&drive, "c", 5).expect("the file is written");
-    let [(first, _), (_, late), _] = ["a", "b", "c"].map(|path| parcel(path).expect("the link is created"));
+    let [(first, _), (_, late), _] =
+        ["a", "b", "c"].map(|path| parcel(path).expect("the link is created"));
     assert_eq!(remove_expired(), Some(3600));
 
     // While an application may still be reading the file, the file is deleted but not purged.
     let pin = drive.commits().pin_snapshot();
     store.clock.advance(SECOND);
-    services.shares().remove(&ann, &project, &first.id).expect("the link is revoked");
-    assert_eq!((remove_expired(), exists("a"), count(&services, &ann, &project)), (Some(0), false, 2));
+    services
+        .shares()
+        .remove(&ann, &project, &first.id)
+        .expect("the link is revoked");
+    assert_eq!(
+        (
+            remove_expired(),
+            exists("a"),
+            count(&services, &ann, &project)
+        ),
+        (Some(0), false, 2)
+    );
     drop(pin);
     assert_eq!(remove_expired(), Some(3599));
 
     write(&drive, "c", 6).expect("the file is changed");
     store.clock.advance(3600 * SECOND);
-    assert_eq!((remove_expired(), error_kind(open(&services, &late))), (None, ErrorKind::NotFound));
+    assert_eq!(
+        (remove_expired(), error_kind(open(&services, &late))),
+        (None, ErrorKind::NotFound)
+    );
     assert_eq!(error_kind(parcel("c")), ErrorKind::Invalid, "an old file");
-    assert_eq!(["b", "c"].map(exists), [false, true], "a file that a user has changed stays");
-    assert!(drive.history().all_deleted(None, 10).expect("the history is readable").entries.is_empty());
+    assert_eq!(
+        ["b", "c"].map(exists),
+        [false, true],
+        "a file that a user has changed stays"
+    );
+    assert!(
+        drive
+            .history()
+            .all_deleted(None, 10)
+            .expect("the history is readable")
+            .entries
+            .is_empty()
+    );
 }
 
 #[test]
@@ -266,82 +445,209 @@ fn the_parcel_of_an_editor_can_be_restored() {
     let project = add_project(&services, &ann, "photos").id;
     let drive = write_files(&services, &ann, &project);
     set_role(&services, &ann, &project, "ben", Role::Editor).expect("the member is added");
-    create_link(&services, &ben, &project, &NewShare { parcel: Some(true), ..new_share("a") })
-        .expect("the link is created");
+    create_link(
+        &services,
+        &ben,
+        &project,
+        &NewShare {
+            parcel: Some(true),
+            ..new_share("a")
+        },
+    )
+    .expect("the link is created");
     store.clock.advance(3601 * SECOND);
-    assert_eq!(services.shares().remove_expired().expect("nothing fails"), None);
-    assert_eq!(drive.history().all_deleted(None, 10).expect("the history is readable").entries.len(), 1);
+    assert_eq!(
+        services.shares().remove_expired().expect("nothing fails"),
+        None
+    );
+    assert_eq!(
+        drive
+            .history()
+            .all_deleted(None, 10)
+            .expect("the history is readable")
+            .entries
+            .len(),
+        1
+    );
 }
 
 #[test]
 fn download_limit_holds_under_concurrency() {
-    let Fixture { services, ann, project, .. } = fixture();
-    let limited = NewShare { downloads: Some(5), ..new_share("a") };
+    let Fixture {
+        services,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let limited = NewShare {
+        downloads: Some(5),
+        ..new_share("a")
+    };
     let (link, _) = create_link(&services, &ann, &project, &limited).expect("the link is created");
     let counted: usize = std::thread::scope(|scope| {
         let download = || {
             (0..3)
-                .filter(|_| services.shares().count_download(&link).expect("the index lookup succeeds"))
+                .filter(|_| {
+                    services
+                        .shares()
+                        .count_download(&link)
+                        .expect("the index lookup succeeds")
+                })
                 .count()
         };
         let clients: Vec<_> = (0..4).map(|_| scope.spawn(download)).collect();
-        clients.into_iter().map(|client| client.join().expect("no panic")).sum()
+        clients
+            .into_iter()
+            .map(|client| client.join().expect("no panic"))
+            .sum()
     });
     assert_eq!(counted, 5);
-    let no_limit = ShareUpdate { downloads: Some(None), ..ShareUpdate::default() };
-    services.shares().change(&ann, &project, &link.id, &no_limit).expect("the link is changed");
-    assert!(services.shares().count_download(&link).expect("it is readable"), "a running download continues");
+    let no_limit = ShareUpdate {
+        downloads: Some(None),
+        ..ShareUpdate::default()
+    };
+    services
+        .shares()
+        .change(&ann, &project, &link.id, &no_limit)
+        .expect("the link is changed");
+    assert!(
+        services
+            .shares()
+            .count_download(&link)
+            .expect("it is readable"),
+        "a running download continues"
+    );
     let (unlimited, _) =
         create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
-    assert!((0..9).all(|_| services.shares().count_download(&unlimited).expect("the record is readable")));
-    let none = NewShare { downloads: Some(0), ..new_share("a") };
-    assert_eq!(error_kind(create_link(&services, &ann, &project, &none)), ErrorKind::Invalid);
+    assert!((0..9).all(|_| {
+        services
+            .shares()
+            .count_download(&unlimited)
+            .expect("the record is readable")
+    }));
+    let none = NewShare {
+        downloads: Some(0),
+        ..new_share("a")
+    };
+    assert_eq!(
+        error_kind(create_link(&services, &ann, &project, &none)),
+        ErrorKind::Invalid
+    );
 }
 
 #[test]
 fn upload_link_enforces_its_file_limit() {
-    let Fixture { services, ann, project, drive, .. } = fixture();
-    let limited = NewShare { kind: Some(ShareKind::Upload), files: Some(5), ..new_share("") };
-    let (link, secret) = create_link(&services, &ann, &project, &limited).expect("the link is created");
-    let is_full = || open(&services, &secret).expect("it is there").upload_bytes_left == 0;
+    let Fixture {
+        services,
+        ann,
+        project,
+        drive,
+        ..
+    } = fixture();
+    let limited = NewShare {
+        kind: Some(ShareKind::Upload),
+        files: Some(5),
+        ..new_share("")
+    };
+    let (link, secret) =
+        create_link(&services, &ann, &project, &limited).expect("the link is created");
+    let is_full = || {
+        open(&services, &secret)
+            .expect("it is there")
+            .upload_bytes_left
+            == 0
+    };
     assert!(!is_full());
     let added: usize = std::thread::scope(|scope| {
-        let add = || (0..3).filter(|_| add_file(&services, &link, &drive, b"").is_ok()).count();
+        let add = || {
+            (0..3)
+                .filter(|_| add_file(&services, &link, &drive, b"").is_ok())
+                .count()
+        };
         let clients: Vec<_> = (0..4).map(|_| scope.spawn(add)).collect();
-        clients.into_iter().map(|client| client.join().expect("no panic")).sum()
+        clients
+            .into_iter()
+            .map(|client| client.join().expect("no panic"))
+            .sum()
     });
     assert_eq!((added, is_full()), (5, true));
-    assert_eq!(error_kind(add_file(&services, &link, &drive, b"")), ErrorKind::Denied);
-    drive.resolve(&DrivePath::parse("empty (5)").expect("it is valid")).expect("the last file is there");
+    assert_eq!(
+        error_kind(add_file(&services, &link, &drive, b"")),
+        ErrorKind::Denied
+    );
+    drive
+        .resolve(&DrivePath::parse("empty (5)").expect("it is valid"))
+        .expect("the last file is there");
 
     let counter_record = || {
-        drive.catalog().versioned_record(RecordTable::Guards, format!("link-files/{}", link.id).as_bytes())
+        drive.catalog().versioned_record(
+            RecordTable::Guards,
+            format!("link-files/{}", link.id).as_bytes(),
+        )
     };
     assert!(counter_record().expect("the record is readable").is_some());
-    services.shares().remove(&ann, &project, &link.id).expect("the link is removed");
+    services
+        .shares()
+        .remove(&ann, &project, &link.id)
+        .expect("the link is removed");
     assert!(counter_record().expect("the record is readable").is_none());
     for (kind, max_files) in [(ShareKind::Upload, 0), (ShareKind::Read, 5)] {
-        let wrong = NewShare { kind: Some(kind), files: Some(max_files), ..new_share("") };
-        assert_eq!(error_kind(create_link(&services, &ann, &project, &wrong)), ErrorKind::Invalid);
+        let wrong = NewShare {
+            kind: Some(kind),
+            files: Some(max_files),
+            ..new_share("")
+        };
+        assert_eq!(
+            error_kind(create_link(&services, &ann, &project, &wrong)),
+            ErrorKind::Invalid
+        );
     }
 }
 
 #[test]
 fn every_upload_link_has_a_byte_limit() {
-    let Fixture { services, ann, project, drive, .. } = fixture();
-    let (link, secret) = create_link(&services, &ann, &project, &new_share("")).expect("the link is created");
-    let change = |change| services.shares().change(&ann, &project, &link.id, &change).expect("it is changed");
-    let bytes_left = || open(&services, &secret).expect("it is there").upload_bytes_left;
+    let Fixture {
+        services,
+        ann,
+        project,
+        drive,
+        ..
+    } = fixture();
+    let (link, secret) =
+        create_link(&services, &ann, &project, &new_share("")).expect("the link is created");
+    let change = |change| {
+        services
+            .shares()
+            .change(&ann, &project, &link.id, &change)
+            .expect("it is changed")
+    };
+    let bytes_left = || {
+        open(&services, &secret)
+            .expect("it is there")
+            .upload_bytes_left
+    };
     assert_eq!(bytes_left(), 0);
     // Like the links of older releases, this link has no stored limit.
-    change(ShareUpdate { kind: Some(ShareKind::Upload), ..ShareUpdate::default() });
+    change(ShareUpdate {
+        kind: Some(ShareKind::Upload),
+        ..ShareUpdate::default()
+    });
     assert_eq!(bytes_left(), 10 << 30);
 
-    change(ShareUpdate { upload_bytes: Some(10), ..ShareUpdate::default() });
-    let link = services.shares().find_by_secret(&secret).expect("it still opens");
+    change(ShareUpdate {
+        upload_bytes: Some(10),
+        ..ShareUpdate::default()
+    });
+    let link = services
+        .shares()
+        .find_by_secret(&secret)
+        .expect("it still opens");
     let add = |content: &[u8]| add_file(&services, &link, &drive, content);
     add(b"123456").expect("the file fits");
-    assert_eq!((error_kind(add(b"12345")), bytes_left()), (ErrorKind::TooLarge, 4));
+    assert_eq!(
+        (error_kind(add(b"12345")), bytes_left()),
+        (ErrorKind::TooLarge, 4)
+    );
     add(b"1234").expect("the file fits");
     assert_eq!(bytes_left(), 0);
 }
@@ -351,43 +657,111 @@ fn unpublished_uploads_use_up_a_link_too() {
     let (services, _) = services();
     let [ann] = users(&services, ["ann"]);
     let project = add_project(&services, &ann, "photos").id;
-    let limited = NewShare { kind: Some(ShareKind::Upload), upload_bytes: Some(10), ..new_share("") };
-    let (link, secret) = create_link(&services, &ann, &project, &limited).expect("the link is created");
+    let limited = NewShare {
+        kind: Some(ShareKind::Upload),
+        upload_bytes: Some(10),
+        ..new_share("")
+    };
+    let (link, secret) =
+        create_link(&services, &ann, &project, &limited).expect("the link is created");
     let receive = |bytes| {
         let fits = services.shares().count_received(&link, bytes);
-        (fits, open(&services, &secret).expect("it is there").upload_bytes_left)
+        (
+            fits,
+            open(&services, &secret)
+                .expect("it is there")
+                .upload_bytes_left,
+        )
     };
-    assert_eq!([10, 10, 6, 5, 4].map(receive), [(true, 10), (true, 10), (true, 4), (false, 4), (true, 0)]);
-    let raised = ShareUpdate { upload_bytes: Some(20), ..ShareUpdate::default() };
-    services.shares().change(&ann, &project, &link.id, &raised).expect("it is changed");
-    assert_eq!(open(&services, &secret).expect("it is there").upload_bytes_left, 20);
+    assert_eq!(
+        [10, 10, 6, 5, 4].map(receive),
+        [(true, 10), (true, 10), (true, 4), (false, 4), (true, 0)]
+    );
+    let raised = ShareUpdate {
+        upload_bytes: Some(20),
+        ..ShareUpdate::default()
+    };
+    services
+        .shares()
+        .change(&ann, &project, &link.id, &raised)
+        .expect("it is changed");
+    assert_eq!(
+        open(&services, &secret)
+            .expect("it is there")
+            .upload_bytes_left,
+        20
+    );
 }
 
 #[test]
 fn update_cannot_make_a_parcel_work_twice() {
-    let Fixture { services, ann, project, .. } = fixture();
-    let parcel = NewShare { parcel: Some(true), ..new_share("a") };
+    let Fixture {
+        services,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let parcel = NewShare {
+        parcel: Some(true),
+        ..new_share("a")
+    };
     let (link, _) = create_link(&services, &ann, &project, &parcel).expect("the link is created");
-    let rejection = |change| error_kind(services.shares().change(&ann, &project, &link.id, &change));
+    let rejection =
+        |change| error_kind(services.shares().change(&ann, &project, &link.id, &change));
     for downloads in [Some(2), None] {
-        let more = ShareUpdate { downloads: Some(downloads), ..ShareUpdate::default() };
+        let more = ShareUpdate {
+            downloads: Some(downloads),
+            ..ShareUpdate::default()
+        };
         assert_eq!(rejection(more), ErrorKind::Invalid);
     }
-    services.shares().remove(&ann, &project, &link.id).expect("the link is revoked");
-    assert_eq!(rejection(ShareUpdate { expires: Some(None), ..ShareUpdate::default() }), ErrorKind::NotFound);
+    services
+        .shares()
+        .remove(&ann, &project, &link.id)
+        .expect("the link is revoked");
+    assert_eq!(
+        rejection(ShareUpdate {
+            expires: Some(None),
+            ..ShareUpdate::default()
+        }),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
 fn link_password_is_stored_only_as_a_hash() {
-    let Fixture { services, ann, project, .. } = fixture();
-    let protected = NewShare { password: Some(PASSWORD.to_owned()), ..new_share("a") };
-    let (link, secret) = create_link(&services, &ann, &project, &protected).expect("the link is created");
+    let Fixture {
+        services,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let protected = NewShare {
+        password: Some(PASSWORD.to_owned()),
+        ..new_share("a")
+    };
+    let (link, secret) =
+        create_link(&services, &ann, &project, &protected).expect("the link is created");
     let text = serde_json::to_string(&link).expect("a record serializes to JSON");
-    assert!(!text.contains(PASSWORD) && !text.contains(&secret), "{text}");
-    let opens = |password| services.shares().check_password(&link, password).expect("the hash is valid");
+    assert!(
+        !text.contains(PASSWORD) && !text.contains(&secret),
+        "{text}"
+    );
+    let opens = |password| {
+        services
+            .shares()
+            .check_password(&link, password)
+            .expect("the hash is valid")
+    };
     assert!(opens(PASSWORD) && !opens("another one") && !opens(""));
-    let short = NewShare { password: Some("short".to_owned()), ..new_share("a") };
-    assert_eq!(error_kind(create_link(&services, &ann, &project, &short)), ErrorKind::Invalid);
+    let short = NewShare {
+        password: Some("short".to_owned()),
+        ..new_share("a")
+    };
+    assert_eq!(
+        error_kind(create_link(&services, &ann, &project, &short)),
+        ErrorKind::Invalid
+    );
 }
 
 #[test]
@@ -398,18 +772,47 @@ fn creator_can_update_a_link_and_read_its_secret() {
     add_project(&services, &ann, "films");
     write_files(&services, &ann, &project);
     set_role(&services, &ann, &project, "ben", Role::Editor).expect("the member is added");
-    let (link, secret) = create_link(&services, &ben, &project, &new_share("")).expect("the link is created");
-    let secret_for =
-        |caller: &Caller| services.shares().find(caller, &project, &link.id).expect("the link is there").link;
-    assert_eq!((secret_for(&ben), secret_for(&ann)), (Some(format!("/s/{secret}")), None));
-    let own = services.shares().list_own(&ben, None, 10).expect("the links are readable").items;
-    assert_eq!((own.len(), own[0].project.as_str(), own[0].is_folder), (1, project.as_str(), true));
-    assert_eq!(["ben", "ann"].map(|user| services.shares().count_created_by(user).ok()), [Some(1), Some(0)]);
-    assert!(services.shares().list_own(&ann, None, 10).expect("the links are readable").items.is_empty());
+    let (link, secret) =
+        create_link(&services, &ben, &project, &new_share("")).expect("the link is created");
+    let secret_for = |caller: &Caller| {
+        services
+            .shares()
+            .find(caller, &project, &link.id)
+            .expect("the link is there")
+            .link
+    };
+    assert_eq!(
+        (secret_for(&ben), secret_for(&ann)),
+        (Some(format!("/s/{secret}")), None)
+    );
+    let own = services
+        .shares()
+        .list_own(&ben, None, 10)
+        .expect("the links are readable")
+        .items;
+    assert_eq!(
+        (own.len(), own[0].project.as_str(), own[0].is_folder),
+        (1, project.as_str(), true)
+    );
+    assert_eq!(
+        ["ben", "ann"].map(|user| services.shares().count_created_by(user).ok()),
+        [Some(1), Some(0)]
+    );
+    assert!(
+        services
+            .shares()
+            .list_own(&ann, None, 10)
+            .expect("the links are readable")
+            .items
+            .is_empty()
+    );
 
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);
-    let change =
-        |caller: &Caller, change: ShareUpdate| services.shares().change(caller, &project, &link.id, &change);
+    let change = |caller: &Caller, change: ShareUpdate| {
+        services
+            .shares()
+            .change(caller, &project, &link.id, &change)
+    };
     let limited = ShareUpdate {
         kind: Some(ShareKind::Both),
         expires: Some(Some(rfc3339(minute))),
@@ -418,13 +821,25 @@ fn creator_can_update_a_link_and_read_its_secret() {
         ..ShareUpdate::default()
     };
     change(&ben, limited).expect("the link is changed");
-    let changed = services.shares().find_by_secret(&secret).expect("it still opens");
+    let changed = services
+        .shares()
+        .find_by_secret(&secret)
+        .expect("it still opens");
     assert_eq!(
         (changed.kind, changed.expires, changed.max_uploads),
         (ShareKind::Both, Some(minute), Some(5))
     );
-    assert!(services.shares().check_password(&changed, PASSWORD).expect("the hash is valid"));
-    let wrong = ShareUpdate { kind: Some(ShareKind::Read), files: Some(5), ..ShareUpdate::default() };
+    assert!(
+        services
+            .shares()
+            .check_password(&changed, PASSWORD)
+            .expect("the hash is valid")
+    );
+    let wrong = ShareUpdate {
+        kind: Some(ShareKind::Read),
+        files: Some(5),
+        ..ShareUpdate::default()
+    };
     assert_eq!(error_kind(change(&ben, wrong)), ErrorKind::Invalid);
     let unlimited = ShareUpdate {
         kind: Some(ShareKind::Read),
@@ -433,50 +848,103 @@ fn creator_can_update_a_link_and_read_its_secret() {
         ..ShareUpdate::default()
     };
     change(&ann, unlimited).expect("ann is an owner");
-    let changed = services.shares().find_by_secret(&secret).expect("it still opens");
-    assert!(changed.expires.is_none() && changed.password_hash.is_none() && changed.max_uploads.is_none());
+    let changed = services
+        .shares()
+        .find_by_secret(&secret)
+        .expect("it still opens");
+    assert!(
+        changed.expires.is_none()
+            && changed.password_hash.is_none()
+            && changed.max_uploads.is_none()
+    );
 }
 
 #[test]
 fn visits_of_a_link_are_counted_once_a_minute() {
-    let Fixture { services, store, ann, project, .. } = fixture();
-    let (link, _) = create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
-    let visits = || services.shares().find(&ann, &project, &link.id).expect("the link is there");
+    let Fixture {
+        services,
+        store,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let (link, _) =
+        create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
+    let visits = || {
+        services
+            .shares()
+            .find(&ann, &project, &link.id)
+            .expect("the link is there")
+    };
     assert_eq!((visits().opened, visits().last_opened_at), (0, None));
     let access = services.records().access_version();
     for client in ["192.0.2.1", "192.0.2.1", "192.0.2.2"] {
-        services.shares().record_visit(&link, client.parse().expect("the address is valid"));
+        services
+            .shares()
+            .record_visit(&link, client.parse().expect("the address is valid"));
     }
     store.clock.advance(61 * SECOND);
-    services.shares().record_visit(&link, "192.0.2.1".parse().expect("the address is valid"));
+    services
+        .shares()
+        .record_visit(&link, "192.0.2.1".parse().expect("the address is valid"));
     let current = visits();
-    assert_eq!((current.opened, current.last_opened_at), (3, Some(rfc3339(store.clock.now()))));
-    assert_eq!(services.records().access_version(), access, "the access cache stays valid");
+    assert_eq!(
+        (current.opened, current.last_opened_at),
+        (3, Some(rfc3339(store.clock.now())))
+    );
+    assert_eq!(
+        services.records().access_version(),
+        access,
+        "the access cache stays valid"
+    );
 
-    services.shares().remove(&ann, &project, &link.id).expect("the link is removed");
-    services.shares().record_visit(&link, "192.0.2.3".parse().expect("the address is valid"));
-    let leftover =
-        store.catalog.versioned_record(RecordTable::LastUses, &link.key).expect("the record is readable");
+    services
+        .shares()
+        .remove(&ann, &project, &link.id)
+        .expect("the link is removed");
+    services
+        .shares()
+        .record_visit(&link, "192.0.2.3".parse().expect("the address is valid"));
+    let leftover = store
+        .catalog
+        .versioned_record(RecordTable::LastUses, &link.key)
+        .expect("the record is readable");
     assert!(leftover.is_none());
 }
 
 #[test]
 fn links_with_long_paths_are_listed_in_short_pages() {
-    let Fixture { services, ann, project, drive, .. } = fixture();
+    let Fixture {
+        services,
+        ann,
+        project,
+        drive,
+        ..
+    } = fixture();
     let name = Name::new("x".repeat(250)).expect("the name is valid");
     let create_subfolder = |folder, _| {
-        drive.make_folder(&actor(), folder, name.clone(), 0o755).expect("the folder is created").id
+        drive
+            .make_folder(&actor(), folder, name.clone(), 0o755)
+            .expect("the folder is created")
+            .id
     };
-    let path = drive.path_of((0..300).fold(NodeId::ROOT, create_subfolder)).expect("the folder has a path");
-    let deep = NewShare { path: path.to_text(), ..new_share("") };
+    let path = drive
+        .path_of((0..300).fold(NodeId::ROOT, create_subfolder))
+        .expect("the folder has a path");
+    let deep = NewShare {
+        path: path.to_text(),
+        ..new_share("")
+    };
     for _ in 0..3 {
         create_link(&services, &ann, &project, &deep).expect("the link is created");
     }
     let mut sizes = Vec::new();
     let mut after = None;
     loop {
-        let page =
-            services.shares().list(&ann, &project, after.as_ref(), 10).expect("the links are readable");
+        let page = services
+            .shares()
+            .list(&ann, &project, after.as_ref(), 10)
+            .expect("the links are readable");
         if page.next.is_none() {
             break;
         }
@@ -488,60 +956,156 @@ fn links_with_long_paths_are_listed_in_short_pages() {
 
 #[test]
 fn link_does_not_open_a_purged_file() {
-    let Fixture { services, ann, project, drive, .. } = fixture();
-    let top =
-        drive.make_folder(&actor(), NodeId::ROOT, name("top"), 0o755).expect("the folder is created").id;
+    let Fixture {
+        services,
+        ann,
+        project,
+        drive,
+        ..
+    } = fixture();
+    let top = drive
+        .make_folder(&actor(), NodeId::ROOT, name("top"), 0o755)
+        .expect("the folder is created")
+        .id;
     let from = (NodeId::ROOT, name("a"));
-    drive.rename(&actor(), from, (top, name("x"))).expect("the file is moved");
+    drive
+        .rename(&actor(), from, (top, name("x")))
+        .expect("the file is moved");
     let node = drive.lookup(top, &name("x")).expect("the file is there").id;
-    let link = Op::Link { node, parent: top, name: name("y") };
-    drive.commit(&actor(), Vec::new(), vec![link], Durability::Process).expect("the file has two names");
+    let link = Op::Link {
+        node,
+        parent: top,
+        name: name("y"),
+    };
+    drive
+        .commit(&actor(), Vec::new(), vec![link], Durability::Process)
+        .expect("the file has two names");
     let (_, secret) =
         create_link(&services, &ann, &project, &new_share("top/x")).expect("the link is created");
     assert!(open(&services, &secret).is_ok());
-    drive.remove(&actor(), NodeId::ROOT, &name("top"), Unlink::Tree).expect("the folder is deleted");
+    drive
+        .remove(&actor(), NodeId::ROOT, &name("top"), Unlink::Tree)
+        .expect("the folder is deleted");
     let root = DrivePath::parse("").expect("the path is valid");
-    let deleted = drive.history().deleted_in(&root, None, 10).expect("the folder is readable").entries;
-    drive.history().purge_deleted(&actor(), &deleted[0].deletion).expect("the folder is purged");
+    let deleted = drive
+        .history()
+        .deleted_in(&root, None, 10)
+        .expect("the folder is readable")
+        .entries;
+    drive
+        .history()
+        .purge_deleted(&actor(), &deleted[0].deletion)
+        .expect("the folder is purged");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
 }
 
 #[test]
 fn links_and_stars_of_an_older_release_survive_saving() {
-    let Fixture { services, store, ann, project, drive } = fixture();
-    let id = |drive: &Drive, text: &str| drive.lookup(NodeId::ROOT, &name(text)).expect("the file exists").id;
-    let commit = |drive: &Drive, ops| {
-        drive.commit(&actor(), Vec::new(), ops, Durability::Process).expect("it is committed")
+    let Fixture {
+        services,
+        store,
+        ann,
+        project,
+        drive,
+    } = fixture();
+    let id = |drive: &Drive, text: &str| {
+        drive
+            .lookup(NodeId::ROOT, &name(text))
+            .expect("the file exists")
+            .id
     };
-    let (_, secret) = create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
-    commit(&drive, drive.favorites().set_ops("ann", id(&drive, "b"), true).expect("there is room"));
-    for (key, _) in drive.catalog().records_page(RawTable::Documents, None, 99).expect("they are readable") {
-        commit(&drive, vec![Op::SetRecord { table: RawTable::Documents, key, value: None }]);
+    let commit = |drive: &Drive, ops| {
+        drive
+            .commit(&actor(), Vec::new(), ops, Durability::Process)
+            .expect("it is committed")
+    };
+    let (_, secret) =
+        create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
+    commit(
+        &drive,
+        drive
+            .favorites()
+            .set_ops("ann", id(&drive, "b"), true)
+            .expect("there is room"),
+    );
+    for (key, _) in drive
+        .catalog()
+        .records_page(RawTable::Documents, None, 99)
+        .expect("they are readable")
+    {
+        commit(
+            &drive,
+            vec![Op::SetRecord {
+                table: RawTable::Documents,
+                key,
+                value: None,
+            }],
+        );
     }
     let services = store.open().expect("the services restart");
-    let drive = services.access().open_project(&ann, &project, ProjectAction::Read).expect("it opens").drive;
+    let drive = services
+        .access()
+        .open_project(&ann, &project, ProjectAction::Read)
+        .expect("it opens")
+        .drive;
     for file in ["a", "b"] {
         write(&drive, "tmp", 6).expect("the file is written");
         let [from, to] = ["tmp", file].map(|text| (NodeId::ROOT, name(text)));
-        commit(&drive, vec![Op::Rename { from, to, replace: larder_store::catalog::Replace::Posix }]);
+        commit(
+            &drive,
+            vec![Op::Rename {
+                from,
+                to,
+                replace: larder_store::catalog::Replace::Posix,
+            }],
+        );
     }
-    assert_eq!(open(&services, &secret).expect("the link works").node.id, id(&drive, "a"));
-    assert_eq!(drive.favorites().list("ann").expect("they are readable"), [id(&drive, "b")]);
+    assert_eq!(
+        open(&services, &secret).expect("the link works").node.id,
+        id(&drive, "a")
+    );
+    assert_eq!(
+        drive.favorites().list("ann").expect("they are readable"),
+        [id(&drive, "b")]
+    );
 }
 
 #[test]
 fn links_into_a_desktop_trash_open_nothing() {
-    let Fixture { services, ann, project, drive, .. } = fixture();
-    let [file, whole] =
-        ["a", ""].map(|path| create_link(&services, &ann, &project, &new_share(path)).expect("it exists").1);
-    let trash = drive.make_folder(&actor(), NodeId::ROOT, name(".Trash-1000"), 0o700).expect("it is new");
-    drive.rename(&actor(), (NodeId::ROOT, name("a")), (trash.id, name("a"))).expect("the file is moved");
-    let (_, secret) = create_link(&services, &ann, &project, &new_share(".Trash-1000")).expect("it exists");
+    let Fixture {
+        services,
+        ann,
+        project,
+        drive,
+        ..
+    } = fixture();
+    let [file, whole] = ["a", ""].map(|path| {
+        create_link(&services, &ann, &project, &new_share(path))
+            .expect("it exists")
+            .1
+    });
+    let trash = drive
+        .make_folder(&actor(), NodeId::ROOT, name(".Trash-1000"), 0o700)
+        .expect("it is new");
+    drive
+        .rename(&actor(), (NodeId::ROOT, name("a")), (trash.id, name("a")))
+        .expect("the file is moved");
+    let (_, secret) =
+        create_link(&services, &ann, &project, &new_share(".Trash-1000")).expect("it exists");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
     assert_eq!(error_kind(open(&services, &file)), ErrorKind::NotFound);
     let shared = open(&services, &whole).expect("the project opens").drive;
-    assert_eq!(error_kind(shared.lookup(trash.id, &name("a"))), ErrorKind::NotFound);
-    assert_eq!(shared.tree().total_bytes(NodeId::ROOT, 9).expect("it is listed"), Some(5));
+    assert_eq!(
+        error_kind(shared.lookup(trash.id, &name("a"))),
+        ErrorKind::NotFound
+    );
+    assert_eq!(
+        shared
+            .tree()
+            .total_bytes(NodeId::ROOT, 9)
+            .expect("it is listed"),
+        Some(5)
+    );
 }
 
 #[test]
@@ -551,13 +1115,25 @@ fn links_have_a_budget_for_offloaded_files() {
     let ann = log_in(&services, "ann").expect("the password is right");
     let drive = write_files(&services, &ann, "home");
     write(&drive, "film", 2 << 20).expect("the file is written");
-    let file = drive.resolve(&DrivePath::from(vec![name("a")])).expect("the file exists");
-    let [link, other] =
-        [(); 2].map(|()| create_link(&services, &ann, "home", &new_share("/")).expect("ann may share").1);
+    let file = drive
+        .resolve(&DrivePath::from(vec![name("a")]))
+        .expect("the file exists");
+    let [link, other] = [(); 2].map(|()| {
+        create_link(&services, &ann, "home", &new_share("/"))
+            .expect("ann may share")
+            .1
+    });
     let visit = |secret: &str| {
-        open(&services, secret).and_then(|target| target.drive.reader(&file)).expect("the link works")
+        open(&services, secret)
+            .and_then(|target| target.drive.reader(&file))
+            .expect("the link works")
     };
-    let set_offloaded = |is_set| store.chunk_faults.is_offloaded.store(is_set, Ordering::Relaxed);
+    let set_offloaded = |is_set| {
+        store
+            .chunk_faults
+            .is_offloaded
+            .store(is_set, Ordering::Relaxed)
+    };
     visit(&link).read(0, 5).expect("local files are free");
 
     // A small chunk costs 1 MiB. Prefetching pays for it once, whether or not the visitor stays to read it.
@@ -566,20 +1142,36 @@ fn links_have_a_budget_for_offloaded_files() {
     let reader = visit(&link);
     reader.prefetch(0..5);
     reader.prefetch(0..5);
-    let reads = (0..200_000).take_while(|_| reader.stream(0, 5).is_ok()).count();
+    let reads = (0..200_000)
+        .take_while(|_| reader.stream(0, 5).is_ok())
+        .count();
     assert_eq!(reads, 100 * 1024 + 5 * 2 - 1);
     let error = visit(&link).read(0, 5).expect_err("the budget is used up");
-    assert_eq!((error.kind(), error.code()), (ErrorKind::RateLimited, ErrorCode::LinkTrafficLimit));
+    assert_eq!(
+        (error.kind(), error.code()),
+        (ErrorKind::RateLimited, ErrorCode::LinkTrafficLimit)
+    );
 
-    visit(&other).read(0, 5).expect("each link has its own budget");
-    drive.reader(&file).and_then(|reader| reader.read(0, 5)).expect("members are not affected");
+    visit(&other)
+        .read(0, 5)
+        .expect("each link has its own budget");
+    drive
+        .reader(&file)
+        .and_then(|reader| reader.read(0, 5))
+        .expect("members are not affected");
     set_offloaded(false);
-    visit(&link).read(0, 5).expect("local files are still served");
+    visit(&link)
+        .read(0, 5)
+        .expect("local files are still served");
     set_offloaded(true);
 
     write(&drive, "new", 1 << 20).expect("the file is written");
     store.clock.advance(DAY);
-    assert_eq!((0..10).take_while(|_| reader.stream(0, 5).is_ok()).count(), 5, "new files add to the budget");
+    assert_eq!(
+        (0..10).take_while(|_| reader.stream(0, 5).is_ok()).count(),
+        5,
+        "new files add to the budget"
+    );
     store.clock.jump(30 * DAY);
     assert_eq!(error_kind(reader.read(0, 5)), ErrorKind::RateLimited);
     store.clock.advance(29 * DAY);

@@ -6,8 +6,8 @@ use crate::support::{
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, CopyDepth, Destination, Drive, Frontend, WriteTarget};
 use larder_services::{
-    Caller, HOME, NewShare, ProjectAction, ProjectChange, ProjectRecord, ProjectSplit, Services, ShareKind,
-    ShareTarget, UserChange,
+    Caller, HOME, NewShare, ProjectAction, ProjectChange, ProjectRecord, ProjectSplit, Services,
+    ShareKind, ShareTarget, UserChange,
 };
 use larder_store::catalog::{Attrs, RecordRange, Replace, Unlink, XattrMode};
 use larder_store::{Durability, Op};
@@ -23,16 +23,24 @@ fn name(text: &str) -> Name {
 }
 
 fn node(drive: &Drive, path: &str) -> Option<NodeId> {
-    drive.resolve(&DrivePath::parse(path).expect("the path is valid")).ok().map(|node| node.id)
+    drive
+        .resolve(&DrivePath::parse(path).expect("the path is valid"))
+        .ok()
+        .map(|node| node.id)
 }
 
 fn open(services: &Services, user: &str, project: &str) -> Result<Arc<Drive>> {
-    Ok(services.access().open_project(&Caller::operator(user), project, ProjectAction::Read)?.drive)
+    Ok(services
+        .access()
+        .open_project(&Caller::operator(user), project, ProjectAction::Read)?
+        .drive)
 }
 
 /// Creates the file `trip/day/photo` of `len` bytes, and returns the folder `day`.
 fn fill(drive: &Arc<Drive>, len: usize) -> Result<NodeId> {
-    let trip = drive.make_folder(&actor(), NodeId::ROOT, name("trip"), 0o755)?.id;
+    let trip = drive
+        .make_folder(&actor(), NodeId::ROOT, name("trip"), 0o755)?
+        .id;
     let day = drive.make_folder(&actor(), trip, name("day"), 0o755)?.id;
     save_photo(drive, day, len)?;
     Ok(day)
@@ -41,21 +49,37 @@ fn fill(drive: &Arc<Drive>, len: usize) -> Result<NodeId> {
 /// Saves `photo` as editors do, by writing a new file and renaming it.
 fn save_photo(drive: &Arc<Drive>, folder: NodeId, len: usize) -> Result<()> {
     write(drive, "photo.tmp", len)?;
-    let to = Destination { to: (folder, name("photo")), replace: Replace::Posix, expect: Vec::new() };
+    let to = Destination {
+        to: (folder, name("photo")),
+        replace: Replace::Posix,
+        expect: Vec::new(),
+    };
     drive.rename(&actor(), (NodeId::ROOT, name("photo.tmp")), to)
 }
 
 fn split(services: &Services, caller: &Caller, project: &str) -> Result<String> {
-    services.split_project(caller, project, &ProjectSplit { path: "trip".to_owned(), name: None })
+    services.split_project(
+        caller,
+        project,
+        &ProjectSplit {
+            path: "trip".to_owned(),
+            name: None,
+        },
+    )
 }
 
 fn share(services: &Services, caller: &Caller, project: &str, path: &str) -> Result<String> {
-    let new = NewShare { path: path.to_owned(), ..NewShare::default() };
+    let new = NewShare {
+        path: path.to_owned(),
+        ..NewShare::default()
+    };
     Ok(services.shares().create(caller, project, &new)?.commit()?.1)
 }
 
 fn target(services: &Services, secret: &str) -> Result<ShareTarget> {
-    services.shares().open(&services.shares().find_by_secret(secret)?)
+    services
+        .shares()
+        .open(&services.shares().find_by_secret(secret)?)
 }
 
 /// Returns services whose `home` has the owner `ann` and the folder `trip`, and the folder `day`.
@@ -68,7 +92,11 @@ fn filled_home() -> Result<(Arc<Services>, Store, NodeId)> {
 
 /// Counts all projects, including hidden ones.
 fn stored_projects(services: &Services) -> Result<usize> {
-    Ok(services.records().page::<ProjectRecord>(None, RecordRange::All, None, 100)?.0.len())
+    Ok(services
+        .records()
+        .page::<ProjectRecord>(None, RecordRange::All, None, 100)?
+        .0
+        .len())
 }
 
 #[test]
@@ -81,7 +109,12 @@ fn members_links_and_stars_follow_the_folder() -> Result<()> {
     let old = open(&services, "ann", "work")?;
     let day = fill(&old, 5)?;
     write(&old, "other", 1)?;
-    old.commit(&actor(), Vec::new(), old.favorites().set_ops("ben", day, true)?, Durability::Process)?;
+    old.commit(
+        &actor(),
+        Vec::new(),
+        old.favorites().set_ops("ben", day, true)?,
+        Durability::Process,
+    )?;
     let to_photo = share(&services, &ben, "work", "trip/day/photo")?;
     save_photo(&old, day, 6)?;
     let to_other = share(&services, &ben, "work", "other")?;
@@ -94,26 +127,56 @@ fn members_links_and_stars_follow_the_folder() -> Result<()> {
     let (link, to_inbox) = services.shares().create(&ann, "work", &inbox)?.commit()?;
     let mut upload = old.upload();
     upload.write(b"abc")?;
-    let to =
-        WriteTarget { parent: link.node, name: name("sent"), expect: Vec::new(), mtime: None, mode: 0o644 };
-    services.shares().publish_upload(&link, upload.finalize()?, &actor(), to)?;
+    let to = WriteTarget {
+        parent: link.node,
+        name: name("sent"),
+        expect: Vec::new(),
+        mtime: None,
+        mode: 0o644,
+    };
+    services
+        .shares()
+        .publish_upload(&link, upload.finalize()?, &actor(), to)?;
     old.remove(&actor(), link.node, &name("sent"), Unlink::File)?;
 
-    assert_eq!(error_kind(split(&services, &ben, "work")), ErrorKind::Denied, "he is only an editor");
+    assert_eq!(
+        error_kind(split(&services, &ben, "work")),
+        ErrorKind::Denied,
+        "he is only an editor"
+    );
     let id = split(&services, &ann, "work")?;
 
     let new = open(&services, "vic", "trip")?;
     assert_eq!([node(&old, "trip"), node(&new, "sent")], [None, None]);
     let members = services.members().list(&ann, &id, None, 10)?.items;
-    let roles: Vec<_> = members.iter().map(|member| (member.user.as_str(), member.role)).collect();
-    assert_eq!(roles, [("ann", Role::Owner), ("ben", Role::Editor), ("vic", Role::Viewer)]);
-    assert_eq!(new.favorites().list("ben")?, Vec::from_iter(node(&new, "day")));
+    let roles: Vec<_> = members
+        .iter()
+        .map(|member| (member.user.as_str(), member.role))
+        .collect();
+    assert_eq!(
+        roles,
+        [
+            ("ann", Role::Owner),
+            ("ben", Role::Editor),
+            ("vic", Role::Viewer)
+        ]
+    );
+    assert_eq!(
+        new.favorites().list("ben")?,
+        Vec::from_iter(node(&new, "day"))
+    );
     let photo = target(&services, &to_photo)?;
-    assert_eq!([node(&photo.drive, "day/photo"), node(&new, "day/photo")], [Some(photo.node.id); 2]);
+    assert_eq!(
+        [node(&photo.drive, "day/photo"), node(&new, "day/photo")],
+        [Some(photo.node.id); 2]
+    );
     save_photo(&new, photo.node.parent, 7)?;
     assert_eq!(target(&services, &to_photo)?.node.size_bytes(), 7);
     let other = target(&services, &to_other)?;
-    assert_eq!([node(&other.drive, "other"), node(&old, "other")], [Some(other.node.id); 2]);
+    assert_eq!(
+        [node(&other.drive, "other"), node(&old, "other")],
+        [Some(other.node.id); 2]
+    );
     let inbox = target(&services, &to_inbox)?;
     assert_eq!((inbox.node.id, inbox.upload_bytes_left), (NodeId::ROOT, 7));
     Ok(())
@@ -123,22 +186,38 @@ fn members_links_and_stars_follow_the_folder() -> Result<()> {
 fn split_neither_needs_nor_frees_quota() -> Result<()> {
     let (services, _) = services();
     let [ann, ben] = users(&services, ["ann", "ben"]);
-    let quota = UserChange { quota: Some(Some(10)), ..UserChange::default() };
-    services.accounts().change(&operator(), &services.records().user("ann")?, quota)?;
+    let quota = UserChange {
+        quota: Some(Some(10)),
+        ..UserChange::default()
+    };
+    services
+        .accounts()
+        .change(&operator(), &services.records().user("ann")?, quota)?;
     let number = add_project(&services, &ann, "work").number;
     set_role(&services, &ann, "work", "ben", Role::Owner)?;
     fill(&open(&services, "ann", "work")?, 10)?;
 
     let set_project_quota = |quota: Option<u64>| {
-        let change = ProjectChange { quota: Some(quota), ..ProjectChange::default() };
-        services.projects().change(&operator(), &services.records().project(number)?, change)
+        let change = ProjectChange {
+            quota: Some(quota),
+            ..ProjectChange::default()
+        };
+        services
+            .projects()
+            .change(&operator(), &services.records().project(number)?, change)
     };
     set_project_quota(Some(10))?;
-    assert_eq!(error_kind(split(&services, &ben, "work")), ErrorKind::Denied);
+    assert_eq!(
+        error_kind(split(&services, &ben, "work")),
+        ErrorKind::Denied
+    );
     set_project_quota(None)?;
     split(&services, &ben, "work")?;
     for project in ["work", "trip"] {
-        assert_eq!(error_kind(write(&open(&services, "ben", project)?, "more", 1)), ErrorKind::QuotaExceeded);
+        assert_eq!(
+            error_kind(write(&open(&services, "ben", project)?, "more", 1)),
+            ErrorKind::QuotaExceeded
+        );
     }
     Ok(())
 }
@@ -149,7 +228,12 @@ fn folder_that_needs_several_commits_arrives_complete() -> Result<()> {
     add_home_member(&services, "ben", Role::Editor);
     let trip = services.home().node(day)?.parent;
     for number in 0..600 {
-        services.home().copy(&actor(), day, CopyDepth::Infinity, (trip, name(&number.to_string())))?;
+        services.home().copy(
+            &actor(),
+            day,
+            CopyDepth::Infinity,
+            (trip, name(&number.to_string())),
+        )?;
     }
     split(&services, &Caller::operator("ann"), HOME)?;
     let new = open(&services, "ben", "trip")?;
@@ -163,14 +247,21 @@ fn folder_is_in_exactly_one_project_after_a_crash_at_any_commit() -> Result<()> 
     for passes in 0.. {
         let (services, store, _) = filled_home()?;
         let secret = share(&services, &ann, HOME, "trip/day/photo")?;
-        store.faults.fail(StoreCall::Commit, passes, u64::MAX, ErrorKind::Unavailable);
+        store
+            .faults
+            .fail(StoreCall::Commit, passes, u64::MAX, ErrorKind::Unavailable);
         let is_done = split(&services, &ann, HOME).is_ok();
         drop(services);
         store.faults.clear();
 
         let services = store.open()?;
-        let has_moved = open(&services, "ann", "trip").is_ok_and(|new| node(&new, "day/photo").is_some());
-        assert_ne!(has_moved, node(services.home(), "trip/day/photo").is_some(), "after {passes} commits");
+        let has_moved =
+            open(&services, "ann", "trip").is_ok_and(|new| node(&new, "day/photo").is_some());
+        assert_ne!(
+            has_moved,
+            node(services.home(), "trip/day/photo").is_some(),
+            "after {passes} commits"
+        );
         assert_eq!(stored_projects(&services)?, 1 + usize::from(has_moved));
         assert_eq!(target(&services, &secret)?.name, name("photo"));
         if is_done {
@@ -187,10 +278,14 @@ fn concurrent_write_is_kept_and_fails_the_split() -> Result<()> {
     let (services, store, day) = filled_home()?;
     let home = services.home().clone();
     store.faults.before_next_commit(Box::new(move || {
-        home.make_folder(&actor(), day, name("late"), 0o755).expect("the folder is created");
+        home.make_folder(&actor(), day, name("late"), 0o755)
+            .expect("the folder is created");
     }));
     let ann = Caller::operator("ann");
-    assert_eq!(error_kind(split(&services, &ann, HOME)), ErrorKind::Conflict);
+    assert_eq!(
+        error_kind(split(&services, &ann, HOME)),
+        ErrorKind::Conflict
+    );
     assert_eq!(stored_projects(&services)?, 1);
     split(&services, &ann, HOME)?;
     assert!(node(&*open(&services, "ann", "trip")?, "day/late").is_some());
@@ -204,14 +299,42 @@ fn attributes_and_hard_links_are_kept() -> Result<()> {
     let photo = old.lookup(day, &name("photo"))?.id;
     let trip = old.node(day)?.parent;
     let [atime, mtime, btime] = [1, 2, 3].map(|ns| Some(Timestamp(ns)));
-    let attrs = Attrs { mode: Some(0o2750), uid: Some(7), gid: Some(8), atime, mtime, btime };
-    let mut ops = vec![Op::Link { node: photo, parent: trip, name: name("link") }];
+    let attrs = Attrs {
+        mode: Some(0o2750),
+        uid: Some(7),
+        gid: Some(8),
+        atime,
+        mtime,
+        btime,
+    };
+    let mut ops = vec![Op::Link {
+        node: photo,
+        parent: trip,
+        name: name("link"),
+    }];
     for node in [trip, day, photo] {
-        ops.push(Op::SetXattr { node, name: b"user.a".to_vec(), value: Some(vec![1]), mode: XattrMode::Any });
+        ops.push(Op::SetXattr {
+            node,
+            name: b"user.a".to_vec(),
+            value: Some(vec![1]),
+            mode: XattrMode::Any,
+        });
         ops.push(Op::SetAttrs { node, attrs });
     }
-    old.commit(&Actor { keeps_privileges: true, ..actor() }, Vec::new(), ops, Durability::Process)?;
-    let new = open(&services, "ann", &split(&services, &Caller::operator("ann"), HOME)?)?;
+    old.commit(
+        &Actor {
+            keeps_privileges: true,
+            ..actor()
+        },
+        Vec::new(),
+        ops,
+        Durability::Process,
+    )?;
+    let new = open(
+        &services,
+        "ann",
+        &split(&services, &Caller::operator("ann"), HOME)?,
+    )?;
     assert_eq!(node(&new, "link"), node(&new, "day/photo"));
     for id in [Some(NodeId::ROOT), node(&new, "day"), node(&new, "link")] {
         let copy = new.node(id.expect("the node was moved"))?;
@@ -225,7 +348,10 @@ fn attributes_and_hard_links_are_kept() -> Result<()> {
 fn only_the_caller_sees_a_split_as_a_phone_folder() -> Result<()> {
     let (services, _store, _) = filled_home()?;
     services.accounts().add_with_hash("ben", Role::Editor, "")?;
-    let request = ProjectSplit { path: "trip".to_owned(), name: Some("Photos".to_owned()) };
+    let request = ProjectSplit {
+        path: "trip".to_owned(),
+        name: Some("Photos".to_owned()),
+    };
     services.split_project(&Caller::operator("ann"), HOME, &request)?;
     open(&services, "ann", "Photos")?;
     open(&services, "ben", "Photos (shared)")?;

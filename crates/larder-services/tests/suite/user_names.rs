@@ -1,6 +1,8 @@
 //! Tests display names, and that user names ignore case.
 
-use crate::support::{PASSWORD, add_project, error_kind, log_in, operator, services, set_role, user, users};
+use crate::support::{
+    PASSWORD, add_project, error_kind, log_in, operator, services, set_role, user, users,
+};
 use larder_core::{ErrorKind, Role};
 use larder_services::{NewInvite, Precondition, RecordChanges, ServerRole, SignUp};
 
@@ -8,12 +10,20 @@ use larder_services::{NewInvite, Precondition, RecordChanges, ServerRole, SignUp
 fn user_names_ignore_case() {
     let (services, _) = services();
     let [ann, _] = users(&services, ["ann", "Jürgen"]);
-    assert_eq!(log_in(&services, "jÜRGEN").expect("the name matches").user, "Jürgen");
+    assert_eq!(
+        log_in(&services, "jÜRGEN").expect("the name matches").user,
+        "Jürgen"
+    );
     let project = add_project(&services, &ann, "photos").id;
-    let member = set_role(&services, &ann, &project, "jürgen", Role::Editor).expect("the name matches");
+    let member =
+        set_role(&services, &ann, &project, "jürgen", Role::Editor).expect("the name matches");
     assert_eq!(member.user, "Jürgen");
 
-    let add = |name: &str| services.accounts().add(&operator(), user(name, ServerRole::User, None));
+    let add = |name: &str| {
+        services
+            .accounts()
+            .add(&operator(), user(name, ServerRole::User, None))
+    };
     assert_eq!(error_kind(add("Ann")), ErrorKind::Exists);
     let [first, second] = ["ben", "Ben"].map(|name| add(name).expect("the name is still free"));
     first.commit().expect("the user is added");
@@ -28,9 +38,15 @@ fn existing_names_that_differ_only_in_case_stay_separate() {
     twin.name = "Ben".to_owned();
     let mut changes = RecordChanges::default();
     changes.put(&twin, Precondition::Absent);
-    services.records().commit(changes).expect("the account is stored");
+    services
+        .records()
+        .commit(changes)
+        .expect("the account is stored");
     for name in ["ben", "Ben"] {
-        assert_eq!(log_in(&services, name).expect("the password is right").user, name);
+        assert_eq!(
+            log_in(&services, name).expect("the password is right").user,
+            name
+        );
     }
 }
 
@@ -40,19 +56,44 @@ fn display_name_is_chosen_at_sign_up_and_can_be_searched_and_changed() {
     let accounts = services.accounts();
     let [ann] = users(&services, ["ann"]);
     let project = add_project(&services, &ann, "photos").id;
-    let invite = services.invites().create(&ann, &project, &NewInvite::default());
-    let (_, secret) = invite.and_then(|invite| invite.commit()).expect("the invitation is created");
-    let request =
-        SignUp::new("oma".into(), PASSWORD.into(), None).with_display_name(Some(" Oma Erna ".into()));
-    services.invites().sign_up(&secret, &request).and_then(|new| new.commit()).expect("she signs up");
-    assert_eq!(accounts.display_name("oma").expect("it is readable"), "Oma Erna");
-    let found = accounts.search(&ann, "ERN", None, 10).expect("owners may search").items;
-    assert_eq!(found.iter().map(|account| account.name.as_str()).collect::<Vec<_>>(), ["oma"]);
+    let invite = services
+        .invites()
+        .create(&ann, &project, &NewInvite::default());
+    let (_, secret) = invite
+        .and_then(|invite| invite.commit())
+        .expect("the invitation is created");
+    let request = SignUp::new("oma".into(), PASSWORD.into(), None)
+        .with_display_name(Some(" Oma Erna ".into()));
+    services
+        .invites()
+        .sign_up(&secret, &request)
+        .and_then(|new| new.commit())
+        .expect("she signs up");
+    assert_eq!(
+        accounts.display_name("oma").expect("it is readable"),
+        "Oma Erna"
+    );
+    let found = accounts
+        .search(&ann, "ERN", None, 10)
+        .expect("owners may search")
+        .items;
+    assert_eq!(
+        found
+            .iter()
+            .map(|account| account.name.as_str())
+            .collect::<Vec<_>>(),
+        ["oma"]
+    );
 
     let oma = log_in(&services, "oma").expect("the password is right");
     for bad in ["a\nb", "a\u{202e}b", &"ä".repeat(65)] {
-        assert_eq!(error_kind(accounts.set_display_name(&oma, bad)), ErrorKind::Invalid);
+        assert_eq!(
+            error_kind(accounts.set_display_name(&oma, bad)),
+            ErrorKind::Invalid
+        );
     }
-    accounts.set_display_name(&oma, "").expect("the name is removed");
+    accounts
+        .set_display_name(&oma, "")
+        .expect("the name is removed");
     assert_eq!(accounts.display_name("oma").expect("it is readable"), "oma");
 }

@@ -71,6 +71,8 @@ pub trait CatalogFeed {
     /// # Errors
     /// `Unsupported` on a device's mirror.
     fn change_tokens(&self, _folders: &[NodeId], _at: Timestamp) -> Result<Vec<u64>> {
-        Err(Error::unsupported("folder change tokens are only available on a server"))
+        Err(Error::unsupported(
+            "folder change tokens are only available on a server",
+        ))
     }
 }

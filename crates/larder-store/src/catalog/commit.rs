@@ -1,8 +1,8 @@
 //! The parts of a commit: preconditions, operations and their arguments.
 
 use super::{
-    Attrs, Author, Location, NewRecord, NodeTimes, RawTable, RecordTable, RecordVersion, Replace, Unlink,
-    XattrMode,
+    Attrs, Author, Location, NewRecord, NodeTimes, RawTable, RecordTable, RecordVersion, Replace,
+    Unlink, XattrMode,
 };
 use crate::locks::{LockHolder, LockOp};
 use larder_core::{ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp};
@@ -36,7 +36,13 @@ pub struct Commit {
 impl Commit {
     /// Creates a commit without preconditions or an idempotency key.
     pub fn new(at: Timestamp, ops: Vec<Op>, durability: Durability) -> Self {
-        Self { at, op_id: None, preconditions: Vec::new(), ops, durability }
+        Self {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability,
+        }
     }
 
     /// Returns a no-op commit that succeeds only if operation `id` has already been applied.
@@ -45,7 +51,13 @@ impl Commit {
         // applied.
         let preconditions = vec![Expect::Version(NodeId(0), 0)];
         let durability = Durability::Process;
-        Self { at: Timestamp(0), op_id: Some(id), preconditions, ops: Vec::new(), durability }
+        Self {
+            at: Timestamp(0),
+            op_id: Some(id),
+            preconditions,
+            ops: Vec::new(),
+            durability,
+        }
     }
 }
 

@@ -2,8 +2,8 @@
 //! `larder-sync/src/outbox/local.rs`, so a new kind of step must be added in both places.
 
 use super::{
-    Attrs, Expect, Location, NewNode, NodeWithXattrs, Op, OutboxEntry, OutboxStep, Removal, Replace, Unlink,
-    XattrMode,
+    Attrs, Expect, Location, NewNode, NodeWithXattrs, Op, OutboxEntry, OutboxStep, Removal,
+    Replace, Unlink, XattrMode,
 };
 use larder_core::NodeId;
 use std::collections::HashSet;
@@ -17,8 +17,17 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
     let mut known_alive = HashSet::new();
     for entry in entries {
         if !entry.times.is_empty() {
-            let touched: HashSet<NodeId> = entry.steps.iter().flat_map(|step| step.touched().nodes).collect();
-            let times = entry.times.iter().filter(|times| touched.contains(&times.node)).copied().collect();
+            let touched: HashSet<NodeId> = entry
+                .steps
+                .iter()
+                .flat_map(|step| step.touched().nodes)
+                .collect();
+            let times = entry
+                .times
+                .iter()
+                .filter(|times| touched.contains(&times.node))
+                .copied()
+                .collect();
             ops.push(Op::SetTimes(times));
         }
         let mut changes = Vec::new();
@@ -37,7 +46,11 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
         ops.extend(changes);
         // An unlink or move may have removed a folder from the tree.
         let is_move = |step: &OutboxStep| step.touched().names.len() > 1;
-        if entry.steps.iter().any(|step| matches!(step, OutboxStep::Unlink { .. }) || is_move(step)) {
+        if entry
+            .steps
+            .iter()
+            .any(|step| matches!(step, OutboxStep::Unlink { .. }) || is_move(step))
+        {
             known_alive.clear();
         }
     }
@@ -48,35 +61,98 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
 pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
     match step {
         OutboxStep::Create { at, node } => (vec![Expect::Alive(at.0)], create_ops(at, *node)),
-        OutboxStep::Content { node, was, head: root, mtime } => (
-            [Expect::Alive(node)].into_iter().chain(was.map(|was| Expect::Content(node, was))).collect(),
-            vec![Op::SetContent { node, root, mtime, interim: None, base: None }],
+        OutboxStep::Content {
+            node,
+            was,
+            head: root,
+            mtime,
+        } => (
+            [Expect::Alive(node)]
+                .into_iter()
+                .chain(was.map(|was| Expect::Content(node, was)))
+                .collect(),
+            vec![Op::SetContent {
+                node,
+                root,
+                mtime,
+                interim: None,
+                base: None,
+            }],
         ),
-        OutboxStep::Attrs { node, attrs } => (vec![Expect::Alive(node)], vec![Op::SetAttrs { node, attrs }]),
-        OutboxStep::Xattr { node, name, value } => {
-            (vec![Expect::Alive(node)], vec![Op::SetXattr { node, name, value, mode: XattrMode::Any }])
-        }
-        OutboxStep::Link { node, at: (parent, name) } => {
-            (vec![Expect::Alive(node), Expect::Alive(parent)], vec![Op::Link { node, parent, name }])
-        }
-        OutboxStep::Unlink { at: (parent, name), node, was, what } => {
+        OutboxStep::Attrs { node, attrs } => (
+            vec![Expect::Alive(node)],
+            vec![Op::SetAttrs { node, attrs }],
+        ),
+        OutboxStep::Xattr { node, name, value } => (
+            vec![Expect::Alive(node)],
+            vec![Op::SetXattr {
+                node,
+                name,
+                value,
+                mode: XattrMode::Any,
+            }],
+        ),
+        OutboxStep::Link {
+            node,
+            at: (parent, name),
+        } => (
+            vec![Expect::Alive(node), Expect::Alive(parent)],
+            vec![Op::Link { node, parent, name }],
+        ),
+        OutboxStep::Unlink {
+            at: (parent, name),
+            node,
+            was,
+            what,
+        } => {
             let mut expect = vec![Expect::Name(parent, name.clone(), Some(node))];
             expect.extend(was.map(|was| Expect::Content(node, was)));
-            (expect, vec![Op::Unlink { parent, name, mode: what.into() }])
+            (
+                expect,
+                vec![Op::Unlink {
+                    parent,
+                    name,
+                    mode: what.into(),
+                }],
+            )
         }
-        OutboxStep::Rename { node, from, to, over } => {
-            let mut expect = vec![Expect::Name(from.0, from.1.clone(), Some(node)), Expect::Alive(to.0)];
-            expect.push(Expect::Name(to.0, to.1.clone(), over.as_ref().map(|over| over.0)));
+        OutboxStep::Rename {
+            node,
+            from,
+            to,
+            over,
+        } => {
+            let mut expect = vec![
+                Expect::Name(from.0, from.1.clone(), Some(node)),
+                Expect::Alive(to.0),
+            ];
+            expect.push(Expect::Name(
+                to.0,
+                to.1.clone(),
+                over.as_ref().map(|over| over.0),
+            ));
             expect.extend(over.and_then(|(id, was)| Some(Expect::Content(id, was?))));
-            (expect, vec![Op::Rename { from, to, replace: Replace::Posix }])
+            (
+                expect,
+                vec![Op::Rename {
+                    from,
+                    to,
+                    replace: Replace::Posix,
+                }],
+            )
         }
-        OutboxStep::Exchange { a: (a, first), b: (b, second) } => {
+        OutboxStep::Exchange {
+            a: (a, first),
+            b: (b, second),
+        } => {
             let expect = [(&a, first), (&b, second)];
-            let expect =
-                expect.map(|(location, node)| Expect::Name(location.0, location.1.clone(), Some(node)));
+            let expect = expect
+                .map(|(location, node)| Expect::Name(location.0, location.1.clone(), Some(node)));
             (expect.to_vec(), vec![Op::Exchange { a, b }])
         }
-        OutboxStep::Undelete { node, to } => (vec![Expect::Alive(to.0)], vec![Op::Revive { node, to }]),
+        OutboxStep::Undelete { node, to } => {
+            (vec![Expect::Alive(to.0)], vec![Op::Revive { node, to }])
+        }
     }
 }
 
@@ -99,7 +175,11 @@ fn create_ops((parent, name): Location, source: NodeWithXattrs) -> Vec<Op> {
         mtime: Some(node.mtime),
         draft: false,
     };
-    let mut ops = vec![Op::Create { parent, name, node: Box::new(new) }];
+    let mut ops = vec![Op::Create {
+        parent,
+        name,
+        node: Box::new(new),
+    }];
     ops.extend(xattrs.into_iter().map(|(name, value)| Op::SetXattr {
         node: id,
         name,
@@ -139,7 +219,10 @@ mod tests {
     fn parent_is_checked_once_for_many_creates() {
         let folder = NodeId(7);
         let create_step = |number: u64| {
-            let at = (folder, Name::new(number.to_string()).expect("the name is valid"));
+            let at = (
+                folder,
+                Name::new(number.to_string()).expect("the name is valid"),
+            );
             let new = NewNode {
                 id: NodeId(number),
                 kind: NodeKind::Fifo,
@@ -151,13 +234,25 @@ mod tests {
                 draft: false,
             };
             let node = new.into_node(at.0, at.1.clone(), Timestamp(1));
-            OutboxStep::Create { at, node: Box::new(NodeWithXattrs::new(node, Vec::new())) }
+            OutboxStep::Create {
+                at,
+                node: Box::new(NodeWithXattrs::new(node, Vec::new())),
+            }
         };
-        let entry =
-            |number| OutboxEntry { op_id: OpId(1), steps: vec![create_step(number)], times: Vec::new() };
+        let entry = |number| OutboxEntry {
+            op_id: OpId(1),
+            steps: vec![create_step(number)],
+            times: Vec::new(),
+        };
         let entries: Vec<OutboxEntry> = (100..164).map(entry).collect();
         let ops = entries_to_ops(&entries);
-        let checks: Vec<&Op> = ops.iter().filter(|op| matches!(op, Op::Expect(_))).collect();
-        assert!(matches!(checks[..], [Op::Expect(Expect::Alive(NodeId(7)))]), "{checks:?}");
+        let checks: Vec<&Op> = ops
+            .iter()
+            .filter(|op| matches!(op, Op::Expect(_)))
+            .collect();
+        assert!(
+            matches!(checks[..], [Op::Expect(Expect::Alive(NodeId(7)))]),
+            "{checks:?}"
+        );
     }
 }

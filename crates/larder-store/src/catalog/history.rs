@@ -142,10 +142,20 @@ pub trait CatalogHistory {
 
     /// Returns up to `limit` deletions from a folder that follow `after`, sorted by name and then oldest
     /// first.
-    fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
+    fn deleted_page(
+        &self,
+        parent: NodeId,
+        after: Option<&Deleted>,
+        limit: usize,
+    ) -> Result<Vec<Deleted>>;
 
     /// Returns up to `limit` deletions of a name, oldest first, after `after`.
-    fn deletions_at(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>>;
+    fn deletions_at(
+        &self,
+        at: &Location,
+        after: Option<&Deleted>,
+        limit: usize,
+    ) -> Result<Vec<Deleted>>;
 
     /// Returns up to `limit` deletions after `after` across all folders, sorted by folder, then name, then
     /// oldest first. Unlinks of files that still had other hard links are omitted.
@@ -164,7 +174,11 @@ pub trait CatalogHistory {
     ///
     /// # Errors
     /// `Unsupported` on a device's mirror, and any error that `visit` returns.
-    fn for_each_past_change(&self, _since: Timestamp, _visit: &mut PastChangeVisitor<'_>) -> Result<()> {
+    fn for_each_past_change(
+        &self,
+        _since: Timestamp,
+        _visit: &mut PastChangeVisitor<'_>,
+    ) -> Result<()> {
         Err(Error::unsupported("only a server can list past changes"))
     }
 
@@ -188,7 +202,12 @@ pub trait CatalogHistory {
     ) -> Result<Vec<FormerName>>;
 
     /// Returns up to `limit` records of existing nodes acquiring a name, oldest first, after `after`.
-    fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>>;
+    fn arrivals(
+        &self,
+        at: &Location,
+        after: Option<&Arrival>,
+        limit: usize,
+    ) -> Result<Vec<Arrival>>;
 
     /// Returns the author of the changes made at this time, if known. The time is either a commit time or a
     /// timestamp that a commit set on a node. Authors are retained as long as the history, and for at least a

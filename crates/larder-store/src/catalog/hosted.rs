@@ -48,7 +48,14 @@ pub struct HostedContent {
 impl HostedContent {
     /// Creates the record for content that `hosts` have reported and that no commit references yet.
     pub fn new(last_referenced_at: Timestamp, keep: KeepHosted, hosts: Vec<HostDevice>) -> Self {
-        Self { last_referenced_at, is_committed: false, keep, hosts, is_derived: false, hash: None }
+        Self {
+            last_referenced_at,
+            is_committed: false,
+            keep,
+            hosts,
+            is_derived: false,
+            hash: None,
+        }
     }
 
     /// Reads the record for the content `root`. Returns `None` if no device hosts it.
@@ -90,7 +97,10 @@ impl HostedContent {
         let key = root.digest();
         let value = catalog.record(RawTable::Hosted, &key)?;
         let hosted = value.as_deref().map(Self::decode).transpose()?;
-        Ok((hosted, Expect::Record(RawTable::Hosted, key.to_vec(), value)))
+        Ok((
+            hosted,
+            Expect::Record(RawTable::Hosted, key.to_vec(), value),
+        ))
     }
 
     /// Returns true if the project has any device-hosted content.
@@ -100,9 +110,13 @@ impl HostedContent {
 
     /// Returns the operation that stores this record for the content `root`.
     pub fn to_op(&self, root: &ManifestRoot) -> Op {
-        let value =
-            postcard::to_stdvec(&(self, self.is_derived, self.hash)).expect("plain records always encode");
-        Op::SetRecord { table: RawTable::Hosted, key: root.digest().to_vec(), value: Some(value) }
+        let value = postcard::to_stdvec(&(self, self.is_derived, self.hash))
+            .expect("plain records always encode");
+        Op::SetRecord {
+            table: RawTable::Hosted,
+            key: root.digest().to_vec(),
+            value: Some(value),
+        }
     }
 
     /// Decodes a record.
@@ -110,14 +124,19 @@ impl HostedContent {
     /// # Errors
     /// `Corrupt`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
-        let invalid = |error| Error::corrupt("invalid device-hosted content record").with_source(error);
+        let invalid =
+            |error| Error::corrupt("invalid device-hosted content record").with_source(error);
         let (hosted, rest): (Self, _) = postcard::take_from_bytes(bytes).map_err(invalid)?;
         let (is_derived, hash) = match rest {
             [] => (false, None),
             [_] => (postcard::from_bytes(rest).map_err(invalid)?, None),
             _ => postcard::from_bytes(rest).map_err(invalid)?,
         };
-        Ok(Self { is_derived, hash, ..hosted })
+        Ok(Self {
+            is_derived,
+            hash,
+            ..hosted
+        })
     }
 }
 
@@ -129,15 +148,25 @@ mod tests {
     fn decodes_older_records_without_trailing_fields() {
         let hash = Some(ChunkId([7; 32]));
         let plain = HostedContent::new(Timestamp(1), KeepHosted::Cache, Vec::new());
-        let derived = HostedContent { is_derived: true, ..plain.clone() };
-        let complete = HostedContent { hash, ..derived.clone() };
-        let Op::SetRecord { value: Some(stored), .. } = complete.to_op(&ManifestRoot::default()) else {
+        let derived = HostedContent {
+            is_derived: true,
+            ..plain.clone()
+        };
+        let complete = HostedContent {
+            hash,
+            ..derived.clone()
+        };
+        let Op::SetRecord {
+            value: Some(stored),
+            ..
+        } = complete.to_op(&ManifestRoot::default())
+        else {
             panic!("a record is stored");
         };
         // The hash takes 33 bytes, and the flag before it takes 1.
         for (missing_bytes, expected) in [(0, complete), (33, derived), (34, plain)] {
-            let read =
-                HostedContent::decode(&stored[..stored.len() - missing_bytes]).expect("the record is valid");
+            let read = HostedContent::decode(&stored[..stored.len() - missing_bytes])
+                .expect("the record is valid");
             assert_eq!(read, expected, "without {missing_bytes} bytes");
         }
     }

@@ -22,7 +22,11 @@ pub struct ChangedNode {
 /// Returns the nodes that `op` changes. Nodes that do not exist are left out, because the commit itself
 /// reports an error for them.
 pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
-    let shallow = |node| ChangedNode { node, affects_descendants: false, changes_content: false };
+    let shallow = |node| ChangedNode {
+        node,
+        affects_descendants: false,
+        changes_content: false,
+    };
     // The parent folder, and the node that the name refers to.
     let entry = |parent: NodeId, name: &Name| {
         let node = catalog.lookup(parent, name).ok();
@@ -40,7 +44,11 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
             entry(from.0, &from.1).chain(entry(to.0, &to.1)).collect()
         }
         Op::SetContent { node, .. } => {
-            vec![ChangedNode { node: *node, affects_descendants: false, changes_content: true }]
+            vec![ChangedNode {
+                node: *node,
+                affects_descendants: false,
+                changes_content: true,
+            }]
         }
         Op::SetAttrs { node, .. } | Op::SetXattr { node, .. } => vec![shallow(*node)],
         Op::Undelete { to, .. } | Op::Revive { to, .. } => vec![shallow(to.0)],
@@ -66,7 +74,10 @@ pub fn ancestors(catalog: &dyn Catalog, id: NodeId) -> Result<Vec<NodeId>> {
     walk_up(id, |current| parent_of(catalog, current))
 }
 
-fn walk_up(id: NodeId, mut read_parent: impl FnMut(NodeId) -> Result<Option<NodeId>>) -> Result<Vec<NodeId>> {
+fn walk_up(
+    id: NodeId,
+    mut read_parent: impl FnMut(NodeId) -> Result<Option<NodeId>>,
+) -> Result<Vec<NodeId>> {
     let mut current = id;
     let mut folders = Vec::new();
     while current != NodeId::ROOT
@@ -101,7 +112,10 @@ impl LockHolder {
             return Ok(());
         }
         let ancestor_ids = ancestors(catalog, node)?;
-        catalog.locks().read(self.uptime).check(self, node, deep, &ancestor_ids)
+        catalog
+            .locks()
+            .read(self.uptime)
+            .check(self, node, deep, &ancestor_ids)
     }
 
     /// Checks the locks on every node that `ops` change. Each ancestor is read only once, because other
@@ -123,12 +137,20 @@ impl LockHolder {
             parents.insert(current, parent);
             Ok(parent)
         };
-        for ChangedNode { node, affects_descendants, .. } in
-            ops.iter().flat_map(|op| changed_nodes(catalog, op))
+        for ChangedNode {
+            node,
+            affects_descendants,
+            ..
+        } in ops.iter().flat_map(|op| changed_nodes(catalog, op))
         {
             if checked.insert((node, affects_descendants)) {
                 let ancestor_ids = walk_up(node, &mut cached_parent)?;
-                catalog.locks().read(self.uptime).check(self, node, affects_descendants, &ancestor_ids)?;
+                catalog.locks().read(self.uptime).check(
+                    self,
+                    node,
+                    affects_descendants,
+                    &ancestor_ids,
+                )?;
             }
         }
         Ok(())

@@ -27,8 +27,9 @@ pub use history::{
 };
 pub use hosted::{HostDevice, HostedContent, MAX_HOSTS};
 pub use larder_core::{
-    Attrs, Cursor, Location, MAX_CLOCK_SKEW_NS, MAX_CREATE_XATTRS_BYTES, MAX_STEPS, MAX_XATTR_BYTES,
-    MAX_XATTR_NAME_BYTES, NodeTimes, NodeWithXattrs, OutboxEntry, OutboxStep, Removal, Touched,
+    Attrs, Cursor, Location, MAX_CLOCK_SKEW_NS, MAX_CREATE_XATTRS_BYTES, MAX_STEPS,
+    MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, NodeTimes, NodeWithXattrs, OutboxEntry, OutboxStep,
+    Removal, Touched,
 };
 pub use lock_targets::{ChangedNode, ancestors, changed_nodes};
 pub use modes::{Replace, Unlink, XattrMode};
@@ -37,8 +38,9 @@ pub use pages::{DirEntry, PAGE_SIZE, entries, paginate, paginate_pages, records,
 pub use size::{CatalogOverview, Counts, SizeEstimate};
 pub use table::{CatalogRecords, MAX_RECORD_BYTES, RawRecord, RawTable};
 pub use versioned_records::{
-    IndexKey, MAX_INDEX_KEYS, MAX_RECORD_EXPECTS, MAX_RECORD_KEY_BYTES, MAX_RECORD_OPS, MAX_RECORDS_PER_PAGE,
-    NewRecord, RecordCursor, RecordRange, RecordScan, RecordTable, RecordVersion, VersionedRecord,
+    IndexKey, MAX_INDEX_KEYS, MAX_RECORD_EXPECTS, MAX_RECORD_KEY_BYTES, MAX_RECORD_OPS,
+    MAX_RECORDS_PER_PAGE, NewRecord, RecordCursor, RecordRange, RecordScan, RecordTable,
+    RecordVersion, VersionedRecord,
 };
 
 use crate::locks::LockTable;
@@ -109,7 +111,9 @@ use larder_core::{ErrorKind, Name, Node, NodeId, OpId, Result};
 /// assert_eq!(catalog.lookup(parent, &name)?.id, id);
 /// # Ok::<(), larder_core::Error>(())
 /// ```
-pub trait Catalog: CatalogHistory + CatalogRecords + CatalogFeed + CatalogOverview + Send + Sync {
+pub trait Catalog:
+    CatalogHistory + CatalogRecords + CatalogFeed + CatalogOverview + Send + Sync
+{
     /// Returns the node.
     ///
     /// # Errors
@@ -149,7 +153,12 @@ pub trait Catalog: CatalogHistory + CatalogRecords + CatalogFeed + CatalogOvervi
     ///
     /// # Errors
     /// Same as [`Catalog::list`].
-    fn list_local(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+    fn list_local(
+        &self,
+        parent: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<Vec<DirEntry>> {
         self.list(parent, after, limit)
     }
 

@@ -19,7 +19,9 @@ pub const PAGE_SIZE: usize = 1024;
 /// Iterates over the entries of a folder, drafts included, in byte order of their names. The errors are those
 /// of [`Catalog::list`].
 pub fn entries(catalog: &dyn Catalog, folder: NodeId) -> impl Iterator<Item = Result<DirEntry>> {
-    paginate(move |last: Option<&DirEntry>| catalog.list(folder, last.map(|last| &last.name), PAGE_SIZE))
+    paginate(move |last: Option<&DirEntry>| {
+        catalog.list(folder, last.map(|last| &last.name), PAGE_SIZE)
+    })
 }
 
 /// Iterates over the previous versions of a file, oldest first. Fails with the same errors as
@@ -38,7 +40,9 @@ pub fn records(catalog: &dyn Catalog, table: RawTable) -> impl Iterator<Item = R
 
 /// Iterates over the items of a paginated listing. `read` returns the page after the given item, or an empty
 /// page at the end. Iteration stops after an error.
-pub fn paginate<T: Clone>(read: impl FnMut(Option<&T>) -> Result<Vec<T>>) -> impl Iterator<Item = Result<T>> {
+pub fn paginate<T: Clone>(
+    read: impl FnMut(Option<&T>) -> Result<Vec<T>>,
+) -> impl Iterator<Item = Result<T>> {
     paginate_pages(read).flat_map(|page| {
         let (items, error) = match page {
             Ok(items) => (items, None),
@@ -77,13 +81,21 @@ mod tests {
             reads += 1;
             Ok((last.map_or(0, |last| last + 1)..7).take(3).collect())
         });
-        assert_eq!(numbers.collect::<Result<Vec<u32>>>().expect("pages are readable"), [0, 1, 2, 3, 4, 5, 6]);
+        assert_eq!(
+            numbers
+                .collect::<Result<Vec<u32>>>()
+                .expect("pages are readable"),
+            [0, 1, 2, 3, 4, 5, 6]
+        );
         assert_eq!(reads, 4);
     }
 
     #[test]
     fn iteration_stops_after_an_error() {
         let numbers = paginate(|_: Option<&u32>| Err(Error::unavailable("offline")));
-        assert_eq!(numbers.map(|number| number.is_err()).collect::<Vec<bool>>(), [true]);
+        assert_eq!(
+            numbers.map(|number| number.is_err()).collect::<Vec<bool>>(),
+            [true]
+        );
     }
 }

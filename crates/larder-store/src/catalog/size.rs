@@ -67,7 +67,10 @@ pub trait CatalogOverview {
 
     /// Returns an upper bound of [`CatalogOverview::used_bytes`] without a scan.
     fn estimate_size(&self) -> Result<SizeEstimate> {
-        Ok(SizeEstimate { used_bytes: self.counts()?.allocated_bytes, is_exact: false })
+        Ok(SizeEstimate {
+            used_bytes: self.counts()?.allocated_bytes,
+            is_exact: false,
+        })
     }
 
     /// Returns up to `limit` names after `after`, sorted by folder and then bytewise. Names in deleted
@@ -98,6 +101,8 @@ pub trait CatalogOverview {
     /// # Errors
     /// `Unsupported` on a device's mirror.
     fn was_id_assigned(&self, _id: NodeId) -> Result<bool> {
-        Err(Error::unsupported("only a server knows which ids it has assigned"))
+        Err(Error::unsupported(
+            "only a server knows which ids it has assigned",
+        ))
     }
 }

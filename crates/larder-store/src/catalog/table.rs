@@ -64,7 +64,12 @@ pub trait CatalogRecords {
 
     /// Returns up to `limit` records of a table, by key, after the key `after`. See also
     /// [`records`](super::records).
-    fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>>;
+    fn records_page(
+        &self,
+        table: RawTable,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<RawRecord>>;
 
     /// Returns a versioned record.
     fn versioned_record(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>>;

@@ -23,25 +23,36 @@ struct LastChange {
 /// Returns the author of the changes made at `time`.
 pub(super) fn author_at(kv: &dyn Kv, time: Timestamp) -> Result<Author> {
     let found = kv.scan(keys::AUTHORS, Some(&keys::before_author(time)), 1)?;
-    found.first().map_or_else(|| Ok(Author::default()), |(_, value)| keys::decode(value))
+    found
+        .first()
+        .map_or_else(|| Ok(Author::default()), |(_, value)| keys::decode(value))
 }
 
 /// Records the commit's author, both at the commit time and at the timestamps that the commit set on nodes.
 pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Result<()> {
-    let is_tree_change =
-        |change: &CatalogChange| !matches!(change, CatalogChange::Record { .. } | CatalogChange::Lock(_));
+    let is_tree_change = |change: &CatalogChange| {
+        !matches!(
+            change,
+            CatalogChange::Record { .. } | CatalogChange::Lock(_)
+        )
+    };
     if !txn.committed.changes.iter().any(is_tree_change) {
         return Ok(());
     }
-    let last: Option<LastChange> =
-        txn.read(keys::LAST_CHANGE)?.map(|bytes| keys::decode(&bytes)).transpose()?;
+    let last: Option<LastChange> = txn
+        .read(keys::LAST_CHANGE)?
+        .map(|bytes| keys::decode(&bytes))
+        .transpose()?;
     let author = txn.author.take();
     if last.is_none() && author.is_none() {
         // This is a mirror. Its server tracks the authors.
         return Ok(());
     }
     let author = author.unwrap_or_default();
-    let mut last = last.unwrap_or(LastChange { at: Timestamp(i64::MIN), author: Author::default() });
+    let mut last = last.unwrap_or(LastChange {
+        at: Timestamp(i64::MIN),
+        author: Author::default(),
+    });
     times.push(txn.at);
     times.sort_unstable();
     times.dedup();
@@ -53,7 +64,10 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
         if last.author != author {
             txn.write(keys::author(at), Some(keys::encode(&author)));
         }
-        last = LastChange { at, author: author.clone() };
+        last = LastChange {
+            at,
+            author: author.clone(),
+        };
     }
     txn.write(keys::LAST_CHANGE.to_vec(), Some(keys::encode(&last)));
     Ok(())
@@ -62,7 +76,10 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
 /// Records the author for a single instant, preserving the author of the surrounding period.
 fn insert_author(txn: &mut Txn<'_>, at: Timestamp, author: &Author) -> Result<()> {
     let previous = txn.pairs_after(keys::AUTHORS, &keys::before_author(at), 1)?;
-    let previous = previous.first().map(|(_, author)| keys::decode::<Author>(author)).transpose()?;
+    let previous = previous
+        .first()
+        .map(|(_, author)| keys::decode::<Author>(author))
+        .transpose()?;
     let previous = previous.unwrap_or_default();
     if previous == *author {
         return Ok(());

@@ -35,13 +35,20 @@ struct TotalsRecord {
 impl Totals {
     /// Returns the totals of an empty catalog.
     pub(super) fn empty() -> Self {
-        Self { nodes: 0, allocated_bytes: 0, next_id: NodeId::ROOT.0 + 1 }
+        Self {
+            nodes: 0,
+            allocated_bytes: 0,
+            next_id: NodeId::ROOT.0 + 1,
+        }
     }
 
     /// Returns the counts, with the bytes capped at 2^64 - 1.
     pub(super) fn counts(&self) -> Counts {
         let allocated_bytes = u64::try_from(self.allocated_bytes).unwrap_or(u64::MAX);
-        Counts { nodes: self.nodes, allocated_bytes }
+        Counts {
+            nodes: self.nodes,
+            allocated_bytes,
+        }
     }
 
     /// Returns the byte total minus `deleted_bytes`, capped at 2^64 - 1.
@@ -56,7 +63,10 @@ impl Totals {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let counts = self.counts();
-        let mut record = keys::encode(&TotalsRecord { counts, next_id: self.next_id });
+        let mut record = keys::encode(&TotalsRecord {
+            counts,
+            next_id: self.next_id,
+        });
         let excess_bytes = self.allocated_bytes - u128::from(counts.allocated_bytes);
         if excess_bytes > 0 {
             record.extend_from_slice(&excess_bytes.to_be_bytes());
@@ -74,7 +84,11 @@ impl Totals {
             }
         };
         let allocated_bytes = excess_bytes.saturating_add(counts.allocated_bytes.into());
-        Ok(Self { nodes: counts.nodes, allocated_bytes, next_id })
+        Ok(Self {
+            nodes: counts.nodes,
+            allocated_bytes,
+            next_id,
+        })
     }
 
     /// Adds a new node and its content.
@@ -121,7 +135,10 @@ impl KvCatalog {
     pub fn other_projects(&self) -> Result<Vec<(ProjectNumber, Counts)>> {
         let mut projects = Vec::new();
         self.for_each_pair(&project_kv::projects_prefix(keys::TOTALS), |key, value| {
-            projects.push((project_kv::key_project(key)?, Totals::decode(value)?.counts()));
+            projects.push((
+                project_kv::key_project(key)?,
+                Totals::decode(value)?.counts(),
+            ));
             Ok(true)
         })?;
         Ok(projects)
@@ -136,14 +153,24 @@ impl KvCatalog {
         Ok(totals)
     }
 
-    fn correct_totals(&self, totals: &mut Totals, counted: Totals) -> Result<Option<(Counts, Counts)>> {
+    fn correct_totals(
+        &self,
+        totals: &mut Totals,
+        counted: Totals,
+    ) -> Result<Option<(Counts, Counts)>> {
         let before = *totals;
-        let corrected = Totals { next_id: totals.next_id, ..counted };
+        let corrected = Totals {
+            next_id: totals.next_id,
+            ..counted
+        };
         if before == corrected {
             return Ok(None);
         }
         let edits = vec![(keys::TOTALS.to_vec(), Some(corrected.encode()))];
-        self.kv.apply(WriteBatch { edits, changes: Vec::new() })?;
+        self.kv.apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })?;
         *totals = corrected;
         Ok(Some((before.counts(), corrected.counts())))
     }

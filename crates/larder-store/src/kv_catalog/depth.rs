@@ -36,7 +36,9 @@ impl Txn<'_> {
             visit(current)?;
             depth += 1;
             if depth > MAX_WALK_STEPS {
-                return Err(Error::corrupt(format!("folder {folder} is part of a cycle of folders")));
+                return Err(Error::corrupt(format!(
+                    "folder {folder} is part of a cycle of folders"
+                )));
             }
             current = match self.node(current) {
                 Ok(node) => node.parent,
@@ -99,10 +101,18 @@ impl Txn<'_> {
                 return Err(too_deep(name));
             }
             // The link count of a deleted folder does not say how many subfolders it has.
-            let mut remaining_subfolders = if nlink == 0 { u32::MAX } else { nlink.saturating_sub(2) };
+            let mut remaining_subfolders = if nlink == 0 {
+                u32::MAX
+            } else {
+                nlink.saturating_sub(2)
+            };
             let prefix = keys::entries(folder);
             let mut pages = paginate_pages(|last: Option<&KeyValue>| {
-                self.pairs_after(&prefix, last.map_or(&prefix[..], |(key, _)| key.as_slice()), PAGE_SIZE)
+                self.pairs_after(
+                    &prefix,
+                    last.map_or(&prefix[..], |(key, _)| key.as_slice()),
+                    PAGE_SIZE,
+                )
             });
             while remaining_subfolders > 0
                 && let Some(page) = pages.next()
@@ -122,5 +132,7 @@ impl Txn<'_> {
 }
 
 fn too_deep(name: &Name) -> Error {
-    Error::invalid(format!("{name}: folders would be nested more than {MAX_FOLDER_DEPTH} deep"))
+    Error::invalid(format!(
+        "{name}: folders would be nested more than {MAX_FOLDER_DEPTH} deep"
+    ))
 }

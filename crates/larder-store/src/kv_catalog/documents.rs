@@ -51,7 +51,9 @@ struct VacatedName {
 
 /// Returns the node that currently holds a document. The node may be deleted.
 pub fn current_node(catalog: &dyn Catalog, document: NodeId) -> Result<NodeId> {
-    catalog.record(TABLE, &document_key(document))?.map_or(Ok(document), |id| keys::decode_id(&id))
+    catalog
+        .record(TABLE, &document_key(document))?
+        .map_or(Ok(document), |id| keys::decode_id(&id))
 }
 
 /// Returns the id of the document that `node` holds, or `None` if its document has passed to another node.
@@ -69,14 +71,31 @@ pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
     if !node.is_file() || catalog.record(TABLE, &node_key(node.id))?.is_some() {
         return Ok((id, Vec::new()));
     }
-    let location = node.name.clone().filter(|_| node.nlink > 0).map(|name| (node.parent, name));
+    let location = node
+        .name
+        .clone()
+        .filter(|_| node.nlink > 0)
+        .map(|name| (node.parent, name));
     let mut ops = Vec::new();
     if let Some((parent, name)) = location.clone() {
         ops.push(Op::Expect(Expect::Name(parent, name, Some(node.id))));
     }
-    let mut set = |key, value| ops.push(Op::SetRecord { table: TABLE, key, value: Some(value) });
+    let mut set = |key, value| {
+        ops.push(Op::SetRecord {
+            table: TABLE,
+            key,
+            value: Some(value),
+        })
+    };
     set(ANY_TRACKED.to_vec(), Vec::new());
-    set(node_key(node.id), keys::encode(&Document { id, location, vacated: Vec::new() }));
+    set(
+        node_key(node.id),
+        keys::encode(&Document {
+            id,
+            location,
+            vacated: Vec::new(),
+        }),
+    );
     if id != node.id {
         set(document_key(id), node.id.0.to_be_bytes().to_vec());
     }
@@ -98,9 +117,12 @@ pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
                 changed_at(txn, *node, index),
                 &changes[index + 1..],
             ),
-            CatalogChange::Linked { parent, name, node } => {
-                name_taken(txn, *node, (*parent, name.clone()), changed_at(txn, *node, index))
-            }
+            CatalogChange::Linked { parent, name, node } => name_taken(
+                txn,
+                *node,
+                (*parent, name.clone()),
+                changed_at(txn, *node, index),
+            ),
             _ => Ok(()),
         };
         ignore_damage(outcome)?;
@@ -128,17 +150,28 @@ fn name_lost(
     changed_at: Timestamp,
     after: &[CatalogChange],
 ) -> Result<()> {
-    let Some(mut document) = load(txn, node)? else { return Ok(()) };
-    if document.location.as_ref().is_some_and(|own| *own != location) {
+    let Some(mut document) = load(txn, node)? else {
+        return Ok(());
+    };
+    if document
+        .location
+        .as_ref()
+        .is_some_and(|own| *own != location)
+    {
         // This was another hard link.
         return Ok(());
     }
-    document.location = after.iter().take(MAX_RENAME_CHANGES).find_map(|change| match change {
-        CatalogChange::Linked { parent, name, node: moved } if *moved == node => {
-            Some((*parent, name.clone()))
-        }
-        _ => None,
-    });
+    document.location = after
+        .iter()
+        .take(MAX_RENAME_CHANGES)
+        .find_map(|change| match change {
+            CatalogChange::Linked {
+                parent,
+                name,
+                node: moved,
+            } if *moved == node => Some((*parent, name.clone())),
+            _ => None,
+        });
     // A backup can have any name if the editor deletes it afterward.
     for vacated in &document.vacated {
         if let Some(successor) = vacated.successor
@@ -151,10 +184,16 @@ fn name_lost(
         }
     }
     // The next file with a backup's name may be the backup of an unrelated file.
-    if document.vacated.iter().any(|vacated| is_backup_name(&location.1, &vacated.location.1)) {
+    if document
+        .vacated
+        .iter()
+        .any(|vacated| is_backup_name(&location.1, &vacated.location.1))
+    {
         return store(txn, node, &document);
     }
-    document.vacated.retain(|vacated| vacated.location != location);
+    document
+        .vacated
+        .retain(|vacated| vacated.location != location);
     if document.vacated.len() == MAX_VACATED_NAMES
         && let Some(oldest) = document.vacated.pop()
     {
@@ -173,46 +212,84 @@ fn name_lost(
 }
 
 /// Records that node `id` got a name, and gives it the document that had the name if this completes a save.
-fn name_taken(txn: &mut Txn<'_>, id: NodeId, location: Location, changed_at: Timestamp) -> Result<()> {
+fn name_taken(
+    txn: &mut Txn<'_>,
+    id: NodeId,
+    location: Location,
+    changed_at: Timestamp,
+) -> Result<()> {
     if let Some(mut own) = load(txn, id)? {
         // The node is a document itself, so it is not a new version of another one.
         txn.write(name_key(&location), None);
         own.location.get_or_insert(location);
         return store(txn, id, &own);
     }
-    let Some(previous) = txn.read(&name_key(&location))? else { return Ok(()) };
+    let Some(previous) = txn.read(&name_key(&location))? else {
+        return Ok(());
+    };
     let previous = keys::decode_id(&previous)?;
     // A draft is reported again when it is published.
-    let Some(file) = txn.find_node(id)?.filter(|node| node.is_file() && !node.draft) else { return Ok(()) };
+    let Some(file) = txn
+        .find_node(id)?
+        .filter(|node| node.is_file() && !node.draft)
+    else {
+        return Ok(());
+    };
     txn.write(name_key(&location), None);
-    let Some(mut document) = load(txn, previous)? else { return Ok(()) };
-    let Some(vacated) = document.vacated.iter_mut().find(|vacated| vacated.location == location) else {
+    let Some(mut document) = load(txn, previous)? else {
+        return Ok(());
+    };
+    let Some(vacated) = document
+        .vacated
+        .iter_mut()
+        .find(|vacated| vacated.location == location)
+    else {
         return Ok(());
     };
     // A new file took the name when it was created, however long it then took to write and upload.
     let is_new = txn.node_before(id)?.is_none_or(|before| before.draft);
-    let is_in_time =
-        is_near(vacated.changed_at, changed_at) || (is_new && is_near(vacated.changed_at, file.btime));
+    let is_in_time = is_near(vacated.changed_at, changed_at)
+        || (is_new && is_near(vacated.changed_at, file.btime));
     if !is_in_time || vacated.author != txn.author {
         return Ok(());
     }
-    if document.location.as_ref().is_none_or(|(_, name)| is_backup_name(name, &location.1)) {
+    if document
+        .location
+        .as_ref()
+        .is_none_or(|(_, name)| is_backup_name(name, &location.1))
+    {
         return hand_over(txn, document.id, previous, id, location);
     }
     vacated.successor = Some(id);
     store(txn, previous, &document)
 }
 
-fn hand_over(txn: &mut Txn<'_>, id: NodeId, from: NodeId, to: NodeId, location: Location) -> Result<()> {
+fn hand_over(
+    txn: &mut Txn<'_>,
+    id: NodeId,
+    from: NodeId,
+    to: NodeId,
+    location: Location,
+) -> Result<()> {
     untrack(txn, from)?;
     txn.set_record(TABLE, &document_key(id), Some(to.0.to_be_bytes().to_vec()))?;
-    store(txn, to, &Document { id, location: Some(location), vacated: Vec::new() })
+    store(
+        txn,
+        to,
+        &Document {
+            id,
+            location: Some(location),
+            vacated: Vec::new(),
+        },
+    )
 }
 
 /// Deletes the records of a node. Its document keeps pointing at it, because a link would otherwise fall back
 /// to the document's first node, which may still exist as a backup.
 pub(super) fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
-    let Some(document) = load(txn, node)? else { return Ok(()) };
+    let Some(document) = load(txn, node)? else {
+        return Ok(());
+    };
     for vacated in &document.vacated {
         release_name(txn, node, &vacated.location)?;
     }
@@ -220,7 +297,10 @@ pub(super) fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
 }
 
 fn release_name(txn: &mut Txn<'_>, node: NodeId, location: &Location) -> Result<()> {
-    if txn.read(&name_key(location))?.is_some_and(|id| id == node.0.to_be_bytes()) {
+    if txn
+        .read(&name_key(location))?
+        .is_some_and(|id| id == node.0.to_be_bytes())
+    {
         txn.write(name_key(location), None);
     }
     Ok(())
@@ -232,14 +312,18 @@ pub fn is_backup_name(name: &Name, original: &Name) -> bool {
     let [name, original] = [name, original].map(|name| name.as_bytes().to_ascii_lowercase());
     // Without an extension, a longer name is more likely a real one: `notes` becomes `notes 2025`.
     let has_added_suffix = original.contains(&b'.') && name.starts_with(&original);
-    let has_backup_suffix =
-        ["~", ".bak", ".old", ".orig", ".tmp"].iter().any(|end| name.ends_with(end.as_bytes()));
+    let has_backup_suffix = ["~", ".bak", ".old", ".orig", ".tmp"]
+        .iter()
+        .any(|end| name.ends_with(end.as_bytes()));
     name != original && (has_added_suffix || has_backup_suffix || name.starts_with(b"~"))
 }
 
 /// Returns when the author made the commit's change number `index`. One commit can hold days of offline work.
 fn changed_at(txn: &Txn<'_>, node: NodeId, index: usize) -> Timestamp {
-    txn.device_ctimes.range((node, 0)..=(node, index)).next_back().map_or(txn.at, |(_, time)| *time)
+    txn.device_ctimes
+        .range((node, 0)..=(node, index))
+        .next_back()
+        .map_or(txn.at, |(_, time)| *time)
 }
 
 fn is_near(a: Timestamp, b: Timestamp) -> bool {
@@ -247,7 +331,9 @@ fn is_near(a: Timestamp, b: Timestamp) -> bool {
 }
 
 fn load(txn: &Txn<'_>, node: NodeId) -> Result<Option<Document>> {
-    txn.record(TABLE, &node_key(node))?.map(|bytes| keys::decode(&bytes)).transpose()
+    txn.record(TABLE, &node_key(node))?
+        .map(|bytes| keys::decode(&bytes))
+        .transpose()
 }
 
 fn store(txn: &mut Txn<'_>, node: NodeId, document: &Document) -> Result<()> {
@@ -264,5 +350,8 @@ fn document_key(document: NodeId) -> Vec<u8> {
 
 /// Returns a full index key, because a name can be too long for [`Txn::set_record`].
 fn name_key((parent, name): &Location) -> Vec<u8> {
-    keys::record(TABLE, &[&b"v"[..], &parent.0.to_be_bytes(), name.as_bytes()].concat())
+    keys::record(
+        TABLE,
+        &[&b"v"[..], &parent.0.to_be_bytes(), name.as_bytes()].concat(),
+    )
 }

@@ -8,7 +8,9 @@ use super::txn::Txn;
 use super::{KvCatalog, PAGE_SIZE, keys};
 use crate::catalog::{Catalog, CatalogChange, Commit, Deleted, Durability, OldVersion, Op, Unlink};
 use crate::kv::Kv;
-use larder_core::{Error, Location, ManifestRoot, Name, Node, NodeContent, NodeId, Result, Timestamp, name};
+use larder_core::{
+    Error, Location, ManifestRoot, Name, Node, NodeContent, NodeId, Result, Timestamp, name,
+};
 use std::cell::RefCell;
 use std::collections::HashSet;
 
@@ -34,12 +36,24 @@ pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
                 if node.is_folder() {
                     return Ok(Op::Discard { node: node.id });
                 }
-                let name = node.name.ok_or_else(|| Error::corrupt("draft without a name"))?;
-                Ok(Op::Unlink { parent: node.parent, name, mode: Unlink::File })
+                let name = node
+                    .name
+                    .ok_or_else(|| Error::corrupt("draft without a name"))?;
+                Ok(Op::Unlink {
+                    parent: node.parent,
+                    name,
+                    mode: Unlink::File,
+                })
             })
             .collect::<Result<_>>()?;
         let durability = Durability::Process;
-        catalog.commit(Commit { at, op_id: None, preconditions: Vec::new(), ops, durability })?;
+        catalog.commit(Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability,
+        })?;
     }
 }
 
@@ -56,8 +70,12 @@ impl Txn<'_> {
     /// Turns a folder into a draft by unlinking its name. The history of the name is kept.
     pub(super) fn conceal(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
-        let name = node.name.clone().filter(|_| node.is_folder() && !node.draft && node.nlink > 0);
-        let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not a folder with a name")))?;
+        let name = node
+            .name
+            .clone()
+            .filter(|_| node.is_folder() && !node.draft && node.nlink > 0);
+        let name =
+            name.ok_or_else(|| Error::invalid(format!("node {id} is not a folder with a name")))?;
         self.record_former_name(node.parent, &name, &node, self.at);
         self.unlink_entry(node.parent, name, &node)?;
         self.write(keys::draft(id), Some(WAS_LINKED.to_vec()));
@@ -85,13 +103,18 @@ impl Txn<'_> {
     pub(super) fn discard(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
         let name = node.name.clone().filter(|_| node.draft && node.is_folder());
-        let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not a draft folder")))?;
+        let name =
+            name.ok_or_else(|| Error::invalid(format!("node {id} is not a draft folder")))?;
         let was_linked = self.was_linked(id)?;
         self.write(keys::draft(id), None);
         node.draft = false;
         // Report the discard as the removal of a name, because a commit that only removes names is accepted
         // on a full disk.
-        self.report(CatalogChange::Unlinked { parent: node.parent, name: name.clone(), node: id });
+        self.report(CatalogChange::Unlinked {
+            parent: node.parent,
+            name: name.clone(),
+            node: id,
+        });
         if was_linked {
             // This runs at startup, possibly before the clock is set. A time in the past would make the purge
             // delete the folder too early.
@@ -107,7 +130,10 @@ impl Txn<'_> {
     /// Takes a deleted node out of the history, so that the next purge deletes it.
     pub(super) fn expire(&mut self, id: NodeId) -> Result<()> {
         let node = self.node(id)?;
-        let name = node.name.clone().filter(|_| node.nlink == 0 && node.parent != NodeId::NOWHERE);
+        let name = node
+            .name
+            .clone()
+            .filter(|_| node.nlink == 0 && node.parent != NodeId::NOWHERE);
         let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not deleted")))?;
         let deletions = self.deletion_keys(&node, node.parent, &name)?;
         deletions.into_iter().for_each(|key| self.write(key, None));
@@ -120,7 +146,9 @@ impl Txn<'_> {
         // If the old parent is the destination, skip the walk through its ancestors. The destination is
         // checked anyway, because it must be in the tree to accept the name.
         if parent != to.0 && self.is_expired(parent)? {
-            return Err(Error::not_found(format!("node {id} was permanently deleted")));
+            return Err(Error::not_found(format!(
+                "node {id} was permanently deleted"
+            )));
         }
         self.undelete(id, to)
     }
@@ -146,12 +174,21 @@ impl Txn<'_> {
             return Err(missing());
         }
         let content = NodeContent::File(ManifestRoot::default());
-        let tombstone =
-            OldVersion { node: Node { content, draft: true, ..old.node.clone() }, ended_at: old.ended_at };
+        let tombstone = OldVersion {
+            node: Node {
+                content,
+                draft: true,
+                ..old.node.clone()
+            },
+            ended_at: old.ended_at,
+        };
         self.write(key, Some(keys::encode(&tombstone)));
         // Operations that started before this commit may still be reading or restoring this version. Keep it
         // as an interim content, so that the purge waits for them to finish.
-        let old = OldVersion { ended_at: self.at, ..old };
+        let old = OldVersion {
+            ended_at: self.at,
+            ..old
+        };
         self.write(keys::interim(id, version), Some(keys::encode(&old)));
         Ok(())
     }
@@ -161,8 +198,17 @@ impl Txn<'_> {
         let id = node.id;
         let parent = NodeId::NOWHERE;
         node.parent = parent;
-        let deletion = Deleted { parent, name, node: id, at: Timestamp(i64::MIN), had_other_links: false };
-        self.write(keys::deleted(parent, &deletion.name, deletion.at, id), Some(keys::encode(&deletion)));
+        let deletion = Deleted {
+            parent,
+            name,
+            node: id,
+            at: Timestamp(i64::MIN),
+            had_other_links: false,
+        };
+        self.write(
+            keys::deleted(parent, &deletion.name, deletion.at, id),
+            Some(keys::encode(&deletion)),
+        );
         self.save_changed(node)
     }
 
@@ -187,8 +233,8 @@ impl Txn<'_> {
             return Ok(());
         }
         let parent_depth = depth_in_tree(folder.parent, |id| self.find_node(id))?;
-        let parent_depth =
-            parent_depth.ok_or_else(|| Error::not_found(format!("a folder above {id} is deleted")))?;
+        let parent_depth = parent_depth
+            .ok_or_else(|| Error::not_found(format!("a folder above {id} is deleted")))?;
         self.depths.insert(id, parent_depth + 1);
         Ok(())
     }
@@ -207,9 +253,9 @@ impl Txn<'_> {
         match file.nlink {
             0 => Err(Error::not_found(format!("node {id} is deleted"))),
             1 if file.name.is_some() => self.check_reachable(file.parent),
-            _ if self.all_links_unreachable(&file)? => {
-                Err(Error::not_found(format!("every folder that links to node {id} is deleted")))
-            }
+            _ if self.all_links_unreachable(&file)? => Err(Error::not_found(format!(
+                "every folder that links to node {id} is deleted"
+            ))),
             _ => Ok(()),
         }
     }
@@ -220,9 +266,15 @@ impl Txn<'_> {
         // There may be thousands of names in deep folders. A folder seen before is already known to be
         // outside the tree.
         let seen = RefCell::new(HashSet::new());
-        let find_unseen_node =
-            |id: NodeId| if seen.borrow_mut().insert(id) { self.find_node(id) } else { Ok(None) };
-        let is_in_tree = |folder| depth_in_tree(folder, find_unseen_node).map(|depth| depth.is_some());
+        let find_unseen_node = |id: NodeId| {
+            if seen.borrow_mut().insert(id) {
+                self.find_node(id)
+            } else {
+                Ok(None)
+            }
+        };
+        let is_in_tree =
+            |folder| depth_in_tree(folder, find_unseen_node).map(|depth| depth.is_some());
         // Try the newest name first. It is usually reachable, and a file may have thousands of names.
         if file.name.is_some() && is_in_tree(file.parent)? {
             return Ok(false);
@@ -252,9 +304,9 @@ impl Txn<'_> {
     /// restore failed, any nodes that the device had put in the folder would be lost with it.
     pub fn is_visible(&self, id: NodeId) -> Result<bool> {
         let depth = depth_in_tree(id, |id| match self.find_node(id)? {
-            Some(node) if node.draft && node.is_folder() => {
-                Err(Error::unavailable("the folder is still being copied or restored"))
-            }
+            Some(node) if node.draft && node.is_folder() => Err(Error::unavailable(
+                "the folder is still being copied or restored",
+            )),
             found => Ok(found),
         })?;
         // Depth 0 means either the root or a file that is or was hard-linked.
@@ -272,14 +324,18 @@ impl Txn<'_> {
 
 /// Returns the depth of a node, where the root has depth 0, or `None` if the node is not in the tree. The
 /// ancestors of a node that is or was hard-linked are not counted.
-fn depth_in_tree(id: NodeId, node: impl Fn(NodeId) -> Result<Option<Node>>) -> Result<Option<usize>> {
+fn depth_in_tree(
+    id: NodeId,
+    node: impl Fn(NodeId) -> Result<Option<Node>>,
+) -> Result<Option<usize>> {
     let mut current = id;
     // While a mirror receives changes one by one, folders may form a cycle for a moment.
     for depth in 0..=name::MAX_PATH_DEPTH {
         if current == NodeId::ROOT {
             return Ok(Some(depth));
         }
-        let Some(node) = node(current)?.filter(|node| node.nlink > 0 && (!node.draft || node.is_folder()))
+        let Some(node) =
+            node(current)?.filter(|node| node.nlink > 0 && (!node.draft || node.is_folder()))
         else {
             return Ok(None);
         };

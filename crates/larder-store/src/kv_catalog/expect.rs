@@ -11,9 +11,16 @@ use larder_core::{Error, Result};
 /// # Errors
 /// `Invalid`.
 pub(super) fn validate(commit: &Commit) -> Result<()> {
-    let record_op_count = commit.ops.iter().filter(|op| matches!(op, Op::Put(_) | Op::Remove { .. })).count();
+    let record_op_count = commit
+        .ops
+        .iter()
+        .filter(|op| matches!(op, Op::Put(_) | Op::Remove { .. }))
+        .count();
     if record_op_count == 0
-        && !commit.preconditions.iter().any(|expect| matches!(expect, Expect::RecordVersion { .. }))
+        && !commit
+            .preconditions
+            .iter()
+            .any(|expect| matches!(expect, Expect::RecordVersion { .. }))
     {
         return Ok(());
     }
@@ -24,8 +31,19 @@ pub(super) fn validate(commit: &Commit) -> Result<()> {
         )));
     }
     for expect in &commit.preconditions {
-        let Expect::RecordVersion { table, key, version: None } = expect else { continue };
-        if !commit.ops.iter().any(|op| matches!(op, Op::Put(new) if new.table == *table && new.key == *key)) {
+        let Expect::RecordVersion {
+            table,
+            key,
+            version: None,
+        } = expect
+        else {
+            continue;
+        };
+        if !commit
+            .ops
+            .iter()
+            .any(|op| matches!(op, Op::Put(new) if new.table == *table && new.key == *key))
+        {
             return Err(Error::invalid(format!(
                 "commit expects a record in {table:?} to be absent, but does not put it"
             )));
@@ -40,21 +58,29 @@ pub(super) fn validate(commit: &Commit) -> Result<()> {
 /// `Conflict` if it does not hold; errors from the index.
 pub(super) fn check(txn: &mut Txn<'_>, expect: &Expect) -> Result<()> {
     let holds = match expect {
-        Expect::Version(id, version) => txn.find_node(*id)?.is_some_and(|node| node.version == *version),
+        Expect::Version(id, version) => txn
+            .find_node(*id)?
+            .is_some_and(|node| node.version == *version),
         // `is_taken` caches that the name is free, for the operation that is about to use it.
         Expect::Name(parent, name, None) => !txn.is_taken(*parent, name)?,
         Expect::Name(parent, name, node) => txn.entry(*parent, name)? == *node,
-        Expect::Content(id, root) => {
-            txn.find_node(*id)?.is_some_and(|node| node.manifest_root() == Some(root))
-        }
+        Expect::Content(id, root) => txn
+            .find_node(*id)?
+            .is_some_and(|node| node.manifest_root() == Some(root)),
         Expect::Alive(id) => txn.is_visible(*id)?,
         Expect::Record(table, key, value) => txn.read(&keys::record(*table, key))? == *value,
-        Expect::RecordVersion { table, key, version } => {
-            versioned_records::record_version(txn, *table, key)? == *version
-        }
+        Expect::RecordVersion {
+            table,
+            key,
+            version,
+        } => versioned_records::record_version(txn, *table, key)? == *version,
         // These preconditions depend on the commit's operations, so they are checked in the `quota` and
         // `locks` modules.
         Expect::WithinQuota(_) | Expect::Unlocked(_) => true,
     };
-    if holds { Ok(()) } else { Err(Error::conflict("changed since it was read")) }
+    if holds {
+        Ok(())
+    } else {
+        Err(Error::conflict("changed since it was read"))
+    }
 }

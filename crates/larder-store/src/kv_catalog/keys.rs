@@ -194,19 +194,27 @@ pub(super) fn parse_link(key: &[u8]) -> Result<(NodeId, Name)> {
 
 /// Returns a key that sorts after all records of this kind for a name in a folder.
 pub(super) fn after_name(kind: &[u8], parent: NodeId, name: &Name) -> Vec<u8> {
-    with_history_suffix(history_with_name(kind, parent, name), Timestamp(i64::MAX), NodeId(u64::MAX))
+    with_history_suffix(
+        history_with_name(kind, parent, name),
+        Timestamp(i64::MAX),
+        NodeId(u64::MAX),
+    )
 }
 
 /// Extracts the folder and name from the key of a name history record.
 pub(super) fn parse_history_key(key: &[u8]) -> Result<(NodeId, Name)> {
-    let end = key.len().checked_sub(HISTORY_SUFFIX_BYTES).filter(|end| *end > 9);
+    let end = key
+        .len()
+        .checked_sub(HISTORY_SUFFIX_BYTES)
+        .filter(|end| *end > 9);
     let end = end.ok_or_else(|| Error::corrupt("name history key has no timestamp"))?;
     Ok((decode_id(&key[1..9])?, parse_name(&key[..end])?))
 }
 
 /// Returns the name that follows the key's one-byte prefix and eight-byte id.
 pub(super) fn parse_name(key: &[u8]) -> Result<Name> {
-    Name::new(name_bytes(key)).map_err(|e| Error::corrupt("invalid name in a catalog key").with_source(e))
+    Name::new(name_bytes(key))
+        .map_err(|e| Error::corrupt("invalid name in a catalog key").with_source(e))
 }
 
 /// Returns the same part of the key as [`parse_name`], without validating it.
@@ -236,7 +244,9 @@ pub(super) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8
 }
 
 pub(super) fn decode_id(bytes: &[u8]) -> Result<NodeId> {
-    let id = bytes.try_into().map_err(|_| Error::corrupt("catalog entry without a node id"))?;
+    let id = bytes
+        .try_into()
+        .map_err(|_| Error::corrupt("catalog entry without a node id"))?;
     Ok(NodeId(u64::from_be_bytes(id)))
 }
 

@@ -40,8 +40,14 @@ impl KvCatalog {
     ///
     /// Unreadable pages that a scrub has set aside are skipped, and their number is returned. If it is not
     /// zero, unreported chunks may still be in use.
-    pub fn mark(&self, chunks: &dyn ChunkStore, mut mark_live: impl FnMut(&ChunkId)) -> Result<u64> {
-        self.mark_by_project(chunks, &mut HostedMarks::default(), |_, id, _| mark_live(id))
+    pub fn mark(
+        &self,
+        chunks: &dyn ChunkStore,
+        mut mark_live: impl FnMut(&ChunkId),
+    ) -> Result<u64> {
+        self.mark_by_project(chunks, &mut HostedMarks::default(), |_, id, _| {
+            mark_live(id)
+        })
     }
 
     /// Like [`KvCatalog::mark`], but also passes the referencing project and a flag that is false if the
@@ -58,8 +64,9 @@ impl KvCatalog {
         let mut pages: BTreeMap<(ProjectNumber, ChunkRetention), PageMarker<'_>> = BTreeMap::new();
         let mut mark = |project, root: &ManifestRoot, retention| {
             larder_core::stop::check()?;
-            let pages =
-                pages.entry((project, retention)).or_insert_with(|| PageMarker::new(chunks, is_partial));
+            let pages = pages
+                .entry((project, retention))
+                .or_insert_with(|| PageMarker::new(chunks, is_partial));
             pages.reports_chunks = retention != ChunkRetention::Hosted;
             pages.mark(root, &mut |id: &ChunkId| {
                 mark_live(project, id, retention != ChunkRetention::HostedAndKept)
@@ -67,7 +74,11 @@ impl KvCatalog {
         };
         self.for_each_in_all_projects(keys::RECORD_ROOTS, |project, value| {
             let root = versioned_records::decode_root(value)?;
-            mark(project, &root, hosted.mark_upload_referenced(project, &root)?)
+            mark(
+                project,
+                &root,
+                hosted.mark_upload_referenced(project, &root)?,
+            )
         })?;
         for kind in CONTENT_PREFIXES {
             self.for_each_in_all_projects(kind, |project, value| {
@@ -80,7 +91,11 @@ impl KvCatalog {
         // Scan the outbox last, because local content that was replaced by the server's has moved there by
         // now.
         self.for_each_unsent(|root| {
-            mark(ProjectNumber::HOME, root, hosted.mark_referenced(ProjectNumber::HOME, root)?)
+            mark(
+                ProjectNumber::HOME,
+                root,
+                hosted.mark_referenced(ProjectNumber::HOME, root)?,
+            )
         })?;
         Ok(pages.values().map(|pages| pages.unreadable_pages).sum())
     }
@@ -128,15 +143,26 @@ impl KvCatalog {
         in_use: &HashSet<NodeId>,
         mut mark_live: impl FnMut(&ChunkId),
     ) -> Result<u64> {
-        self.mark_local_content(chunks, in_use, Some(PageMarker::new(chunks, true)), &mut mark_live)
+        self.mark_local_content(
+            chunks,
+            in_use,
+            Some(PageMarker::new(chunks, true)),
+            &mut mark_live,
+        )
     }
 
     /// Returns the eight-byte id prefixes of all chunks in a mirror that may never have reached the server.
     /// These are the chunks of unsent contents, drafts, local history and the nodes in `changed`, which must
     /// include every node with unsent changes.
-    pub fn unsent_chunks(&self, chunks: &dyn ChunkStore, changed: &HashSet<NodeId>) -> Result<HashSet<u64>> {
+    pub fn unsent_chunks(
+        &self,
+        chunks: &dyn ChunkStore,
+        changed: &HashSet<NodeId>,
+    ) -> Result<HashSet<u64>> {
         let mut unsent = HashSet::new();
-        self.mark_local_content(chunks, changed, None, &mut |id| _ = unsent.insert(id.prefix()))?;
+        self.mark_local_content(chunks, changed, None, &mut |id| {
+            _ = unsent.insert(id.prefix())
+        })?;
         // An earlier version shares most of its chunks with the current version, which has been sent. The
         // server has those shared chunks, so remove them from the set.
         let mut edited = HashSet::new();
@@ -147,8 +173,14 @@ impl KvCatalog {
             })?;
         }
         let mut sent = PageMarker::new(chunks, true);
-        for node in edited.difference(changed).filter_map(|id| crate::Catalog::node(self, *id).ok()) {
-            if let Some(root) = node.manifest_root().filter(|_| !node.draft && node.nlink > 0) {
+        for node in edited
+            .difference(changed)
+            .filter_map(|id| crate::Catalog::node(self, *id).ok())
+        {
+            if let Some(root) = node
+                .manifest_root()
+                .filter(|_| !node.draft && node.nlink > 0)
+            {
                 sent.mark(root, &mut |id: &ChunkId| _ = unsent.remove(&id.prefix()))?;
             }
         }
@@ -171,7 +203,9 @@ impl KvCatalog {
         })?;
         self.for_each_pair(keys::NODES, |_, value| {
             let node: Node = keys::decode(value)?;
-            let Some(root) = node.manifest_root() else { return Ok(true) };
+            let Some(root) = node.manifest_root() else {
+                return Ok(true);
+            };
             // The server may never have had a deleted node.
             if node.draft || node.nlink == 0 || in_use.contains(&node.id) {
                 local_pages.mark(root, &mut mark_live)?;
@@ -198,7 +232,10 @@ impl KvCatalog {
     fn for_each_unsent(&self, mut visit: impl FnMut(&ManifestRoot) -> Result<()>) -> Result<()> {
         self.for_each_pair(keys::OUTBOX_PREFIX, |_, value| {
             let (_, steps): (u128, Vec<OutboxStep>) = keys::decode(value)?;
-            steps.iter().filter_map(OutboxStep::manifest_root).try_for_each(&mut visit)?;
+            steps
+                .iter()
+                .filter_map(OutboxStep::manifest_root)
+                .try_for_each(&mut visit)?;
             Ok(true)
         })
     }

@@ -35,10 +35,10 @@ pub use transact::{ApplyOps, Transactional};
 pub use txn::{Txn, TxnHooks};
 
 use crate::catalog::{
-    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
-    Commit, Committed, Counts, Cursor, Deleted, DirEntry, Durability, FormerName, Location, MAX_OPS,
-    OldVersion, PAGE_SIZE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable,
-    RemovedNamesPage, SizeEstimate, VersionedRecord, paginate,
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview,
+    CatalogRecords, Commit, Committed, Counts, Cursor, Deleted, DirEntry, Durability, FormerName,
+    Location, MAX_OPS, OldVersion, PAGE_SIZE, PastChangeVisitor, RawRecord, RawTable, RecordCursor,
+    RecordScan, RecordTable, RemovedNamesPage, SizeEstimate, VersionedRecord, paginate,
 };
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockTable;
@@ -88,7 +88,10 @@ impl KvCatalog {
     }
 
     fn open_dyn(kv: Arc<dyn Kv>, at: Timestamp, owner: Owner) -> Result<Self> {
-        let totals = kv.get(keys::TOTALS)?.map(|bytes| Totals::decode(&bytes)).transpose()?;
+        let totals = kv
+            .get(keys::TOTALS)?
+            .map(|bytes| Totals::decode(&bytes))
+            .transpose()?;
         let is_new = totals.is_none();
         let totals = totals.unwrap_or_else(Totals::empty);
         let catalog = Self::with_totals(kv, totals);
@@ -124,8 +127,13 @@ impl KvCatalog {
     pub fn entry_ids(&self, folder: NodeId) -> impl Iterator<Item = Result<(Name, NodeId)>> {
         paginate(move |last: Option<&(Name, NodeId)>| {
             let after = last.map(|(name, _)| keys::entry(folder, name));
-            let pairs = self.kv.scan(&keys::entries(folder), after.as_deref(), PAGE_SIZE)?;
-            pairs.iter().map(|(key, id)| Ok((keys::parse_name(key)?, keys::decode_id(id)?))).collect()
+            let pairs = self
+                .kv
+                .scan(&keys::entries(folder), after.as_deref(), PAGE_SIZE)?;
+            pairs
+                .iter()
+                .map(|(key, id)| Ok((keys::parse_name(key)?, keys::decode_id(id)?)))
+                .collect()
         })
     }
 
@@ -154,7 +162,12 @@ impl KvCatalog {
             (keys::node(root.id), Some(keys::encode(&root))),
             (keys::TOTALS.to_vec(), Some(totals.encode())),
         ];
-        self.kv.apply(WriteBatch { edits, changes: Vec::new() }).map(drop)
+        self.kv
+            .apply(WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })
+            .map(drop)
     }
 
     /// Returns the index.
@@ -162,7 +175,11 @@ impl KvCatalog {
         &self.kv
     }
 
-    fn for_each_pair(&self, prefix: &[u8], visit: impl FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<()> {
+    fn for_each_pair(
+        &self,
+        prefix: &[u8],
+        visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
         for_each_pair(&*self.kv, prefix, visit)
     }
 
@@ -173,19 +190,29 @@ impl KvCatalog {
         apply: &mut ApplyOps<'_>,
     ) -> Result<Committed> {
         if commit.ops.len() > MAX_OPS {
-            return Err(Error::invalid(format!("commit has more than {MAX_OPS} operations")));
+            return Err(Error::invalid(format!(
+                "commit has more than {MAX_OPS} operations"
+            )));
         }
         expect::validate(&commit)?;
         let durability = commit.durability;
         let purge_list = self.purge_backlog.take(&*self.kv, &commit.ops, commit.at)?;
         let (committed, position) = self.run_within_quota(commit, |commit, quota| {
-            self.execute(Txn::new(&*self.kv, commit.at, &purge_list, hooks), commit, quota, apply)
+            self.execute(
+                Txn::new(&*self.kv, commit.at, &purge_list, hooks),
+                commit,
+                quota,
+                apply,
+            )
         })?;
         self.purge_backlog.put_back(purge_list, committed.purged);
         if durability == Durability::Power {
             self.kv.wait_durable(position)?;
         }
-        Ok(Committed { position, ..committed })
+        Ok(Committed {
+            position,
+            ..committed
+        })
     }
 
     /// Executes a commit and returns its result with the position of its batch. Returns `None` if deleted
@@ -208,9 +235,14 @@ impl KvCatalog {
             txn.write(key, Some(keys::encode(&commit.at)));
         }
         locks::check_locks(self, &commit)?;
-        commit.preconditions.iter().try_for_each(|expect| expect::check(&mut txn, expect))?;
+        commit
+            .preconditions
+            .iter()
+            .try_for_each(|expect| expect::check(&mut txn, expect))?;
         apply(&mut txn, commit.ops)?;
-        let Some(deletions) = deleted_files.check(&txn, &totals, quota)? else { return Ok(None) };
+        let Some(deletions) = deleted_files.check(&txn, &totals, quota)? else {
+            return Ok(None);
+        };
         documents::follow_changes(&mut txn)?;
         let times = times::apply_accepted(&mut txn)?;
         authors::record_author(&mut txn, times)?;
@@ -221,14 +253,18 @@ impl KvCatalog {
         if batch.edits.is_empty() {
             return Ok(Some((committed, 0)));
         }
-        let changes_nodes = batch.edits.iter().any(|(key, _)| key.starts_with(keys::NODES));
+        let changes_nodes = batch
+            .edits
+            .iter()
+            .any(|(key, _)| key.starts_with(keys::NODES));
         let position = if project == self.kv.project() {
             self.kv.apply(batch)?
         } else {
             self.kv.apply_for(project, batch)?
         };
         *totals = new_totals;
-        self.node_commits.fetch_add(changes_nodes.into(), Ordering::Release);
+        self.node_commits
+            .fetch_add(changes_nodes.into(), Ordering::Release);
         locks::apply_lock_changes(self, locks, &committed.changes);
         deleted_files.add(deletions);
         Ok(Some((committed, position)))
@@ -245,7 +281,9 @@ impl Catalog for KvCatalog {
 
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         for _ in 0..MAX_READ_ATTEMPTS {
-            let Some(id) = self.kv.get(&keys::entry(parent, name))? else { break };
+            let Some(id) = self.kv.get(&keys::entry(parent, name))? else {
+                break;
+            };
             match self.node(keys::decode_id(&id)?) {
                 Ok(node) if node.nlink > 0 => return Ok(node),
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -254,14 +292,24 @@ impl Catalog for KvCatalog {
             }
         }
         if !self.node(parent)?.is_folder() {
-            return Err(Error::new(ErrorKind::NotADirectory, format!("parent of {name} is not a folder")));
+            return Err(Error::new(
+                ErrorKind::NotADirectory,
+                format!("parent of {name} is not a folder"),
+            ));
         }
         // Every file creation hits this error, and `concat` is faster than `format!`.
-        Err(Error::not_found([&*name.to_string_lossy(), " not found"].concat()))
+        Err(Error::not_found(
+            [&*name.to_string_lossy(), " not found"].concat(),
+        ))
     }
 
     fn names(&self, id: NodeId) -> Result<Vec<Location>> {
-        let Node { nlink, parent, name, .. } = self.node(id)?;
+        let Node {
+            nlink,
+            parent,
+            name,
+            ..
+        } = self.node(id)?;
         let newest = name.filter(|_| nlink > 0).map(|name| (parent, name));
         let has_other_links = nlink > u32::from(newest.is_some());
         let mut names = Vec::from_iter(newest);
@@ -269,7 +317,9 @@ impl Catalog for KvCatalog {
             for (key, _) in self.kv.scan(&keys::links(id), None, usize::MAX)? {
                 let (parent, name) = keys::parse_link(&key)?;
                 // The link record may be stale if the file lost this name while it was the file's only name.
-                if self.kv.get(&keys::entry(parent, &name))?.as_deref() == Some(&id.0.to_be_bytes()[..]) {
+                if self.kv.get(&keys::entry(parent, &name))?.as_deref()
+                    == Some(&id.0.to_be_bytes()[..])
+                {
                     names.push((parent, name));
                 }
             }
@@ -285,7 +335,9 @@ impl Catalog for KvCatalog {
 
     fn xattr(&self, node: NodeId, name: &[u8]) -> Result<Vec<u8>> {
         let missing = || ["attribute ", &String::from_utf8_lossy(name), " not found"].concat();
-        self.kv.get(&keys::xattr(node, name))?.ok_or_else(|| Error::not_found(missing()))
+        self.kv
+            .get(&keys::xattr(node, name))?
+            .ok_or_else(|| Error::not_found(missing()))
     }
 
     fn xattrs(&self, node: NodeId) -> Result<Vec<Vec<u8>>> {
@@ -298,7 +350,9 @@ impl Catalog for KvCatalog {
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
-        self.commit_with(commit, None, &mut |txn, ops| ops.into_iter().try_for_each(|op| txn.apply(op)))
+        self.commit_with(commit, None, &mut |txn, ops| {
+            ops.into_iter().try_for_each(|op| txn.apply(op))
+        })
     }
 
     fn locks(&self) -> &LockTable {
@@ -311,10 +365,20 @@ impl CatalogRecords for KvCatalog {
         self.kv.get(&keys::record(table, key))
     }
 
-    fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>> {
+    fn records_page(
+        &self,
+        table: RawTable,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<RawRecord>> {
         let after = after.map(|key| keys::record(table, key));
-        let pairs = self.kv.scan(&keys::record(table, &[]), after.as_deref(), limit)?;
-        Ok(pairs.into_iter().map(|(key, value)| (key[2..].to_vec(), value)).collect())
+        let pairs = self
+            .kv
+            .scan(&keys::record(table, &[]), after.as_deref(), limit)?;
+        Ok(pairs
+            .into_iter()
+            .map(|(key, value)| (key[2..].to_vec(), value))
+            .collect())
     }
 
     fn versioned_record(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
@@ -339,31 +403,50 @@ impl CatalogHistory for KvCatalog {
         limit: usize,
     ) -> Result<Vec<OldVersion>> {
         let after = after.map(|old| keys::version(node, old.node.version));
-        let pairs = self.kv.scan(&keys::versions(node), after.as_deref(), limit)?;
+        let pairs = self
+            .kv
+            .scan(&keys::versions(node), after.as_deref(), limit)?;
         pairs.iter().map(|(_, value)| keys::decode(value)).collect()
     }
 
-    fn deleted_page(&self, parent: NodeId, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
+    fn deleted_page(
+        &self,
+        parent: NodeId,
+        after: Option<&Deleted>,
+        limit: usize,
+    ) -> Result<Vec<Deleted>> {
         queries::deletions(
             &*self.kv,
-            [keys::deleted_in_folder(parent), keys::unlinked_in_folder(parent)],
+            [
+                keys::deleted_in_folder(parent),
+                keys::unlinked_in_folder(parent),
+            ],
             after,
             limit,
         )
     }
 
-    fn deletions_at(&self, at: &Location, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
+    fn deletions_at(
+        &self,
+        at: &Location,
+        after: Option<&Deleted>,
+        limit: usize,
+    ) -> Result<Vec<Deleted>> {
         queries::deletions(
             &*self.kv,
-            [keys::deleted_with_name(at.0, &at.1), keys::unlinked_with_name(at.0, &at.1)],
+            [
+                keys::deleted_with_name(at.0, &at.1),
+                keys::unlinked_with_name(at.0, &at.1),
+            ],
             after,
             limit,
         )
     }
 
     fn all_deleted(&self, after: Option<&Deleted>, limit: usize) -> Result<Vec<Deleted>> {
-        let key =
-            |deletion: &Deleted| keys::deleted(deletion.parent, &deletion.name, deletion.at, deletion.node);
+        let key = |deletion: &Deleted| {
+            keys::deleted(deletion.parent, &deletion.name, deletion.at, deletion.node)
+        };
         // Start at the root's id. This skips permanently deleted nodes, whose keys sort before it.
         let after = after.map_or_else(|| keys::deleted_in_folder(NodeId::ROOT), key);
         let pairs = self.kv.scan(keys::DELETED, Some(&after), limit)?;
@@ -374,7 +457,11 @@ impl CatalogHistory for KvCatalog {
         queries::next_removed_name(&*self.kv, folder, after)
     }
 
-    fn for_each_past_change(&self, since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()> {
+    fn for_each_past_change(
+        &self,
+        since: Timestamp,
+        visit: &mut PastChangeVisitor<'_>,
+    ) -> Result<()> {
         queries::visit_past_changes(&*self.kv, since, visit)
     }
 
@@ -389,13 +476,24 @@ impl CatalogHistory for KvCatalog {
         limit: usize,
     ) -> Result<Vec<FormerName>> {
         let after = after.map(|former| keys::former(at.0, &at.1, former.moved_at, former.node));
-        let pairs = self.kv.scan(&keys::former_with_name(at.0, &at.1), after.as_deref(), limit)?;
+        let pairs = self.kv.scan(
+            &keys::former_with_name(at.0, &at.1),
+            after.as_deref(),
+            limit,
+        )?;
         pairs.iter().map(|(_, value)| keys::decode(value)).collect()
     }
 
-    fn arrivals(&self, at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>> {
+    fn arrivals(
+        &self,
+        at: &Location,
+        after: Option<&Arrival>,
+        limit: usize,
+    ) -> Result<Vec<Arrival>> {
         let after = after.map(|arrival| keys::arrival(at.0, &at.1, arrival.at, arrival.node));
-        let pairs = self.kv.scan(&keys::arrivals(at.0, &at.1), after.as_deref(), limit)?;
+        let pairs = self
+            .kv
+            .scan(&keys::arrivals(at.0, &at.1), after.as_deref(), limit)?;
         pairs.iter().map(|(_, value)| keys::decode(value)).collect()
     }
 
@@ -434,18 +532,29 @@ impl CatalogOverview for KvCatalog {
     fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
         let after = after.map(|(folder, name)| keys::entry(*folder, name));
         let pairs = self.kv.scan(keys::ENTRIES, after.as_deref(), limit)?;
-        pairs.iter().map(|(key, _)| Ok((keys::decode_id(&key[1..9])?, keys::parse_name(key)?))).collect()
+        pairs
+            .iter()
+            .map(|(key, _)| Ok((keys::decode_id(&key[1..9])?, keys::parse_name(key)?)))
+            .collect()
     }
 
     fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>> {
         let before = from.0.checked_sub(1).map(|id| keys::node(NodeId(id)));
         let found = self.kv.scan(keys::NODES, before.as_deref(), 1)?;
-        found.first().map(|(key, _)| keys::decode_id(&key[1..])).transpose()
+        found
+            .first()
+            .map(|(key, _)| keys::decode_id(&key[1..]))
+            .transpose()
     }
 
     fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
-        let found = self.kv.keys(keys::XATTRS, Some(&keys::xattr(from, &[])), 1)?;
-        found.first().map(|key| keys::decode_id(&key[1..9])).transpose()
+        let found = self
+            .kv
+            .keys(keys::XATTRS, Some(&keys::xattr(from, &[])), 1)?;
+        found
+            .first()
+            .map(|key| keys::decode_id(&key[1..9]))
+            .transpose()
     }
 
     fn newest_ctime(&self) -> Result<Timestamp> {
@@ -468,9 +577,9 @@ fn for_each_pair(
     prefix: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
 ) -> Result<()> {
-    for pair in
-        paginate(|last: Option<&KeyValue>| kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE_SIZE))
-    {
+    for pair in paginate(|last: Option<&KeyValue>| {
+        kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
+    }) {
         let (key, value) = pair?;
         if !visit(&key, &value)? {
             break;

@@ -5,12 +5,12 @@ use super::keys;
 use super::txn::Txn;
 use super::{expect, times, versioned_records};
 use crate::catalog::{
-    Attrs, CatalogChange, Deleted, MAX_RECORD_BYTES, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, NewNode,
-    OldVersion, Op, RawTable, Replace, Unlink, XattrMode,
+    Attrs, CatalogChange, Deleted, MAX_RECORD_BYTES, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES,
+    NewNode, OldVersion, Op, RawTable, Replace, Unlink, XattrMode,
 };
 use larder_core::{
-    Error, ErrorKind, Location, MAX_FILE_BYTES, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind,
-    RANGE_BITS, Result, Timestamp,
+    Error, ErrorKind, Location, MAX_FILE_BYTES, ManifestRoot, Name, Node, NodeContent, NodeId,
+    NodeKind, RANGE_BITS, Result, Timestamp,
 };
 
 /// The maximum number of hard links per node. Source: LINK_MAX of ext4, as reported by pathconf(3).
@@ -36,12 +36,23 @@ impl Txn<'_> {
                 self.rename(from, to, replace)
             }
             Op::Exchange { a, b } => self.exchange(a, b),
-            Op::SetContent { node, root, mtime, interim, .. } => {
+            Op::SetContent {
+                node,
+                root,
+                mtime,
+                interim,
+                ..
+            } => {
                 self.check_file_reachable(node)?;
                 self.set_content(node, root, mtime, interim)
             }
             Op::SetAttrs { node, attrs } => self.set_attrs(node, attrs),
-            Op::SetXattr { node, name, value, mode } => self.set_xattr(node, &name, value, mode),
+            Op::SetXattr {
+                node,
+                name,
+                value,
+                mode,
+            } => self.set_xattr(node, &name, value, mode),
             Op::SetRecord { table, key, value } => self.set_record(table, &key, value),
             Op::Lock(op) => {
                 self.lock_ops.push(op);
@@ -62,7 +73,12 @@ impl Txn<'_> {
     }
 
     /// Sets a raw record; `None` removes it.
-    pub fn set_record(&mut self, table: RawTable, key: &[u8], value: Option<Vec<u8>>) -> Result<()> {
+    pub fn set_record(
+        &mut self,
+        table: RawTable,
+        key: &[u8],
+        value: Option<Vec<u8>>,
+    ) -> Result<()> {
         if value.as_ref().is_some_and(|v| v.len() > MAX_RECORD_BYTES) || key.len() > 255 {
             return Err(Error::invalid("record is too large"));
         }
@@ -93,7 +109,10 @@ impl Txn<'_> {
             self.check_depth(parent, &name, new_node.id)?;
         }
         if may_exist && self.exists(new_node.id)? {
-            return Err(Error::invalid(format!("node id {} is already in use", new_node.id)));
+            return Err(Error::invalid(format!(
+                "node id {} is already in use",
+                new_node.id
+            )));
         }
         if is_local_range && new_node.kind == NodeKind::Folder {
             self.record_new_folder(new_node.id);
@@ -105,7 +124,11 @@ impl Txn<'_> {
         }
         self.totals.add(&node);
         self.save(&node);
-        if has_name { self.link_entry(parent, name, &node) } else { Ok(()) }
+        if has_name {
+            self.link_entry(parent, name, &node)
+        } else {
+            Ok(())
+        }
     }
 
     fn link(&mut self, id: NodeId, parent: NodeId, name: Name) -> Result<()> {
@@ -140,10 +163,16 @@ impl Txn<'_> {
         let node = self.lookup(parent, &name)?;
         match mode {
             Unlink::File if node.is_folder() => {
-                return Err(Error::new(ErrorKind::IsADirectory, format!("{name} is a folder")));
+                return Err(Error::new(
+                    ErrorKind::IsADirectory,
+                    format!("{name} is a folder"),
+                ));
             }
             Unlink::EmptyFolder if !node.is_folder() => {
-                return Err(Error::new(ErrorKind::NotADirectory, format!("{name} is not a folder")));
+                return Err(Error::new(
+                    ErrorKind::NotADirectory,
+                    format!("{name} is not a folder"),
+                ));
             }
             Unlink::EmptyFolder => self.check_empty(&node, &name)?,
             Unlink::File | Unlink::Tree => {}
@@ -152,10 +181,16 @@ impl Txn<'_> {
     }
 
     fn check_empty(&self, folder: &Node, name: &Name) -> Result<()> {
-        if self.keys_with_prefix(&keys::entries(folder.id), 1)?.is_empty() {
+        if self
+            .keys_with_prefix(&keys::entries(folder.id), 1)?
+            .is_empty()
+        {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::NotEmpty, format!("{name} is not empty")))
+        Err(Error::new(
+            ErrorKind::NotEmpty,
+            format!("{name} is not empty"),
+        ))
     }
 
     /// Removes a name. A node that loses its last name moves to the history, except that a draft is deleted
@@ -191,8 +226,17 @@ impl Txn<'_> {
         node.nlink = 0;
         node.parent = parent;
         node.name = Some(name.clone());
-        let deletion = Deleted { parent, name, node: node.id, at, had_other_links: false };
-        self.write(keys::deleted(parent, &deletion.name, at, node.id), Some(keys::encode(&deletion)));
+        let deletion = Deleted {
+            parent,
+            name,
+            node: node.id,
+            at,
+            had_other_links: false,
+        };
+        self.write(
+            keys::deleted(parent, &deletion.name, at, node.id),
+            Some(keys::encode(&deletion)),
+        );
         self.save_changed(node)
     }
 
@@ -204,7 +248,10 @@ impl Txn<'_> {
             self.folder(to.0)?;
         }
         let node = self.lookup(from.0, &from.1)?;
-        let target = self.entry(to.0, &to.1)?.map(|id| self.node(id)).transpose()?;
+        let target = self
+            .entry(to.0, &to.1)?
+            .map(|id| self.node(id))
+            .transpose()?;
         // A rename within one folder can neither create a cycle nor increase the depth.
         if changes_folder && node.is_folder() {
             self.check_not_inside(to.0, node.id)?;
@@ -235,16 +282,24 @@ impl Txn<'_> {
         self.link_entry(to.0, to.1, &node)
     }
 
-    fn check_replace(&self, node: &Node, target: &Node, name: &Name, replace: Replace) -> Result<()> {
+    fn check_replace(
+        &self,
+        node: &Node,
+        target: &Node,
+        name: &Name,
+        replace: Replace,
+    ) -> Result<()> {
         match replace {
             Replace::Nothing => Err(Error::exists(format!("{name} already exists"))),
             Replace::Tree => Ok(()),
-            Replace::Posix if node.is_folder() && !target.is_folder() => {
-                Err(Error::new(ErrorKind::NotADirectory, format!("{name} is not a folder")))
-            }
-            Replace::Posix if !node.is_folder() && target.is_folder() => {
-                Err(Error::new(ErrorKind::IsADirectory, format!("{name} is a folder")))
-            }
+            Replace::Posix if node.is_folder() && !target.is_folder() => Err(Error::new(
+                ErrorKind::NotADirectory,
+                format!("{name} is not a folder"),
+            )),
+            Replace::Posix if !node.is_folder() && target.is_folder() => Err(Error::new(
+                ErrorKind::IsADirectory,
+                format!("{name} is a folder"),
+            )),
             Replace::Posix if target.is_folder() => self.check_empty(target, name),
             Replace::Posix => Ok(()),
         }
@@ -253,9 +308,17 @@ impl Txn<'_> {
     /// Returns `Invalid` if `folder` is `top` or lies below it, or if `top` is the root.
     pub(super) fn check_not_inside(&self, folder: NodeId, top: NodeId) -> Result<()> {
         self.walk_to_root(folder, |ancestor| {
-            if ancestor == top { Err(Error::invalid("a folder cannot be moved into itself")) } else { Ok(()) }
+            if ancestor == top {
+                Err(Error::invalid("a folder cannot be moved into itself"))
+            } else {
+                Ok(())
+            }
         })?;
-        if top == NodeId::ROOT { Err(Error::invalid("the root cannot be moved")) } else { Ok(()) }
+        if top == NodeId::ROOT {
+            Err(Error::invalid("the root cannot be moved"))
+        } else {
+            Ok(())
+        }
     }
 
     fn exchange(&mut self, a: Location, b: Location) -> Result<()> {
@@ -264,7 +327,9 @@ impl Txn<'_> {
         if first.id == second.id {
             return Ok(());
         }
-        [a.0, b.0].into_iter().try_for_each(|folder| self.check_reachable(folder))?;
+        [a.0, b.0]
+            .into_iter()
+            .try_for_each(|folder| self.check_reachable(folder))?;
         if first.is_folder() {
             self.check_not_inside(b.0, first.id)?;
             self.check_move_depth(&first, Some(a.0), b.0, &b.1)?;
@@ -305,12 +370,21 @@ impl Txn<'_> {
         check_size(&root)?;
         if !node.draft && *old != root {
             let is_interim = interim.is_some_and(|interim| interim == *old);
-            let key =
-                if is_interim { keys::interim(id, node.version) } else { keys::version(id, node.version) };
+            let key = if is_interim {
+                keys::interim(id, node.version)
+            } else {
+                keys::version(id, node.version)
+            };
             // A device's version numbers can repeat, and empty content must not displace content that exists
             // nowhere else.
             if old.size_bytes > 0 || self.read(&key)?.is_none() {
-                self.write(key, Some(keys::encode(&OldVersion { node: node.clone(), ended_at: self.at })));
+                self.write(
+                    key,
+                    Some(keys::encode(&OldVersion {
+                        node: node.clone(),
+                        ended_at: self.at,
+                    })),
+                );
             }
         }
         if node.draft {
@@ -318,7 +392,11 @@ impl Txn<'_> {
             self.write(keys::draft(id), None);
             self.record_publication(&node);
             if let Some(name) = &node.name {
-                self.report(CatalogChange::Linked { parent: node.parent, name: name.clone(), node: id });
+                self.report(CatalogChange::Linked {
+                    parent: node.parent,
+                    name: name.clone(),
+                    node: id,
+                });
             }
         }
         self.totals.replace(Some(old), Some(&root));
@@ -338,7 +416,13 @@ impl Txn<'_> {
         Ok(())
     }
 
-    fn set_xattr(&mut self, id: NodeId, name: &[u8], value: Option<Vec<u8>>, mode: XattrMode) -> Result<()> {
+    fn set_xattr(
+        &mut self,
+        id: NodeId,
+        name: &[u8],
+        value: Option<Vec<u8>>,
+        mode: XattrMode,
+    ) -> Result<()> {
         let node = self.node(id)?;
         let key = keys::xattr(id, name);
         let exists = match self.read(&key) {
@@ -358,10 +442,14 @@ impl Txn<'_> {
             )));
         }
         if exists && mode == XattrMode::Create && value.is_some() {
-            return Err(Error::exists(format!("attribute {display_name} already exists")));
+            return Err(Error::exists(format!(
+                "attribute {display_name} already exists"
+            )));
         }
         if !exists && (mode == XattrMode::Replace || value.is_none()) {
-            return Err(Error::not_found(format!("attribute {display_name} not found")));
+            return Err(Error::not_found(format!(
+                "attribute {display_name} not found"
+            )));
         }
         self.write(key, value);
         self.save_changed(node)?;
@@ -375,6 +463,8 @@ fn check_size(root: &ManifestRoot) -> Result<()> {
     if root.size_bytes <= MAX_FILE_BYTES {
         Ok(())
     } else {
-        Err(Error::invalid(format!("file is larger than {MAX_FILE_BYTES} bytes")))
+        Err(Error::invalid(format!(
+            "file is larger than {MAX_FILE_BYTES} bytes"
+        )))
     }
 }

@@ -12,7 +12,11 @@ use std::collections::{HashMap, HashSet};
 
 /// Decodes the node from a value under the prefix `kind`, which is either a node or an old version.
 pub(super) fn decode_node(kind: &[u8], value: &[u8]) -> Result<Node> {
-    if kind == keys::NODES { keys::decode(value) } else { Ok(keys::decode::<OldVersion>(value)?.node) }
+    if kind == keys::NODES {
+        keys::decode(value)
+    } else {
+        Ok(keys::decode::<OldVersion>(value)?.node)
+    }
 }
 
 /// A page and its level, which determines what it lists: pages of level 1 list chunks.
@@ -32,7 +36,13 @@ pub(super) struct PageMarker<'a> {
 
 impl<'a> PageMarker<'a> {
     pub(super) fn new(chunks: &'a dyn ChunkStore, is_partial: bool) -> Self {
-        Self { chunks, is_partial, reports_chunks: true, seen: HashSet::new(), unreadable_pages: 0 }
+        Self {
+            chunks,
+            is_partial,
+            reports_chunks: true,
+            seen: HashSet::new(),
+            unreadable_pages: 0,
+        }
     }
 
     /// Calls `mark_live` for every chunk and page of a content, but skips those on pages that were read
@@ -40,7 +50,11 @@ impl<'a> PageMarker<'a> {
     ///
     /// # Errors
     /// Errors from reading pages, except for the errors that [`PageMarker::unreadable_pages`] counts.
-    pub(super) fn mark(&mut self, root: &ManifestRoot, mark_live: &mut impl FnMut(&ChunkId)) -> Result<()> {
+    pub(super) fn mark(
+        &mut self,
+        root: &ManifestRoot,
+        mark_live: &mut impl FnMut(&ChunkId),
+    ) -> Result<()> {
         let mut stack = Vec::new();
         self.mark_extents(&root.extents, root.depth, &mut stack, mark_live);
         while let Some((page, level)) = stack.pop() {
@@ -91,19 +105,29 @@ impl<'a> PageMarker<'a> {
         mark_live: &mut impl FnMut(&ChunkId),
     ) -> Result<()> {
         let mut stack = Vec::new();
-        root.extents.iter().for_each(|extent| self.push_page(extent, root.depth, &mut stack));
+        root.extents
+            .iter()
+            .for_each(|extent| self.push_page(extent, root.depth, &mut stack));
         while let Some((page, level)) = stack.pop() {
             let mut children = Vec::new();
             match self.chunks.get(&page) {
                 Ok(bytes) => manifest::decode(&bytes, &mut children)?,
-                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => continue,
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
+                    continue;
+                }
                 Err(error) => return Err(error),
             }
-            let ids: Vec<ChunkId> = children.iter().map(|e| e.id).filter(|id| !id.is_hole()).collect();
+            let ids: Vec<ChunkId> = children
+                .iter()
+                .map(|e| e.id)
+                .filter(|id| !id.is_hole())
+                .collect();
             if self.chunks.missing(&ids)?.len() < ids.len() {
                 mark_live(&page);
             }
-            children.iter().for_each(|extent| self.push_page(extent, level - 1, &mut stack));
+            children
+                .iter()
+                .for_each(|extent| self.push_page(extent, level - 1, &mut stack));
         }
         Ok(())
     }
@@ -119,13 +143,22 @@ pub(super) struct ReferenceFinder<'a, F> {
 
 impl<'a, F: FnMut(&ChunkId) -> bool> ReferenceFinder<'a, F> {
     pub(super) fn new(chunks: &'a dyn ChunkStore, is_target: F) -> Self {
-        Self { chunks, is_target, cache: HashMap::new() }
+        Self {
+            chunks,
+            is_target,
+            cache: HashMap::new(),
+        }
     }
 
     /// Returns true if `is_target` accepts any of these extents, or any extent listed by a page among them.
     pub(super) fn references_target(&mut self, extents: &[Extent], level: u8) -> bool {
-        let mut ids = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole());
-        ids.any(|id| (self.is_target)(&id) || (level > 0 && self.page_references_target((id, level))))
+        let mut ids = extents
+            .iter()
+            .map(|extent| extent.id)
+            .filter(|id| !id.is_hole());
+        ids.any(|id| {
+            (self.is_target)(&id) || (level > 0 && self.page_references_target((id, level)))
+        })
     }
 
     fn page_references_target(&mut self, page_references_target: Page) -> bool {

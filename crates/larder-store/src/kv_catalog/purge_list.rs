@@ -42,7 +42,14 @@ impl PurgeBacklog {
     /// to avoid another scan.
     pub(super) fn take(&self, kv: &dyn Kv, ops: &[Op], at: Timestamp) -> Result<PurgeList> {
         for op in ops {
-            let Op::PurgeHistory { before, interim_before, limit } = *op else { continue };
+            let Op::PurgeHistory {
+                before,
+                interim_before,
+                limit,
+            } = *op
+            else {
+                continue;
+            };
             let mut remaining = std::mem::take(&mut *self.0.lock());
             while let Some(key) = remaining.deleted.front()
                 && kv.get(key)?.is_none()
@@ -51,11 +58,16 @@ impl PurgeBacklog {
             }
             let is_exhausted = remaining.versions.is_empty() && remaining.deleted.is_empty();
             if !is_exhausted
-                && remaining.cutoffs.is_some_and(|cutoff| cutoff.0 <= before && cutoff.1 <= interim_before)
+                && remaining
+                    .cutoffs
+                    .is_some_and(|cutoff| cutoff.0 <= before && cutoff.1 <= interim_before)
             {
                 return Ok(PurgeList { limit, ..remaining });
             }
-            return Ok(PurgeList { limit, ..find_expired(kv, before, interim_before, at)? });
+            return Ok(PurgeList {
+                limit,
+                ..find_expired(kv, before, interim_before, at)?
+            });
         }
         Ok(PurgeList::default())
     }
@@ -64,7 +76,9 @@ impl PurgeBacklog {
     /// If nothing was deleted, the next commit scans again.
     pub(super) fn put_back(&self, mut expired: PurgeList, purged: usize) {
         if purged > 0 {
-            expired.versions.drain(..expired.limit.min(expired.versions.len()));
+            expired
+                .versions
+                .drain(..expired.limit.min(expired.versions.len()));
             *self.0.lock() = expired;
         }
     }
@@ -78,19 +92,42 @@ fn find_expired(
 ) -> Result<PurgeList> {
     let mut versions = Vec::new();
     let mut deleted = Vec::new();
-    collect_expired(kv, keys::INTERIMS, &mut versions, |old: OldVersion| old.ended_at < interim_before)?;
-    collect_expired(kv, keys::VERSIONS, &mut versions, |old: OldVersion| old.ended_at < before)?;
-    collect_expired(kv, keys::DELETED, &mut deleted, |deletion: Deleted| deletion.at < before)?;
-    collect_expired(kv, keys::UNLINKED, &mut versions, |deletion: Deleted| deletion.at < before)?;
-    collect_expired(kv, keys::FORMER_NAMES, &mut versions, |former: FormerName| former.moved_at < before)?;
+    collect_expired(kv, keys::INTERIMS, &mut versions, |old: OldVersion| {
+        old.ended_at < interim_before
+    })?;
+    collect_expired(kv, keys::VERSIONS, &mut versions, |old: OldVersion| {
+        old.ended_at < before
+    })?;
+    collect_expired(kv, keys::DELETED, &mut deleted, |deletion: Deleted| {
+        deletion.at < before
+    })?;
+    collect_expired(kv, keys::UNLINKED, &mut versions, |deletion: Deleted| {
+        deletion.at < before
+    })?;
+    collect_expired(
+        kv,
+        keys::FORMER_NAMES,
+        &mut versions,
+        |former: FormerName| former.moved_at < before,
+    )?;
     collect_expired(kv, keys::ARRIVALS, &mut versions, |arrival: Arrival| {
         arrival.at < before && !corrects_recent_btime(kv, &arrival, before)
     })?;
     let op_id_cutoff = before.min(Timestamp(at.0.saturating_sub(OP_ID_RETENTION_NS)));
-    collect_expired(kv, keys::OPERATIONS, &mut versions, |applied_at: Timestamp| applied_at < op_id_cutoff)?;
+    collect_expired(
+        kv,
+        keys::OPERATIONS,
+        &mut versions,
+        |applied_at: Timestamp| applied_at < op_id_cutoff,
+    )?;
     versions.extend(expired_authors(kv, before, at)?);
     let cutoffs = Some((before, interim_before));
-    Ok(PurgeList { cutoffs, limit: 0, versions, deleted: deleted.into() })
+    Ok(PurgeList {
+        cutoffs,
+        limit: 0,
+        versions,
+        deleted: deleted.into(),
+    })
 }
 
 /// Returns true if `arrival` records the creation of a node whose `btime` a client has set to `before` or later.
@@ -99,7 +136,9 @@ fn corrects_recent_btime(kv: &dyn Kv, arrival: &Arrival, before: Timestamp) -> b
     if arrival.version > 0 {
         return false;
     }
-    let Ok(Some(bytes)) = kv.get(&keys::node(arrival.node)) else { return false };
+    let Ok(Some(bytes)) = kv.get(&keys::node(arrival.node)) else {
+        return false;
+    };
     keys::decode::<Node>(&bytes).is_ok_and(|node| node.btime >= before)
 }
 
@@ -122,7 +161,11 @@ fn collect_expired<T: DeserializeOwned>(
 /// Returns the keys of the author records to delete when purging history older than `before` at time `now`.
 fn expired_authors(kv: &dyn Kv, before: Timestamp, now: Timestamp) -> Result<Vec<Vec<u8>>> {
     let before = before.min(Timestamp(now.0.saturating_sub(AUTHOR_RETENTION_NS)));
-    let older = kv.keys(keys::AUTHORS, Some(&keys::before_author(before)), MAX_EXPIRED_KEYS)?;
+    let older = kv.keys(
+        keys::AUTHORS,
+        Some(&keys::before_author(before)),
+        MAX_EXPIRED_KEYS,
+    )?;
     // Keep the first record, which names the author in effect at the cutoff.
     Ok(older.into_iter().skip(1).collect())
 }

@@ -10,7 +10,9 @@ use crate::chunks::ChunkStore;
 use crate::kv::Kv;
 use crate::project_kv::ProjectKv;
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{ChunkId, DrivePath, Location, ManifestRoot, Node, NodeId, ProjectNumber, Result, stop};
+use larder_core::{
+    ChunkId, DrivePath, Location, ManifestRoot, Node, NodeId, ProjectNumber, Result, stop,
+};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -88,25 +90,37 @@ impl KvCatalog {
     ) -> Result<ReferencedSpace> {
         // Tolerate missing pages, because garbage collection may run at the same time.
         let pages = PageMarker::new(chunks, true);
-        let mut scan =
-            SpaceScan { kv: self.kv.clone(), deleted_projects, folders: HashMap::new(), pages, claim };
+        let mut scan = SpaceScan {
+            kv: self.kv.clone(),
+            deleted_projects,
+            folders: HashMap::new(),
+            pages,
+            claim,
+        };
         let current_bytes = scan.claim_files(self, Status::Current)?;
         let (version_bytes, largest_histories) = scan.claim_versions(self, Status::Current)?;
-        let deleted_bytes =
-            scan.claim_files(self, Status::Deleted)? + scan.claim_versions(self, Status::Deleted)?.0;
+        let deleted_bytes = scan.claim_files(self, Status::Deleted)?
+            + scan.claim_versions(self, Status::Deleted)?.0;
         let mut upload_bytes = 0;
         self.for_each_in_all_projects(keys::RECORD_ROOTS, |_, value| {
             upload_bytes += scan.claim_content(&versioned_records::decode_root(value)?)?;
             Ok(())
         })?;
-        Ok(ReferencedSpace { current_bytes, version_bytes, deleted_bytes, upload_bytes, largest_histories })
+        Ok(ReferencedSpace {
+            current_bytes,
+            version_bytes,
+            deleted_bytes,
+            upload_bytes,
+            largest_histories,
+        })
     }
 }
 
 impl SpaceScan<'_> {
     fn claim_content(&mut self, root: &ManifestRoot) -> Result<u64> {
         let mut bytes = 0;
-        self.pages.mark(root, &mut |id: &ChunkId| bytes += (self.claim)(id))?;
+        self.pages
+            .mark(root, &mut |id: &ChunkId| bytes += (self.claim)(id))?;
         Ok(bytes)
     }
 
@@ -126,7 +140,11 @@ impl SpaceScan<'_> {
     }
 
     /// Claims the old versions of all files with the status `wanted`. Also returns the largest histories.
-    fn claim_versions(&mut self, catalog: &KvCatalog, wanted: Status) -> Result<(u64, Vec<HistorySize>)> {
+    fn claim_versions(
+        &mut self,
+        catalog: &KvCatalog,
+        wanted: Status,
+    ) -> Result<(u64, Vec<HistorySize>)> {
         let mut total_bytes = 0;
         let mut largest = Vec::new();
         // The versions of a file are adjacent, so one tally at a time is enough.
@@ -140,7 +158,12 @@ impl SpaceScan<'_> {
                     Some(node) if self.file_status(project, &node)? == wanted => Some(node),
                     _ => None,
                 };
-                tally = Some(Tally { file, node, versions: 0, bytes: 0 });
+                tally = Some(Tally {
+                    file,
+                    node,
+                    versions: 0,
+                    bytes: 0,
+                });
             }
             if let Some(tally) = tally.as_mut().filter(|tally| tally.node.is_some())
                 && let Some(root) = old.node.manifest_root().filter(|root| root.size_bytes > 0)
@@ -158,14 +181,27 @@ impl SpaceScan<'_> {
 
     /// Adds a file to `largest` if its history belongs there.
     fn rank(&mut self, tally: Option<Tally>, largest: &mut Vec<HistorySize>) -> Result<()> {
-        let Some(Tally { file: (project, _), node: Some(node), versions, bytes }) = tally else {
+        let Some(Tally {
+            file: (project, _),
+            node: Some(node),
+            versions,
+            bytes,
+        }) = tally
+        else {
             return Ok(());
         };
-        let min_bytes = largest.get(MAX_HISTORIES - 1).map_or(MIN_HISTORY_BYTES, |last| last.bytes + 1);
+        let min_bytes = largest
+            .get(MAX_HISTORIES - 1)
+            .map_or(MIN_HISTORY_BYTES, |last| last.bytes + 1);
         if bytes >= min_bytes
             && let Some(path) = self.path(project, &node)?
         {
-            largest.push(HistorySize { project, path, versions, bytes });
+            largest.push(HistorySize {
+                project,
+                path,
+                versions,
+                bytes,
+            });
             largest.sort_by_key(|history| Reverse(history.bytes));
             largest.truncate(MAX_HISTORIES);
         }
@@ -195,12 +231,20 @@ impl SpaceScan<'_> {
         let names = self.names(project, file)?;
         // An unknown hard link may be in the tree.
         let has_unknown_name = names.len() < file.nlink as usize;
-        let mut status = if has_unknown_name { Status::Current } else { Status::Purged };
+        let mut status = if has_unknown_name {
+            Status::Current
+        } else {
+            Status::Purged
+        };
         for (folder, _) in names {
             status = status.min(self.folder_status(project, folder)?);
         }
         let is_deleted = file.nlink == 0 || self.deleted_projects.contains(&project);
-        Ok(if is_deleted { status.max(Status::Deleted) } else { status })
+        Ok(if is_deleted {
+            status.max(Status::Deleted)
+        } else {
+            status
+        })
     }
 
     fn folder_status(&mut self, project: ProjectNumber, folder: NodeId) -> Result<Status> {
@@ -239,7 +283,11 @@ impl SpaceScan<'_> {
             }
             let mut names = vec![name];
             while names.len() <= MAX_PATH_DEPTH
-                && let Some(Node { parent, name: Some(name), .. }) = self.node(project, folder)?
+                && let Some(Node {
+                    parent,
+                    name: Some(name),
+                    ..
+                }) = self.node(project, folder)?
             {
                 names.push(name);
                 folder = parent;

@@ -15,7 +15,11 @@ use std::collections::HashSet;
 /// Accepts the timestamps of nodes that are still in the state the device last saw.
 pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<()> {
     let next_change = txn.committed.changes.len();
-    txn.device_ctimes.extend(device_times.iter().map(|times| ((times.node, next_change), times.ctime)));
+    txn.device_ctimes.extend(
+        device_times
+            .iter()
+            .map(|times| ((times.node, next_change), times.ctime)),
+    );
     let max_ctime = txn.at.0.saturating_add(MAX_CLOCK_SKEW_NS);
     let mut seen = HashSet::new();
     for times in device_times {
@@ -28,7 +32,10 @@ pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<
             .as_ref()
             .is_none_or(|node| Some(node.ctime) == times.base_ctime || node.ctime == times.ctime);
         if is_unchanged {
-            txn.times.push(AcceptedTimes { times, version_before: before.map(|node| node.version) });
+            txn.times.push(AcceptedTimes {
+                times,
+                version_before: before.map(|node| node.version),
+            });
         }
     }
     Ok(())
@@ -37,8 +44,14 @@ pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<
 /// Applies the accepted timestamps to the nodes that the commit changed, and returns their ctimes.
 pub(super) fn apply_accepted(txn: &mut Txn<'_>) -> Result<Vec<Timestamp>> {
     let mut ctimes = Vec::new();
-    for AcceptedTimes { times, version_before } in std::mem::take(&mut txn.times) {
-        let Some(mut node) = txn.find_node(times.node)?.filter(|node| Some(node.version) != version_before)
+    for AcceptedTimes {
+        times,
+        version_before,
+    } in std::mem::take(&mut txn.times)
+    {
+        let Some(mut node) = txn
+            .find_node(times.node)?
+            .filter(|node| Some(node.version) != version_before)
         else {
             continue;
         };

@@ -26,7 +26,12 @@ pub trait Transactional: Catalog {
     /// the commit and are discarded if it fails. Other commits wait, so `apply` must not block or use the
     /// catalog. `apply` is called at most once, unless the commit has a quota precondition, in which case it
     /// may be retried.
-    fn transact(&self, commit: Commit, hooks: &dyn TxnHooks, apply: &mut ApplyOps<'_>) -> Result<Committed>;
+    fn transact(
+        &self,
+        commit: Commit,
+        hooks: &dyn TxnHooks,
+        apply: &mut ApplyOps<'_>,
+    ) -> Result<Committed>;
 
     /// Returns the value of one of the mirror's own keys.
     fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
@@ -36,7 +41,12 @@ pub trait Transactional: Catalog {
 }
 
 impl Transactional for KvCatalog {
-    fn transact(&self, commit: Commit, hooks: &dyn TxnHooks, apply: &mut ApplyOps<'_>) -> Result<Committed> {
+    fn transact(
+        &self,
+        commit: Commit,
+        hooks: &dyn TxnHooks,
+        apply: &mut ApplyOps<'_>,
+    ) -> Result<Committed> {
         self.commit_with(commit, Some(hooks), apply)
     }
 
@@ -72,7 +82,11 @@ impl Txn<'_> {
             self.depths.clear();
         }
         self.unlink_entry(from.0, from.1, &node)?;
-        let node = Node { parent: to.0, name: Some(to.1.clone()), ..self.node(node.id)? };
+        let node = Node {
+            parent: to.0,
+            name: Some(to.1.clone()),
+            ..self.node(node.id)?
+        };
         self.save(&node);
         self.link_entry(to.0, to.1, &node)
     }
@@ -96,7 +110,10 @@ impl Txn<'_> {
     /// Returns all drafts.
     pub fn drafts(&self) -> Result<Vec<Node>> {
         let drafts = self.keys_with_prefix(keys::DRAFTS, usize::MAX)?;
-        drafts.iter().map(|key| self.node(keys::decode_id(&key[1..])?)).collect()
+        drafts
+            .iter()
+            .map(|key| self.node(keys::decode_id(&key[1..])?))
+            .collect()
     }
 
     /// Returns the names of a node's extended attributes, in no particular order.
@@ -126,7 +143,9 @@ impl Txn<'_> {
     /// Updates the totals for `node`, which replaces `before`, or is a new node if `before` is `None`.
     pub fn update_totals(&mut self, before: Option<&Node>, node: &Node) {
         match before {
-            Some(before) => self.totals.replace(before.manifest_root(), node.manifest_root()),
+            Some(before) => self
+                .totals
+                .replace(before.manifest_root(), node.manifest_root()),
             None => self.totals.add(node),
         }
     }
@@ -134,12 +153,27 @@ impl Txn<'_> {
     /// Adds `node` to the history as a version that is superseded by this commit.
     pub fn record_version(&mut self, node: Node) {
         let key = keys::version(node.id, node.version);
-        self.write(key, Some(keys::encode(&OldVersion { node, ended_at: self.at })));
+        self.write(
+            key,
+            Some(keys::encode(&OldVersion {
+                node,
+                ended_at: self.at,
+            })),
+        );
     }
 
     /// Records in the history that `node` loses its last name now.
     pub fn record_deletion(&mut self, parent: NodeId, name: Name, node: NodeId) {
-        let deletion = Deleted { parent, name, node, at: self.at, had_other_links: false };
-        self.write(keys::deleted(parent, &deletion.name, self.at, node), Some(keys::encode(&deletion)));
+        let deletion = Deleted {
+            parent,
+            name,
+            node,
+            at: self.at,
+            had_other_links: false,
+        };
+        self.write(
+            keys::deleted(parent, &deletion.name, self.at, node),
+            Some(keys::encode(&deletion)),
+        );
     }
 }

@@ -7,7 +7,9 @@ use super::purge_list::PurgeList;
 use crate::catalog::{Author, CatalogChange, Committed, NodeTimes, RawTable, paginate};
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockOp;
-use larder_core::{Error, ErrorKind, Location, Name, Node, NodeId, OpId, ProjectNumber, Result, Timestamp};
+use larder_core::{
+    Error, ErrorKind, Location, Name, Node, NodeId, OpId, ProjectNumber, Result, Timestamp,
+};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Bound, Range};
 
@@ -138,11 +140,18 @@ impl<'a> Txn<'a> {
     /// Returns up to `limit` keys with `prefix`, in no particular order, including the changes of this
     /// commit.
     pub fn keys_with_prefix(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>> {
-        let pending = self.edits.range(prefix.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
-        let mut found: Vec<_> =
-            pending.filter(|(_, v)| v.is_some()).map(|(k, _)| k.clone()).take(limit).collect();
+        let pending = self
+            .edits
+            .range(prefix.to_vec()..)
+            .take_while(|(key, _)| key.starts_with(prefix));
+        let mut found: Vec<_> = pending
+            .filter(|(_, v)| v.is_some())
+            .map(|(k, _)| k.clone())
+            .take(limit)
+            .collect();
         let mut stored = paginate(|last: Option<&Vec<u8>>| {
-            self.kv.keys(prefix, last.map(Vec::as_slice), super::PAGE_SIZE)
+            self.kv
+                .keys(prefix, last.map(Vec::as_slice), super::PAGE_SIZE)
         });
         while found.len() < limit
             && let Some(key) = stored.next()
@@ -159,9 +168,14 @@ impl<'a> Txn<'a> {
         let mut after = after.to_vec();
         loop {
             let page = self.kv.scan(prefix, Some(&after), limit)?;
-            let end = page.last().filter(|_| page.len() == limit).map(|(last, _)| last.clone());
+            let end = page
+                .last()
+                .filter(|_| page.len() == limit)
+                .map(|(last, _)| last.clone());
             let mut found: BTreeMap<Vec<u8>, Vec<u8>> = page.into_iter().collect();
-            let pending = self.edits.range::<[u8], _>((Bound::Excluded(&after[..]), Bound::Unbounded));
+            let pending = self
+                .edits
+                .range::<[u8], _>((Bound::Excluded(&after[..]), Bound::Unbounded));
             let is_within =
                 |key: &[u8]| key.starts_with(prefix) && end.as_deref().is_none_or(|end| key <= end);
             for (key, value) in pending.take_while(|(key, _)| is_within(key)) {
@@ -179,24 +193,32 @@ impl<'a> Txn<'a> {
 
     /// Returns a node, if it exists.
     pub fn find_node(&self, id: NodeId) -> Result<Option<Node>> {
-        self.read(&keys::node(id))?.map(|bytes| keys::decode(&bytes)).transpose()
+        self.read(&keys::node(id))?
+            .map(|bytes| keys::decode(&bytes))
+            .transpose()
     }
 
     /// Returns a node as it was before this commit.
     pub fn node_before(&self, id: NodeId) -> Result<Option<Node>> {
-        self.read_before(&keys::node(id))?.map(|bytes| keys::decode(&bytes)).transpose()
+        self.read_before(&keys::node(id))?
+            .map(|bytes| keys::decode(&bytes))
+            .transpose()
     }
 
     /// Returns a node; `NotFound` if there is none.
     pub fn node(&self, id: NodeId) -> Result<Node> {
-        self.find_node(id)?.ok_or_else(|| Error::not_found(format!("node {id} not found")))
+        self.find_node(id)?
+            .ok_or_else(|| Error::not_found(format!("node {id} not found")))
     }
 
     /// Returns a folder that exists and is not deleted itself.
     pub(super) fn folder(&self, id: NodeId) -> Result<Node> {
         let node = self.node(id)?;
         if !node.is_folder() {
-            return Err(Error::new(ErrorKind::NotADirectory, format!("node {id} is not a folder")));
+            return Err(Error::new(
+                ErrorKind::NotADirectory,
+                format!("node {id} is not a folder"),
+            ));
         }
         if node.nlink == 0 {
             return Err(Error::not_found(format!("folder {id} is deleted")));
@@ -231,7 +253,10 @@ impl<'a> Txn<'a> {
         let folder_prefix = keys::entries(parent);
         let end = if self.free_names.start.starts_with(&folder_prefix) {
             let next = self.kv.scan(&folder_prefix, Some(&key), 1)?.pop();
-            next.map_or_else(|| keys::entries(NodeId(parent.0.saturating_add(1))), |(next, _)| next)
+            next.map_or_else(
+                || keys::entries(NodeId(parent.0.saturating_add(1))),
+                |(next, _)| next,
+            )
         } else {
             // For a single name, a lookup is cheaper than a scan.
             [&key[..], &[0]].concat()
@@ -255,7 +280,10 @@ impl<'a> Txn<'a> {
         if !self.free_ids.contains(&id.0) {
             let before = id.0.checked_sub(1).map(|id| keys::node(NodeId(id)));
             let next = self.kv.scan(keys::NODES, before.as_deref(), 1)?;
-            let next = next.first().map(|(key, _)| keys::decode_id(&key[1..])).transpose()?;
+            let next = next
+                .first()
+                .map(|(key, _)| keys::decode_id(&key[1..]))
+                .transpose()?;
             self.free_ids = id.0..next.map_or(u64::MAX, |next| next.0);
         }
         Ok(!self.free_ids.contains(&id.0))
@@ -299,7 +327,10 @@ impl<'a> Txn<'a> {
 
     /// Points `name` in `parent` at `node` and reports the change. Updates neither the node nor the folder.
     pub fn put_entry(&mut self, parent: NodeId, name: Name, node: NodeId) {
-        self.write(keys::entry(parent, &name), Some(node.0.to_be_bytes().to_vec()));
+        self.write(
+            keys::entry(parent, &name),
+            Some(node.0.to_be_bytes().to_vec()),
+        );
         self.report(CatalogChange::Linked { parent, name, node });
     }
 
@@ -335,7 +366,10 @@ impl<'a> Txn<'a> {
         // so removing one could make the count too low. Keep it at 2 or more, because only a deleted folder
         // has fewer links.
         if folder.nlink > 0 {
-            folder.nlink = folder.nlink.saturating_add_signed(subfolder_delta as i32).max(2);
+            folder.nlink = folder
+                .nlink
+                .saturating_add_signed(subfolder_delta as i32)
+                .max(2);
         }
         self.save_changed(folder)
     }
@@ -343,8 +377,13 @@ impl<'a> Txn<'a> {
     /// Permanently deletes a node that has no names left, along with all its records.
     pub(super) fn delete_permanently(&mut self, node: &Node) -> Result<()> {
         let id = node.id;
-        let prefixes =
-            [keys::xattr(id, &[]), keys::versions(id), keys::interims(id), keys::draft(id), keys::links(id)];
+        let prefixes = [
+            keys::xattr(id, &[]),
+            keys::versions(id),
+            keys::interims(id),
+            keys::draft(id),
+            keys::links(id),
+        ];
         for prefix in prefixes {
             for key in self.keys_with_prefix(&prefix, usize::MAX)? {
                 self.write(key, None);
@@ -364,10 +403,13 @@ impl<'a> Txn<'a> {
 
     pub(super) fn finish(mut self) -> (WriteBatch, Totals, Committed) {
         if !self.edits.is_empty() {
-            self.edits.insert(keys::TOTALS.to_vec(), Some(self.totals.encode()));
+            self.edits
+                .insert(keys::TOTALS.to_vec(), Some(self.totals.encode()));
         }
-        let batch =
-            WriteBatch { edits: self.edits.into_iter().collect(), changes: self.committed.changes.clone() };
+        let batch = WriteBatch {
+            edits: self.edits.into_iter().collect(),
+            changes: self.committed.changes.clone(),
+        };
         (batch, self.totals, self.committed)
     }
 }

@@ -21,7 +21,13 @@ impl LockIndex {
     ///
     /// # Errors
     /// `Locked`, naming the user who holds the lock.
-    pub fn check(&self, holder: &LockHolder, node: NodeId, deep: bool, ancestors: &[NodeId]) -> Result<()> {
+    pub fn check(
+        &self,
+        holder: &LockHolder,
+        node: NodeId,
+        deep: bool,
+        ancestors: &[NodeId],
+    ) -> Result<()> {
         let mut blocking = self.count_covering(node, ancestors);
         if deep {
             // Add only the locks below the node, because `count_covering` has already counted those on the
@@ -34,7 +40,9 @@ impl LockIndex {
         let permitted = self.count_permitted(holder, node, deep, ancestors);
         // Each exclusive lock requires its token. For shared locks, the token of one is enough. Source: RFC
         // 4918 § 7.
-        if blocking.exclusive > permitted.exclusive || (blocking.shared > 0 && permitted.shared == 0) {
+        if blocking.exclusive > permitted.exclusive
+            || (blocking.shared > 0 && permitted.shared == 0)
+        {
             return Err(self.locked_by_error(node, ancestors));
         }
         Ok(())
@@ -54,14 +62,17 @@ impl LockIndex {
         // Locks that exempt their user are never deep, so only those on the node itself can cover it.
         permitted.extend(self.locks_on(node).filter(|held| held.lock.exempts_holder));
         if deep {
-            permitted.extend(self.within_among(tokens().chain(self.exempt_tokens(&holder.user)), node));
+            permitted
+                .extend(self.within_among(tokens().chain(self.exempt_tokens(&holder.user)), node));
         }
         // Remove duplicates. A token may be presented twice, and both searches find a lock that is on the
         // node itself.
         permitted.sort_by(|a, b| a.lock.token.cmp(&b.lock.token));
         permitted.dedup_by(|a, b| a.lock.token == b.lock.token);
         let mut counts = LockCounts::default();
-        let own_locks = permitted.iter().filter(|held| held.lock.user == holder.user);
+        let own_locks = permitted
+            .iter()
+            .filter(|held| held.lock.user == holder.user);
         own_locks.for_each(|held| counts.add(LockCounts::from_lock(&held.lock)));
         counts
     }
@@ -72,10 +83,16 @@ impl LockIndex {
     /// `Locked`, naming the holder of the conflicting lock; `NoSpace` if there are too many locks.
     pub(super) fn check_new(&self, lock: &Lock, ancestors: &[NodeId]) -> Result<()> {
         if self.len() >= MAX_LOCKS {
-            return Err(Error::new(ErrorKind::NoSpace, format!("too many locks: the limit is {MAX_LOCKS}")));
+            return Err(Error::new(
+                ErrorKind::NoSpace,
+                format!("too many locks: the limit is {MAX_LOCKS}"),
+            ));
         }
         if self.count_for_user(&lock.user) >= MAX_LOCKS_PER_USER {
-            let message = format!("{} holds too many locks: the limit is {MAX_LOCKS_PER_USER}", lock.user);
+            let message = format!(
+                "{} holds too many locks: the limit is {MAX_LOCKS_PER_USER}",
+                lock.user
+            );
             return Err(Error::new(ErrorKind::NoSpace, message));
         }
         let mut blocking = self.count_covering(lock.root, ancestors);
@@ -92,7 +109,11 @@ impl LockIndex {
     fn locked_by_error(&self, node: NodeId, ancestors: &[NodeId]) -> Error {
         let covering = self.covering(node, ancestors);
         let below = || self.any_within(node);
-        let user = covering.first().copied().or_else(below).map_or("another user", |held| &held.lock.user);
+        let user = covering
+            .first()
+            .copied()
+            .or_else(below)
+            .map_or("another user", |held| &held.lock.user);
         locked_error(format!("locked by {user}"))
     }
 }

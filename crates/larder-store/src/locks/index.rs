@@ -22,9 +22,15 @@ pub(super) struct LockCounts {
 impl LockCounts {
     pub(super) fn from_lock(lock: &Lock) -> LockCounts {
         if lock.shared {
-            LockCounts { exclusive: 0, shared: 1 }
+            LockCounts {
+                exclusive: 0,
+                shared: 1,
+            }
         } else {
-            LockCounts { exclusive: 1, shared: 0 }
+            LockCounts {
+                exclusive: 1,
+                shared: 0,
+            }
         }
     }
 
@@ -65,7 +71,14 @@ impl LockedNode {
         let children = BTreeSet::new();
         let tokens = BTreeSet::new();
         let none = LockCounts::default();
-        LockedNode { parent: node, children, tokens, deep: none, shallow: none, within: none }
+        LockedNode {
+            parent: node,
+            children,
+            tokens,
+            deep: none,
+            shallow: none,
+            within: none,
+        }
     }
 }
 
@@ -98,19 +111,35 @@ impl LockIndex {
 
     /// Returns the tokens of all locks of a user, sorted.
     pub fn user_tokens(&self, user: &str) -> Vec<String> {
-        self.tokens_by_user.get(user).into_iter().flatten().cloned().collect()
+        self.tokens_by_user
+            .get(user)
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// Returns the tokens of the locks of `user` that allow their holder to make changes without presenting
     /// the token.
     pub(super) fn exempt_tokens(&self, user: &str) -> impl Iterator<Item = &str> {
-        let own = self.tokens_by_user.get(user).into_iter().flatten().map(String::as_str);
-        own.filter(|token| self.locks.get(*token).is_some_and(|held| held.lock.exempts_holder))
+        let own = self
+            .tokens_by_user
+            .get(user)
+            .into_iter()
+            .flatten()
+            .map(String::as_str);
+        own.filter(|token| {
+            self.locks
+                .get(*token)
+                .is_some_and(|held| held.lock.exempts_holder)
+        })
     }
 
     /// Returns true if any lock has expired by `uptime`.
     pub(super) fn has_expired(&self, uptime: Duration) -> bool {
-        self.deadlines.first().is_some_and(|(deadline, _)| *deadline <= uptime)
+        self.deadlines
+            .first()
+            .is_some_and(|(deadline, _)| *deadline <= uptime)
     }
 
     /// Removes the locks that have expired at `uptime`.
@@ -134,13 +163,24 @@ impl LockIndex {
         let counts = LockCounts::from_lock(&held.lock);
         // Repair the parent chain in case a move was not reported, so that no node ends up in two chains.
         for (depth, parent) in ancestors.iter().enumerate() {
-            let node = if depth == 0 { root } else { ancestors[depth - 1] };
-            if self.nodes.get(&node).is_some_and(|entry| entry.parent != node && entry.parent != *parent) {
+            let node = if depth == 0 {
+                root
+            } else {
+                ancestors[depth - 1]
+            };
+            if self
+                .nodes
+                .get(&node)
+                .is_some_and(|entry| entry.parent != node && entry.parent != *parent)
+            {
                 self.reparent(node, &ancestors[depth..]);
             }
         }
         self.attach(root, ancestors, counts);
-        let entry = self.nodes.entry(root).or_insert_with(|| LockedNode::detached(root));
+        let entry = self
+            .nodes
+            .entry(root)
+            .or_insert_with(|| LockedNode::detached(root));
         entry.tokens.insert(held.lock.token.clone());
         if held.lock.deep {
             entry.deep.add(counts)
@@ -149,20 +189,30 @@ impl LockIndex {
         }
         // The lock may have expired while it was being renewed.
         self.expired.retain(|token| *token != held.lock.token);
-        self.tokens_by_user.entry(held.lock.user.clone()).or_default().insert(held.lock.token.clone());
-        self.deadlines.insert((held.deadline, held.lock.token.clone()));
+        self.tokens_by_user
+            .entry(held.lock.user.clone())
+            .or_default()
+            .insert(held.lock.token.clone());
+        self.deadlines
+            .insert((held.deadline, held.lock.token.clone()));
         self.locks.insert(held.lock.token.clone(), held);
     }
 
     /// Removes a lock.
     pub(super) fn remove(&mut self, token: &str) {
-        let Some(held) = self.locks.remove(token) else { return };
+        let Some(held) = self.locks.remove(token) else {
+            return;
+        };
         self.deadlines.remove(&(held.deadline, token.to_owned()));
         let root = held.lock.root;
         let counts = LockCounts::from_lock(&held.lock);
         if let Some(entry) = self.nodes.get_mut(&root) {
             entry.tokens.remove(token);
-            if held.lock.deep { entry.deep.remove(counts) } else { entry.shallow.remove(counts) }
+            if held.lock.deep {
+                entry.deep.remove(counts)
+            } else {
+                entry.shallow.remove(counts)
+            }
         }
         self.detach(root, counts);
         if let Some(tokens) = self.tokens_by_user.get_mut(&held.lock.user) {
@@ -188,7 +238,11 @@ impl LockIndex {
 
     /// Returns the locks on `node`, sorted by token.
     pub fn locks_on(&self, node: NodeId) -> impl Iterator<Item = &HeldLock> {
-        let tokens = self.nodes.get(&node).into_iter().flat_map(|entry| &entry.tokens);
+        let tokens = self
+            .nodes
+            .get(&node)
+            .into_iter()
+            .flat_map(|entry| &entry.tokens);
         tokens.filter_map(|token| self.locks.get(token))
     }
 
@@ -213,7 +267,8 @@ impl LockIndex {
         let mut found: Vec<&HeldLock> = tokens.filter_map(|token| self.find(token)).collect();
         if !found.is_empty() {
             let ancestors: HashSet<NodeId> = ancestors.iter().copied().collect();
-            let covers = |lock: &Lock| lock.root == node || lock.deep && ancestors.contains(&lock.root);
+            let covers =
+                |lock: &Lock| lock.root == node || lock.deep && ancestors.contains(&lock.root);
             found.retain(|held| covers(&held.lock));
         }
         found
@@ -221,12 +276,16 @@ impl LockIndex {
 
     /// Counts the locks on `top` and below it.
     pub(super) fn count_within(&self, top: NodeId) -> LockCounts {
-        self.nodes.get(&top).map_or(LockCounts::default(), |entry| entry.within)
+        self.nodes
+            .get(&top)
+            .map_or(LockCounts::default(), |entry| entry.within)
     }
 
     /// Counts the locks below `top`, without those on it.
     pub(super) fn count_below(&self, top: NodeId) -> LockCounts {
-        let Some(entry) = self.nodes.get(&top) else { return LockCounts::default() };
+        let Some(entry) = self.nodes.get(&top) else {
+            return LockCounts::default();
+        };
         let mut below = entry.within;
         below.remove(entry.deep);
         below.remove(entry.shallow);
@@ -269,7 +328,10 @@ impl LockIndex {
             cache.extend(path.into_iter().map(|folder| (folder, found)));
             found
         };
-        tokens.filter_map(|token| self.find(token)).filter(|held| is_within(held)).collect()
+        tokens
+            .filter_map(|token| self.find(token))
+            .filter(|held| is_within(held))
+            .collect()
     }
 
     /// Returns the tokens of the locks on `top` and below it.
@@ -290,7 +352,9 @@ impl LockIndex {
 
     /// Updates the index after a node has moved to a new parent.
     pub(super) fn reparent(&mut self, node: NodeId, ancestors: &[NodeId]) {
-        let Some(entry) = self.nodes.get(&node) else { return };
+        let Some(entry) = self.nodes.get(&node) else {
+            return;
+        };
         let parent = entry.parent;
         let counts = entry.within;
         if parent != node {
@@ -310,7 +374,10 @@ impl LockIndex {
     fn attach(&mut self, node: NodeId, ancestors: &[NodeId], counts: LockCounts) {
         let mut child = None;
         for current in std::iter::once(node).chain(ancestors.iter().copied()) {
-            let entry = self.nodes.entry(current).or_insert_with(|| LockedNode::detached(current));
+            let entry = self
+                .nodes
+                .entry(current)
+                .or_insert_with(|| LockedNode::detached(current));
             entry.within.add(counts);
             if let Some(child) = child {
                 entry.children.insert(child);
@@ -326,7 +393,9 @@ impl LockIndex {
     fn detach(&mut self, node: NodeId, counts: LockCounts) {
         let mut current = node;
         loop {
-            let Some(entry) = self.nodes.get_mut(&current) else { return };
+            let Some(entry) = self.nodes.get_mut(&current) else {
+                return;
+            };
             entry.within.remove(counts);
             let parent = entry.parent;
             let is_empty = entry.within.is_empty();

@@ -57,15 +57,29 @@ impl HeldLock {
     /// since the machine booted.
     pub fn with_wall_expiry(&self, now: Timestamp, uptime: Duration) -> Lock {
         let remaining_ns = self.deadline.saturating_sub(uptime).as_nanos() as i64;
-        Lock { expires: Timestamp(now.0.saturating_add(remaining_ns)), ..self.lock.clone() }
+        Lock {
+            expires: Timestamp(now.0.saturating_add(remaining_ns)),
+            ..self.lock.clone()
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         // An empty string encodes `None`.
         let unconfirmed_boot_id = self.unconfirmed_boot_id.as_deref().unwrap_or_default();
         let boot_id = self.boot_id.as_deref().unwrap_or_default();
-        let Lock { timeout_s, exempts_holder, .. } = self.lock;
-        let record = (&self.lock, timeout_s, unconfirmed_boot_id, exempts_holder, boot_id, self.deadline);
+        let Lock {
+            timeout_s,
+            exempts_holder,
+            ..
+        } = self.lock;
+        let record = (
+            &self.lock,
+            timeout_s,
+            unconfirmed_boot_id,
+            exempts_holder,
+            boot_id,
+            self.deadline,
+        );
         postcard::to_stdvec(&record).expect("the record encodes")
     }
 
@@ -78,10 +92,19 @@ impl HeldLock {
         let (lock, timeout_s, unconfirmed_boot_id, exempts_holder, boot_id, deadline) =
             postcard::from_bytes::<(Lock, u64, String, bool, String, Duration)>(bytes)
                 .map_err(|e| Error::corrupt("invalid lock record").with_source(e))?;
-        let lock = Lock { timeout_s: timeout_s.min(MAX_LOCK_TIMEOUT_S), exempts_holder, ..lock };
+        let lock = Lock {
+            timeout_s: timeout_s.min(MAX_LOCK_TIMEOUT_S),
+            exempts_holder,
+            ..lock
+        };
         let [unconfirmed_boot_id, boot_id] =
             [unconfirmed_boot_id, boot_id].map(|boot_id| (!boot_id.is_empty()).then_some(boot_id));
-        Ok(Self { lock, deadline, boot_id, unconfirmed_boot_id })
+        Ok(Self {
+            lock,
+            deadline,
+            boot_id,
+            unconfirmed_boot_id,
+        })
     }
 }
 
@@ -132,14 +155,22 @@ mod tests {
         };
         let decode = |bytes: &[u8]| HeldLock::decode(bytes).expect("the record is readable");
         let held = |timeout_s, exempts_holder, boot: Option<&str>| HeldLock {
-            lock: Lock { timeout_s, exempts_holder, ..lock.clone() },
+            lock: Lock {
+                timeout_s,
+                exempts_holder,
+                ..lock.clone()
+            },
             deadline: Duration::ZERO,
             boot_id: None,
             unconfirmed_boot_id: boot.map(str::to_owned),
         };
         for (exempts_holder, boot) in [(false, None), (true, None), (true, Some("boot"))] {
             let deadline = Duration::from_millis(90_001);
-            let held = HeldLock { deadline, boot_id: Some("now".into()), ..held(60, exempts_holder, boot) };
+            let held = HeldLock {
+                deadline,
+                boot_id: Some("now".into()),
+                ..held(60, exempts_holder, boot)
+            };
             assert_eq!(decode(&held.encode()), held);
         }
     }

@@ -75,9 +75,12 @@ impl LockTable {
     pub fn load(&self, locks: Vec<LockWithAncestors>) {
         let mut index = self.index.write();
         *index = LockIndex::default();
-        locks
-            .into_iter()
-            .for_each(|LockWithAncestors { held: lock, ancestors }| index.insert(lock, &ancestors));
+        locks.into_iter().for_each(
+            |LockWithAncestors {
+                 held: lock,
+                 ancestors,
+             }| index.insert(lock, &ancestors),
+        );
         self.update_flag(&index);
     }
 
@@ -93,7 +96,8 @@ impl LockTable {
     /// # Errors
     /// `Locked` if it overlaps with another one, unless both are shared; `NoSpace` for too many locks.
     pub(crate) fn check_new(&self, lock: &LockWithAncestors, uptime: Duration) -> Result<()> {
-        self.read(uptime).check_new(&lock.held.lock, &lock.ancestors)
+        self.read(uptime)
+            .check_new(&lock.held.lock, &lock.ancestors)
     }
 
     /// Checks that a lock is held, and can be renewed.
@@ -103,7 +107,9 @@ impl LockTable {
     pub(crate) fn check_held(&self, token: &str) -> Result<()> {
         match self.index.read().find(token) {
             Some(_) => Ok(()),
-            None => Err(Error::not_found(format!("lock {token} does not exist or has expired"))),
+            None => Err(Error::not_found(format!(
+                "lock {token} does not exist or has expired"
+            ))),
         }
     }
 
@@ -133,7 +139,11 @@ impl LockTable {
         let LockChanges { acquired, released } = changes;
         let mut index = self.index.write();
         released.iter().for_each(|token| index.remove(token));
-        for LockWithAncestors { held: lock, ancestors } in acquired {
+        for LockWithAncestors {
+            held: lock,
+            ancestors,
+        } in acquired
+        {
             index.remove(&lock.lock.token);
             index.insert(lock, &ancestors);
         }
@@ -176,7 +186,12 @@ mod tests {
             exempts_holder: false,
         };
         let lock_until = |deadline| LockWithAncestors {
-            held: HeldLock { lock: lock.clone(), deadline, boot_id: None, unconfirmed_boot_id: None },
+            held: HeldLock {
+                lock: lock.clone(),
+                deadline,
+                boot_id: None,
+                unconfirmed_boot_id: None,
+            },
             ancestors: Vec::new(),
         };
         let table = LockTable::default();
@@ -185,8 +200,15 @@ mod tests {
         // Simulate another request that reads the locks, and so expires this one, before the commit applies
         // the renewal.
         assert!(table.read(second).find("token").is_none());
-        table.apply(LockChanges { acquired: vec![lock_until(2 * second)], released: Vec::new() });
+        table.apply(LockChanges {
+            acquired: vec![lock_until(2 * second)],
+            released: Vec::new(),
+        });
         assert!(table.read(second).find("token").is_some() && !table.is_empty());
-        assert_eq!(table.take_expired(), Vec::<String>::new(), "its record must stay");
+        assert_eq!(
+            table.take_expired(),
+            Vec::<String>::new(),
+            "its record must stay"
+        );
     }
 }

@@ -37,7 +37,10 @@ impl Engine {
                 attempts_before_waiting.is_some_and(|attempts| attempts < checkpointer.attempts),
                 &checkpointer.last_error,
             ) {
-                return Err(Error::new(error.kind(), format!("no space for changes: {error}")));
+                return Err(Error::new(
+                    error.kind(),
+                    format!("no space for changes: {error}"),
+                ));
             }
             if checkpointer.closing {
                 return Err(Error::unavailable("the store is closing"));
@@ -67,7 +70,11 @@ impl Engine {
             .with_hint("the operator should run `larder backup status`"));
         }
         self.wait_for_memtable()?;
-        let reserved = if frees_space(batch) { 0 } else { self.reserve.gc_reserve_bytes() };
+        let reserved = if frees_space(batch) {
+            0
+        } else {
+            self.reserve.gc_reserve_bytes()
+        };
         if self.fits_checkpoint(reserved)? {
             return Ok(());
         }
@@ -88,7 +95,12 @@ impl Engine {
     /// Returns true if a checkpoint of both memtables fits on the disk and leaves `reserved` bytes. Requests
     /// a checkpoint early, while it still fits easily.
     fn fits_checkpoint(&self, reserved: u64) -> Result<bool> {
-        let memtable_bytes: u64 = self.tables.read().all().map(|table| table.bytes() as u64).sum();
+        let memtable_bytes: u64 = self
+            .tables
+            .read()
+            .all()
+            .map(|table| table.bytes() as u64)
+            .sum();
         let end = self.appender.end();
         let spare = |available: u64| available.saturating_sub(CHECKPOINT_OVERHEAD_BYTES + reserved);
         if memtable_bytes * 2 < spare(self.reserve.usable_bytes(end)?) {
@@ -131,7 +143,10 @@ impl Engine {
 /// one key and updates the totals).
 fn frees_space(batch: &WriteBatch) -> bool {
     let is_removal = !batch.changes.is_empty()
-        && batch.changes.iter().all(|change| matches!(change, CatalogChange::Unlinked { .. }));
+        && batch
+            .changes
+            .iter()
+            .all(|change| matches!(change, CatalogChange::Unlinked { .. }));
     let mut deleting_edits = 0;
     for (key, value) in &batch.edits {
         match value {

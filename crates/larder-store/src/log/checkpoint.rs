@@ -29,8 +29,10 @@ impl Engine {
         let mut checkpointer = self.checkpointer.lock();
         checkpointer.attempts += 1;
         checkpointer.checkpoint = superblock.checkpoint;
-        checkpointer.last_error =
-            outcome.as_ref().err().map(|error| Error::new(error.kind(), error.to_string()));
+        checkpointer.last_error = outcome
+            .as_ref()
+            .err()
+            .map(|error| Error::new(error.kind(), error.to_string()));
         self.checkpointer_changed.notify_all();
         outcome
     }
@@ -41,7 +43,9 @@ impl Engine {
         let is_idle = self.tables.read().active.is_empty();
         let mut checkpointer = self.checkpointer.lock();
         // If the clock was set back, restart the interval from now.
-        let requested_at = checkpointer.last_timed_request.map_or(now, |requested_at| requested_at.min(now));
+        let requested_at = checkpointer
+            .last_timed_request
+            .map_or(now, |requested_at| requested_at.min(now));
         checkpointer.last_timed_request = Some(requested_at);
         if now.0.saturating_sub(requested_at.0) < self.settings.checkpoint_interval_ns || is_idle {
             return;
@@ -64,7 +68,11 @@ impl Engine {
             checkpointer.checkpoint_requested = false;
             let rebuild = checkpointer.rebuild_requested;
             drop(checkpointer);
-            let outcome = if rebuild { self.try_rebuild() } else { self.checkpoint() };
+            let outcome = if rebuild {
+                self.try_rebuild()
+            } else {
+                self.checkpoint()
+            };
             if let Err(error) = outcome {
                 tracing::warn!(%error, "checkpoint failed; retrying after the next change");
             } else if let Err(error) = self.merge_index() {
@@ -102,9 +110,17 @@ impl Engine {
             }
             return Err(error);
         }
-        let index = if is_complete { IndexState::Usable } else { IndexState::Lost };
-        let next =
-            Superblock { index, generation: superblock.generation + 1, checkpoint: end, ..*superblock };
+        let index = if is_complete {
+            IndexState::Usable
+        } else {
+            IndexState::Lost
+        };
+        let next = Superblock {
+            index,
+            generation: superblock.generation + 1,
+            checkpoint: end,
+            ..*superblock
+        };
         self.replace_superblock(&next)?;
         *superblock = next;
         self.tables.write().frozen = None;
@@ -117,7 +133,10 @@ impl Engine {
     /// Returns true if the store should keep a disk space reserve. A nearly empty project cache does not,
     /// because a device may have many such caches.
     fn needs_reserve(&self) -> bool {
-        !self.settings.is_cache || self.log_bytes().map_or(true, |bytes| bytes >= RESERVE_THRESHOLD_BYTES)
+        !self.settings.is_cache
+            || self
+                .log_bytes()
+                .map_or(true, |bytes| bytes >= RESERVE_THRESHOLD_BYTES)
     }
 
     /// Merges tables of the index. Writes can continue during the merge.
@@ -148,7 +167,8 @@ impl Engine {
     /// `Unavailable` if the log was deleted or moved; `NoSpace` and other disk errors.
     pub(crate) fn replace_superblock(&self, superblock: &Superblock) -> Result<()> {
         self.appender.check_in_place()?;
-        self.disk.replace(superblock::FILE_NAME, &superblock.encode())
+        self.disk
+            .replace(superblock::FILE_NAME, &superblock.encode())
     }
 
     /// Returns true if the next start has to rebuild the index, because it failed or lacks the content of
@@ -204,10 +224,17 @@ mod tests {
 
     /// Opens a store without a checkpointer.
     fn engine(folder: &Path) -> Engine {
-        let deps =
-            LogDeps { boot_id: "test".to_owned(), random: |bytes| bytes.fill(7), key: None, trace: None };
+        let deps = LogDeps {
+            boot_id: "test".to_owned(),
+            random: |bytes| bytes.fill(7),
+            key: None,
+            trace: None,
+        };
         let disk = Disk::new(folder.to_owned(), None);
-        let settings = LogSettings { reserve_bytes: 1 << 20, ..LogSettings::default() };
+        let settings = LogSettings {
+            reserve_bytes: 1 << 20,
+            ..LogSettings::default()
+        };
         recover::recover(disk, settings, &deps, None).expect("the store opens")
     }
 

@@ -33,8 +33,14 @@ struct NewChunk<'a> {
 
 impl NewChunk<'_> {
     fn record(&self) -> ChunkRecord<'_> {
-        let stored = self.payload.as_ref().map_or(self.body, |payload| payload.bytes.as_slice());
-        ChunkRecord { header: self.header, stored }
+        let stored = self
+            .payload
+            .as_ref()
+            .map_or(self.body, |payload| payload.bytes.as_slice());
+        ChunkRecord {
+            header: self.header,
+            stored,
+        }
     }
 }
 
@@ -46,15 +52,20 @@ impl Engine {
     pub(crate) fn get_chunk(&self, id: &ChunkId) -> Result<Bytes> {
         let mut location = self.require_location(id)?;
         loop {
-            match self.read_verified_cached(id, location).map_or_else(|| self.read_chunk(id, location), Ok) {
+            match self
+                .read_verified_cached(id, location)
+                .map_or_else(|| self.read_chunk(id, location), Ok)
+            {
                 Ok(body) => return Ok(body),
                 Err(error) => match self.require_location(id)? {
                     // Compaction moved the record after its position was looked up.
                     moved if moved != location => location = moved,
                     // If the segment is missing, the chunk is damaged, not absent.
                     _ if error.kind() == ErrorKind::NotFound => {
-                        return Err(Error::corrupt(format!("the segment containing chunk {id} is missing"))
-                            .with_source(error));
+                        return Err(Error::corrupt(format!(
+                            "the segment containing chunk {id} is missing"
+                        ))
+                        .with_source(error));
                     }
                     _ => return Err(error),
                 },
@@ -77,9 +88,13 @@ impl Engine {
 
     /// Returns the location of chunk `id`, or `None` if the store does not have it or has quarantined it.
     pub(crate) fn location(&self, id: &ChunkId) -> Result<Option<RecordLocation>> {
-        let Some(slot) = self.slot(&slot::chunk_key(id))? else { return Ok(None) };
+        let Some(slot) = self.slot(&slot::chunk_key(id))? else {
+            return Ok(None);
+        };
         let location = Slot::decode(&slot)?.chunk();
-        location.map(Some).ok_or_else(|| Error::corrupt(format!("invalid index entry for chunk {id}")))
+        location
+            .map(Some)
+            .ok_or_else(|| Error::corrupt(format!("invalid index entry for chunk {id}")))
     }
 
     /// Reads the body of chunk `id` at `location` and verifies it against the id.
@@ -88,10 +103,15 @@ impl Engine {
     /// `NotFound` if the segment does not exist, `Corrupt` if the body is damaged, and other errors of the
     /// disk.
     pub(crate) fn read_chunk(&self, id: &ChunkId, location: RecordLocation) -> Result<Bytes> {
-        let RecordLocation { position, stored_len, raw_len, flags } = location;
-        let body = self
-            .segments
-            .payload(position, stored_len, |stored| self.codec.decode_chunk(id, flags, raw_len, stored))?;
+        let RecordLocation {
+            position,
+            stored_len,
+            raw_len,
+            flags,
+        } = location;
+        let body = self.segments.payload(position, stored_len, |stored| {
+            self.codec.decode_chunk(id, flags, raw_len, stored)
+        })?;
         if flags == 0 {
             self.verified_records.insert(position);
         }
@@ -100,7 +120,10 @@ impl Engine {
 
     /// Returns the location of chunk `id` if it is stored compressed.
     pub(crate) fn compressed_location(&self, id: &ChunkId) -> Option<RecordLocation> {
-        self.location(id).ok().flatten().filter(|location| location.flags & ZSTD != 0)
+        self.location(id)
+            .ok()
+            .flatten()
+            .filter(|location| location.flags & ZSTD != 0)
     }
 
     /// Returns the verified body of chunk `id` in compressed form, if it is stored that way.
@@ -108,10 +131,19 @@ impl Engine {
     /// # Errors
     /// Same as [`Engine::read_chunk`].
     pub(crate) fn compressed_chunk(&self, id: &ChunkId) -> Result<Option<Bytes>> {
-        let Some(location) = self.compressed_location(id) else { return Ok(None) };
-        let RecordLocation { position, stored_len, raw_len, flags } = location;
+        let Some(location) = self.compressed_location(id) else {
+            return Ok(None);
+        };
+        let RecordLocation {
+            position,
+            stored_len,
+            raw_len,
+            flags,
+        } = location;
         let verify = |stored| self.codec.verify_compressed(id, flags, raw_len, stored);
-        Ok(Some(self.segments.payload(position, stored_len, verify)?.into()))
+        Ok(Some(
+            self.segments.payload(position, stored_len, verify)?.into(),
+        ))
     }
 
     /// Returns the verified body of chunk `id` if it is stored uncompressed and unencrypted and is in the
@@ -123,14 +155,18 @@ impl Engine {
         }
         let body = self.cached_record(location)?.slice(HEADER_BYTES..);
         let is_valid = ChunkId::from_body(&body) == *id;
-        is_valid.then(|| self.verified_records.insert(location.position)).map(|()| body)
+        is_valid
+            .then(|| self.verified_records.insert(location.position))
+            .map(|()| body)
     }
 
     /// Like [`Engine::cached_chunk`], but verifies only the CRC32C of the record. Returns `None` if the
     /// record at `location` was not verified against the id before.
     fn read_verified_cached(&self, id: &ChunkId, location: RecordLocation) -> Option<Bytes> {
-        let record =
-            self.verified_records.contains(location.position).then(|| self.cached_record(location))??;
+        let record = self
+            .verified_records
+            .contains(location.position)
+            .then(|| self.cached_record(location))??;
         let (header, payload) = record.split_first_chunk()?;
         let header = self.segments.format().decode(header, location.position)?;
         let is_valid = header.id == *id && header.payload_crc == crc32c::crc32c(payload);
@@ -141,7 +177,10 @@ impl Engine {
     fn cached_record(&self, location: RecordLocation) -> Option<Bytes> {
         let is_plain = location.flags == 0;
         is_plain
-            .then(|| self.segments.cached_record(location.position, location.stored_len))?
+            .then(|| {
+                self.segments
+                    .cached_record(location.position, location.stored_len)
+            })?
             .map(Bytes::from)
     }
 
@@ -153,7 +192,8 @@ impl Engine {
             match &mut run {
                 Some(run) if run.end == location.position => run.end = end,
                 _ => {
-                    run.replace(location.position..end).inspect(|run| self.segments.prefetch(run));
+                    run.replace(location.position..end)
+                        .inspect(|run| self.segments.prefetch(run));
                 }
             }
         }
@@ -166,7 +206,9 @@ impl Engine {
     /// `Invalid` if the body is too long for a record, `NoSpace` and other errors of the disk. After an error
     /// nothing has changed.
     pub(crate) fn put_chunk(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
-        let Some(chunk) = self.prepare_chunk(lease, id, body)? else { return Ok(PutOutcome::Duplicate) };
+        let Some(chunk) = self.prepare_chunk(lease, id, body)? else {
+            return Ok(PutOutcome::Duplicate);
+        };
         match self.append_chunks(vec![chunk])? {
             0 => Ok(PutOutcome::Duplicate),
             stored_bytes => Ok(PutOutcome::New { stored_bytes }),
@@ -179,8 +221,9 @@ impl Engine {
     /// Same as [`Engine::put_chunk`], but some chunks may have been stored.
     pub(crate) fn put_chunks(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         for part in chunks.chunks(MAX_CHUNKS_PER_WRITE) {
-            let new_chunks =
-                part.iter().filter_map(|(id, body)| self.prepare_chunk(lease, id, body).transpose());
+            let new_chunks = part
+                .iter()
+                .filter_map(|(id, body)| self.prepare_chunk(lease, id, body).transpose());
             self.append_chunks(new_chunks.collect::<Result<_>>()?)?;
         }
         Ok(())
@@ -192,12 +235,20 @@ impl Engine {
     /// Same as [`Engine::put_chunk`].
     pub(crate) fn replace_chunk(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
         lease.protect(id);
-        let chunk = NewChunk { overwrite: true, ..self.encode_chunk(slot::chunk_key(id), id, body)? };
+        let chunk = NewChunk {
+            overwrite: true,
+            ..self.encode_chunk(slot::chunk_key(id), id, body)?
+        };
         self.append_chunks(vec![chunk]).map(drop)
     }
 
     /// Prepares a chunk for [`Engine::append_chunks`]. Returns `None` if the store has it.
-    fn prepare_chunk<'a>(&self, lease: &Lease, id: &ChunkId, body: &'a [u8]) -> Result<Option<NewChunk<'a>>> {
+    fn prepare_chunk<'a>(
+        &self,
+        lease: &Lease,
+        id: &ChunkId,
+        body: &'a [u8],
+    ) -> Result<Option<NewChunk<'a>>> {
         lease.protect(id);
         let key = slot::chunk_key(id);
         if self.slot(&key)?.is_some() {
@@ -210,7 +261,9 @@ impl Engine {
         let was_quarantined = self.quarantined_at(id)?.is_some();
         self.wait_for_memtable()?;
         let payload = self.codec.encode_chunk(body);
-        let (flags, stored) = payload.as_ref().map_or((0, body), |p| (p.flags, p.bytes.as_slice()));
+        let (flags, stored) = payload
+            .as_ref()
+            .map_or((0, body), |p| (p.flags, p.bytes.as_slice()));
         let header = Header {
             kind: RecordKind::Chunk,
             flags,
@@ -220,7 +273,14 @@ impl Engine {
             id: *id,
             payload_crc: crc32c::crc32c(stored),
         };
-        Ok(NewChunk { key, header, body, payload, was_quarantined, overwrite: false })
+        Ok(NewChunk {
+            key,
+            header,
+            body,
+            payload,
+            was_quarantined,
+            overwrite: false,
+        })
     }
 
     /// Appends chunks in one write. Returns the number of bytes written, which is 0 if other writers have
@@ -235,7 +295,12 @@ impl Engine {
         if chunks.is_empty() {
             return Ok(0);
         }
-        match self.reserve.check(chunks.iter().map(|chunk| u64::from(chunk.header.stored_len)).sum()) {
+        match self.reserve.check(
+            chunks
+                .iter()
+                .map(|chunk| u64::from(chunk.header.stored_len))
+                .sum(),
+        ) {
             Ok(SpaceCheck::Estimated) => {}
             Ok(SpaceCheck::Measured) => self.leases.shortage().report_space_available(),
             Err(error) => {
@@ -254,14 +319,25 @@ impl Engine {
         // The caller has just hashed the bodies, so records that store them unchanged count as verified.
         let plain = headers.iter().filter(|header| header.flags == 0);
         plain.for_each(|header| self.verified_records.insert(header.position));
-        let slots = chunks.into_iter().zip(&headers).flat_map(|(chunk, header)| {
-            let unquarantine = chunk.was_quarantined.then(|| (slot::quarantine_key(&header.id), None));
-            [(chunk.key, Some(RecordLocation::from_header(header).chunk_slot()))]
+        let slots = chunks
+            .into_iter()
+            .zip(&headers)
+            .flat_map(|(chunk, header)| {
+                let unquarantine = chunk
+                    .was_quarantined
+                    .then(|| (slot::quarantine_key(&header.id), None));
+                [(
+                    chunk.key,
+                    Some(RecordLocation::from_header(header).chunk_slot()),
+                )]
                 .into_iter()
                 .chain(unquarantine)
-        });
+            });
         self.apply_slots(log, slots);
-        Ok(headers.iter().map(|header| u64::from(header.record_bytes())).sum())
+        Ok(headers
+            .iter()
+            .map(|header| u64::from(header.record_bytes()))
+            .sum())
     }
 
     /// Returns the last location of chunk `id` if it is quarantined.
@@ -269,10 +345,12 @@ impl Engine {
         if !self.has_quarantined.load(Ordering::Acquire) {
             return Ok(None);
         }
-        let Some(slot_bytes) = self.value(&slot::quarantine_key(id))? else { return Ok(None) };
+        let Some(slot_bytes) = self.value(&slot::quarantine_key(id))? else {
+            return Ok(None);
+        };
         let location = Slot::decode(&slot_bytes)?.chunk();
-        location
-            .map(Some)
-            .ok_or_else(|| Error::corrupt(format!("invalid index entry for quarantined chunk {id}")))
+        location.map(Some).ok_or_else(|| {
+            Error::corrupt(format!("invalid index entry for quarantined chunk {id}"))
+        })
     }
 }

@@ -19,7 +19,9 @@ pub(crate) struct Codec {
 impl Codec {
     /// Creates a codec that encrypts with `key`, if there is one.
     pub(crate) fn new(key: Option<&[u8; 32]>) -> Self {
-        Self { cipher: key.map(LogCipher::new) }
+        Self {
+            cipher: key.map(LogCipher::new),
+        }
     }
 
     /// Returns a value that identifies the key without revealing it, or [`NO_KEY`].
@@ -35,9 +37,19 @@ impl Codec {
         match &self.cipher {
             Some(cipher) => {
                 let bytes = cipher.encrypt(compressed.as_deref().unwrap_or(body));
-                Some(Payload { flags: flags | ENCRYPTED, raw_len, bytes, edits: 0 })
+                Some(Payload {
+                    flags: flags | ENCRYPTED,
+                    raw_len,
+                    bytes,
+                    edits: 0,
+                })
             }
-            None => compressed.map(|bytes| Payload { flags, raw_len, bytes, edits: 0 }),
+            None => compressed.map(|bytes| Payload {
+                flags,
+                raw_len,
+                bytes,
+                edits: 0,
+            }),
         }
     }
 
@@ -81,10 +93,18 @@ impl Codec {
         let flags = if compressed.is_some() { ZSTD } else { 0 };
         let bytes = compressed.unwrap_or(plain);
         match &self.cipher {
-            Some(cipher) => {
-                Payload { flags: flags | ENCRYPTED, raw_len, bytes: cipher.encrypt(&bytes), edits: 0 }
-            }
-            None => Payload { flags, raw_len, bytes, edits: 0 },
+            Some(cipher) => Payload {
+                flags: flags | ENCRYPTED,
+                raw_len,
+                bytes: cipher.encrypt(&bytes),
+                edits: 0,
+            },
+            None => Payload {
+                flags,
+                raw_len,
+                bytes,
+                edits: 0,
+            },
         }
     }
 
@@ -129,14 +149,20 @@ impl Codec {
         match (&self.cipher, flags & ENCRYPTED != 0) {
             (Some(cipher), true) => cipher.decrypt(stored),
             (_, false) => Ok(stored),
-            (None, true) => Err(cipher::decrypt_error("record is encrypted, but there is no key")),
+            (None, true) => Err(cipher::decrypt_error(
+                "record is encrypted, but there is no key",
+            )),
         }
     }
 }
 
 /// Compresses `body`, unless it is small or does not shrink.
 fn compress(body: &[u8]) -> Option<Vec<u8>> {
-    if body.len() > MAX_SMALL_BYTES { compression::compress(body) } else { None }
+    if body.len() > MAX_SMALL_BYTES {
+        compression::compress(body)
+    } else {
+        None
+    }
 }
 
 fn verify(id: &ChunkId, body: &[u8]) -> Result<()> {
@@ -156,11 +182,27 @@ mod tests {
     fn only_bodies_longer_than_a_block_are_compressed() {
         let codec = Codec::new(None);
         let text = b"a line of text, and another one\n".repeat(40_000);
-        for len in [1, MAX_SMALL_BYTES, MAX_SMALL_BYTES + 1, 1 << 20, 5000, 40_000, 16 << 10] {
+        for len in [
+            1,
+            MAX_SMALL_BYTES,
+            MAX_SMALL_BYTES + 1,
+            1 << 20,
+            5000,
+            40_000,
+            16 << 10,
+        ] {
             let body = &text[..len];
             let compressed = codec.encode_chunk(body);
             assert_eq!(compressed.is_some(), len > MAX_SMALL_BYTES, "{len} bytes");
-            let Some(Payload { flags, raw_len, bytes, .. }) = compressed else { continue };
+            let Some(Payload {
+                flags,
+                raw_len,
+                bytes,
+                ..
+            }) = compressed
+            else {
+                continue;
+            };
             assert!(bytes.len() < len / 10, "{len} bytes became {}", bytes.len());
             let read = codec.decode_chunk(&ChunkId::from_body(body), flags, raw_len, bytes);
             assert!(read.expect("the payload is intact") == body, "{len} bytes");
@@ -171,11 +213,23 @@ mod tests {
     fn large_batches_are_compressed_only_if_allowed() {
         let text = b"a line of text, and another one\n".repeat(1000);
         for codec in [Codec::new(None), Codec::new(Some(&[7; 32]))] {
-            for (len, may_compress) in [(MAX_SMALL_BYTES, true), (text.len(), true), (text.len(), false)] {
+            for (len, may_compress) in [
+                (MAX_SMALL_BYTES, true),
+                (text.len(), true),
+                (text.len(), false),
+            ] {
                 let plain = text[..len].to_vec();
-                let Payload { flags, raw_len, bytes, .. } = codec.encode_meta(plain.clone(), may_compress);
+                let Payload {
+                    flags,
+                    raw_len,
+                    bytes,
+                    ..
+                } = codec.encode_meta(plain.clone(), may_compress);
                 let is_compressed = may_compress && len > MAX_SMALL_BYTES;
-                assert_eq!((flags & ZSTD != 0, bytes.len() < len / 10), (is_compressed, is_compressed));
+                assert_eq!(
+                    (flags & ZSTD != 0, bytes.len() < len / 10),
+                    (is_compressed, is_compressed)
+                );
                 let read = codec.decode_meta(flags, raw_len, bytes);
                 assert!(read.expect("the payload is intact") == plain, "{len} bytes");
             }
@@ -186,8 +240,17 @@ mod tests {
     fn compressed_bodies_are_decrypted_and_verified() {
         let body = b"a line of text, and another one\n".repeat(200);
         for codec in [Codec::new(None), Codec::new(Some(&[7; 32]))] {
-            let Payload { flags, raw_len, bytes, .. } = codec.encode_chunk(&body).expect("text shrinks");
-            let read = |id| codec.verify_compressed(&id, flags, raw_len, bytes.clone()).ok();
+            let Payload {
+                flags,
+                raw_len,
+                bytes,
+                ..
+            } = codec.encode_chunk(&body).expect("text shrinks");
+            let read = |id| {
+                codec
+                    .verify_compressed(&id, flags, raw_len, bytes.clone())
+                    .ok()
+            };
             assert_eq!(read(ChunkId::from_body(&body)), compress(&body));
             assert_eq!(read(ChunkId::from_body(b"other")), None);
         }
@@ -197,10 +260,17 @@ mod tests {
     fn fuzzed_chunks_never_panic_or_decode_wrongly() {
         let codec = Codec::new(None);
         let body = b"a line of text, and another one\n".repeat(200);
-        let Payload { flags, raw_len, bytes, .. } = codec.encode_chunk(&body).expect("text shrinks");
+        let Payload {
+            flags,
+            raw_len,
+            bytes,
+            ..
+        } = codec.encode_chunk(&body).expect("text shrinks");
         let id = ChunkId::from_body(&body);
         fuzz(&[bytes], |stored| {
-            let Ok(read) = codec.decode_chunk(&id, flags, raw_len, stored.to_vec()) else { return };
+            let Ok(read) = codec.decode_chunk(&id, flags, raw_len, stored.to_vec()) else {
+                return;
+            };
             assert!(read == body);
         });
     }

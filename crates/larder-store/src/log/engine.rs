@@ -97,7 +97,9 @@ impl Engine {
         if let Some(found) = self.tables.read().find(key) {
             return Ok(found.map(<[u8]>::to_vec));
         }
-        self.index()?.get(key).inspect_err(|error| self.report_index_error(error))
+        self.index()?
+            .get(key)
+            .inspect_err(|error| self.report_index_error(error))
     }
 
     /// Returns the value of a catalog key.
@@ -105,14 +107,18 @@ impl Engine {
     /// # Errors
     /// `Corrupt` if the value is damaged, and errors of the index.
     pub(crate) fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let Some(mut slot) = self.slot(key)? else { return Ok(None) };
+        let Some(mut slot) = self.slot(key)? else {
+            return Ok(None);
+        };
         loop {
             let found = Slot::decode(&slot)?;
             let location = match found {
                 Slot::Inline(_) => return Ok(Some(slot::into_inline(slot))),
                 Slot::Encrypted(_) => return self.codec.decode_slot(found),
                 Slot::Pointer(location) => location,
-                Slot::Chunk(_) => return Err(Error::invalid("key belongs to a chunk, not to a value")),
+                Slot::Chunk(_) => {
+                    return Err(Error::invalid("key belongs to a chunk, not to a value"));
+                }
             };
             match self.read_large_value(key, location) {
                 Ok(value) => return Ok(Some(value)),
@@ -132,7 +138,12 @@ impl Engine {
     ///
     /// # Errors
     /// `Corrupt` if a value is damaged; index errors.
-    pub(crate) fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
+    pub(crate) fn scan(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>> {
         let mut pairs = Vec::new();
         let mut after = after.map(<[u8]>::to_vec);
         while pairs.len() < limit {
@@ -149,7 +160,9 @@ impl Engine {
                     }
                     // If the key was deleted meanwhile, skip it, as a later scan would.
                     Slot::Pointer(_) => pairs.extend(self.value(&key)?.map(|value| (key, value))),
-                    Slot::Chunk(_) => return Err(Error::invalid("keys belong to chunks, not to values")),
+                    Slot::Chunk(_) => {
+                        return Err(Error::invalid("keys belong to chunks, not to values"));
+                    }
                 }
             }
             if is_last {
@@ -173,20 +186,26 @@ impl Engine {
         let mut last_key = Vec::new();
         let mut needs_scan = false;
         let mut outcome = Ok(());
-        self.visit_slots(prefix, after, limit, |key, slot| match Slot::decode(&slot) {
-            Ok(Slot::Inline(value)) if visited < PAGE_SIZE => {
-                visited += 1;
-                key.as_ref().clone_into(&mut last_key);
-                outcome = visitor(&key, value);
-                outcome.is_ok()
-            }
-            _ => {
-                needs_scan = true;
-                false
+        self.visit_slots(prefix, after, limit, |key, slot| {
+            match Slot::decode(&slot) {
+                Ok(Slot::Inline(value)) if visited < PAGE_SIZE => {
+                    visited += 1;
+                    key.as_ref().clone_into(&mut last_key);
+                    outcome = visitor(&key, value);
+                    outcome.is_ok()
+                }
+                _ => {
+                    needs_scan = true;
+                    false
+                }
             }
         })?;
         if needs_scan {
-            let after = if visited == 0 { after } else { Some(last_key.as_slice()) };
+            let after = if visited == 0 {
+                after
+            } else {
+                Some(last_key.as_slice())
+            };
             for (key, value) in self.scan(prefix, after, limit - visited)? {
                 visitor(&key, &value)?;
             }
@@ -195,7 +214,12 @@ impl Engine {
     }
 
     /// Like [`Engine::scan`], but returns only the keys, and reads no value.
-    pub(crate) fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
+    pub(crate) fn keys(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Vec<u8>>> {
         let mut keys: Vec<Vec<u8>> = Vec::new();
         loop {
             let last = keys.last().map(Vec::as_slice).or(after);
@@ -274,7 +298,11 @@ impl Engine {
     ///
     /// # Errors
     /// Same as [`Engine::apply`].
-    pub(crate) fn apply_for(&self, project: ProjectNumber, batch: WriteBatch) -> Result<LogPosition> {
+    pub(crate) fn apply_for(
+        &self,
+        project: ProjectNumber,
+        batch: WriteBatch,
+    ) -> Result<LogPosition> {
         self.admit(&batch)?;
         let mut payloads = self.payloads_for(project, &batch, true)?;
         match self.raise_format(&payloads) {
@@ -294,14 +322,18 @@ impl Engine {
             log.mark_visible();
         }
         let feed_headers = &headers[headers.len() - edits::parts_with_changes(&batch)..];
-        self.feeds.add(project, feed_headers.iter().map(|header| header.position));
+        self.feeds
+            .add(project, feed_headers.iter().map(|header| header.position));
         let mut slots = Vec::with_capacity(batch.edits.len());
         let mut edits = batch.edits.into_iter();
         for (header, payload) in headers.iter().zip(&payloads) {
             let part = edits.by_ref().take(payload.edits);
-            slots.extend(
-                part.map(|(key, value)| (key, value.map(|value| self.codec.encode_slot(header, &value)))),
-            );
+            slots.extend(part.map(|(key, value)| {
+                (
+                    key,
+                    value.map(|value| self.codec.encode_slot(header, &value)),
+                )
+            }));
         }
         let end = log.end();
         self.apply_slots(log, slots);
@@ -315,7 +347,9 @@ impl Engine {
         slots: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>,
     ) {
         let mut tables = self.tables.write();
-        slots.into_iter().for_each(|(key, slot)| tables.active.set(key, slot));
+        slots
+            .into_iter()
+            .for_each(|(key, slot)| tables.active.set(key, slot));
         let is_full = tables.active.bytes() >= self.settings.memtable_bytes;
         drop(tables);
         self.after_append(log, is_full);
@@ -339,11 +373,15 @@ impl Engine {
     /// Updates the superblock's format version to `change(current)`.
     pub(crate) fn change_format(&self, change: impl FnOnce(Version) -> Version) -> Result<()> {
         let mut superblock = self.superblock.lock();
-        let next = Superblock { version: change(superblock.version), ..*superblock };
+        let next = Superblock {
+            version: change(superblock.version),
+            ..*superblock
+        };
         if self.version.load(Ordering::Acquire) == next.version as u32 {
             return Ok(());
         }
-        self.reserve.with_reserve(|| self.replace_superblock(&next))?;
+        self.reserve
+            .with_reserve(|| self.replace_superblock(&next))?;
         *superblock = next;
         self.version.store(next.version as u32, Ordering::Release);
         Ok(())
@@ -358,7 +396,9 @@ impl Engine {
         log: &mut LogEndGuard<'_>,
         payloads: &[Payload],
     ) -> Result<Vec<Header>> {
-        self.reserve.with_reserve(|| log.append_batch(payloads)).inspect(|_| log.mark_visible())
+        self.reserve
+            .with_reserve(|| log.append_batch(payloads))
+            .inspect(|_| log.mark_visible())
     }
 
     /// Encodes a batch that has no feed entries as META payloads, using the store's current format.
@@ -380,9 +420,16 @@ impl Engine {
         let encode = |part: EncodedPayload| {
             let payload = self.codec.encode_meta(part.bytes, may_compress);
             let flags = payload.flags | if part.is_format_2 { FORMAT_2 } else { 0 };
-            Payload { flags, edits: part.edit_count, ..payload }
+            Payload {
+                flags,
+                edits: part.edit_count,
+                ..payload
+            }
         };
-        Ok(edits::encode(project, batch)?.into_iter().map(encode).collect())
+        Ok(edits::encode(project, batch)?
+            .into_iter()
+            .map(encode)
+            .collect())
     }
 
     /// Releases the lock on the end of the log and requests a checkpoint if one is due. `is_full` is true if
@@ -392,7 +439,10 @@ impl Engine {
         log.release();
         let mut checkpointer = self.checkpointer.lock();
         // A checkpoint may have moved past `end` since the lock was released.
-        let segments = u64::from(end.segment().saturating_sub(checkpointer.checkpoint.segment()));
+        let segments = u64::from(
+            end.segment()
+                .saturating_sub(checkpointer.checkpoint.segment()),
+        );
         let bytes_from_segment_start =
             segments * u64::from(self.settings.segment_bytes) + u64::from(end.offset());
         let due = is_full
@@ -415,23 +465,32 @@ impl Engine {
     /// `Unavailable` while the index is being rebuilt or after the store is closed.
     pub(crate) fn index(&self) -> Result<Arc<Index>> {
         let index = self.index.read().clone();
-        index.ok_or_else(|| Error::unavailable("the index is being rebuilt, or the store is closed"))
+        index
+            .ok_or_else(|| Error::unavailable("the index is being rebuilt, or the store is closed"))
     }
 
     fn read_large_value(&self, key: &[u8], location: RecordLocation) -> Result<Vec<u8>> {
-        let stored = self.segments.checked_payload(location.position, location.stored_len);
+        let stored = self
+            .segments
+            .checked_payload(location.position, location.stored_len);
         // If the segment is missing, the value is damaged, not absent.
         let stored = stored.map_err(|error| match error.kind() {
-            ErrorKind::NotFound => {
-                Error::corrupt(format!("the segment containing record {} is missing", location.position))
-                    .with_source(error)
-            }
+            ErrorKind::NotFound => Error::corrupt(format!(
+                "the segment containing record {} is missing",
+                location.position
+            ))
+            .with_source(error),
             _ => error,
         })?;
-        let plain = self.codec.decode_meta(location.flags, location.raw_len, stored)?;
+        let plain = self
+            .codec
+            .decode_meta(location.flags, location.raw_len, stored)?;
         match edits::decode(&plain)?.edits.as_slice() {
             [(found, Some(value))] if *found == key => Ok(value.to_vec()),
-            _ => Err(Error::corrupt(format!("record {} holds the value of another key", location.position))),
+            _ => Err(Error::corrupt(format!(
+                "record {} holds the value of another key",
+                location.position
+            ))),
         }
     }
 }

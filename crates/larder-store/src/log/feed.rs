@@ -35,7 +35,12 @@ struct FeedReader {
 impl Engine {
     /// Returns the cursor after the newest entry.
     pub(crate) fn latest_cursor(&self) -> Cursor {
-        encode_cursor(self.appender.committed_end().unwrap_or_else(|| self.appender.end()), 0)
+        encode_cursor(
+            self.appender
+                .committed_end()
+                .unwrap_or_else(|| self.appender.end()),
+            0,
+        )
     }
 
     /// Returns up to `limit` feed entries of `project` after the cursor `after`, and the cursor following the
@@ -57,9 +62,17 @@ impl Engine {
         if position > end {
             return Err(unknown_cursor());
         }
-        visible_end.map_or(Ok(()), |visible_end| self.appender.wait_durable(visible_end))?;
+        visible_end.map_or(Ok(()), |visible_end| {
+            self.appender.wait_durable(visible_end)
+        })?;
         let end = visible_end.unwrap_or(end);
-        let mut reader = FeedReader { project, position, skip, changes: Vec::new(), limit };
+        let mut reader = FeedReader {
+            project,
+            position,
+            skip,
+            changes: Vec::new(),
+            limit,
+        };
         while reader.changes.len() < limit && reader.position < end {
             let next = self.next_record_with_changes(&reader, end);
             if let Some(next) = next.filter(|next| *next != reader.position) {
@@ -71,8 +84,13 @@ impl Engine {
                 return Err(unknown_cursor());
             }
             let records = RecordReader::open(&self.segments, reader.position..end);
-            let mut records =
-                records.map_err(|e| if e.kind() == ErrorKind::NotFound { unknown_cursor() } else { e })?;
+            let mut records = records.map_err(|e| {
+                if e.kind() == ErrorKind::NotFound {
+                    unknown_cursor()
+                } else {
+                    e
+                }
+            })?;
             self.read_feed(&mut records, &mut reader, end)?;
         }
         Ok((reader.changes, encode_cursor(reader.position, reader.skip)))
@@ -86,17 +104,30 @@ impl Engine {
         let to = self.feeds.complete_from().min(end).segment();
         to.saturating_sub(from) <= MAX_SCANNED_SEGMENTS
             && self.segments.contains_range(from, to)
-            && (from..=to).filter(|number| self.segments.is_meta_missing(*number)).count()
+            && (from..=to)
+                .filter(|number| self.segments.is_meta_missing(*number))
+                .count()
                 <= MAX_FETCHED_SEGMENTS
     }
 
     /// Returns the position of the next record with entries for `reader`, or `end` if there is none. Returns
     /// `None` if the feed index does not know, in which case the log must be scanned.
-    fn next_record_with_changes(&self, reader: &FeedReader, end: LogPosition) -> Option<LogPosition> {
-        self.feeds.next(reader.project, reader.position).map(|next| next.min(end))
+    fn next_record_with_changes(
+        &self,
+        reader: &FeedReader,
+        end: LogPosition,
+    ) -> Option<LogPosition> {
+        self.feeds
+            .next(reader.project, reader.position)
+            .map(|next| next.min(end))
     }
 
-    fn read_feed(&self, records: &mut RecordReader, reader: &mut FeedReader, end: LogPosition) -> Result<()> {
+    fn read_feed(
+        &self,
+        records: &mut RecordReader,
+        reader: &mut FeedReader,
+        end: LogPosition,
+    ) -> Result<()> {
         while reader.changes.len() < reader.limit && reader.position < end {
             if records.at_end() {
                 reader.position = LogPosition::first_in(reader.position.segment() + 1);
@@ -105,11 +136,15 @@ impl Engine {
             let header = records.header()?.ok_or_else(unknown_cursor)?;
             if header.kind == RecordKind::Meta {
                 let payload = records.payload(&header)?.ok_or_else(unknown_cursor)?;
-                let plain = self.codec.decode_meta(header.flags, header.raw_len, payload)?;
+                let plain = self
+                    .codec
+                    .decode_meta(header.flags, header.raw_len, payload)?;
                 let found = edits::decode(&plain)?.changes_for(reader.project)?;
                 let entry_count = found.len();
                 let remaining = reader.limit - reader.changes.len();
-                reader.changes.extend(found.into_iter().skip(reader.skip).take(remaining));
+                reader
+                    .changes
+                    .extend(found.into_iter().skip(reader.skip).take(remaining));
                 if entry_count.saturating_sub(reader.skip) > remaining {
                     reader.skip += remaining;
                     return Ok(());
@@ -166,6 +201,9 @@ mod tests {
     fn cursor_encoding_is_stable() {
         let encoded = encode_cursor(LogPosition::new(2, 0x0103), 5);
         assert_eq!(encoded.0, [0, 0, 0, 2, 0, 0, 1, 3, 0, 0, 0, 5]);
-        assert_eq!(decode_cursor(&encoded.0).expect("cursor is valid"), (LogPosition::new(2, 0x0103), 5));
+        assert_eq!(
+            decode_cursor(&encoded.0).expect("cursor is valid"),
+            (LogPosition::new(2, 0x0103), 5)
+        );
     }
 }

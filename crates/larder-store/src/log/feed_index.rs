@@ -27,7 +27,10 @@ struct Records {
 impl FeedIndex {
     /// Creates the index for a log that ends at `end`.
     pub(crate) fn new(end: LogPosition) -> Self {
-        Self(Mutex::new(Records { complete_from: end, ..Records::default() }))
+        Self(Mutex::new(Records {
+            complete_from: end,
+            ..Records::default()
+        }))
     }
 
     /// Returns the position from which the index is complete.
@@ -50,7 +53,9 @@ impl FeedIndex {
         if from < records.complete_from {
             return None;
         }
-        let Some(positions) = records.by_project.get(&project) else { return Some(LogPosition::MAX) };
+        let Some(positions) = records.by_project.get(&project) else {
+            return Some(LogPosition::MAX);
+        };
         let next = positions.partition_point(|position| *position < from);
         Some(positions.get(next).copied().unwrap_or(LogPosition::MAX))
     }
@@ -62,12 +67,19 @@ impl Records {
             self.forget_oldest();
         }
         self.order.push_back(project);
-        self.by_project.entry(project).or_default().push_back(position);
+        self.by_project
+            .entry(project)
+            .or_default()
+            .push_back(position);
     }
 
     fn forget_oldest(&mut self) {
-        let Some(project) = self.order.pop_front() else { return };
-        let Some(positions) = self.by_project.get_mut(&project) else { return };
+        let Some(project) = self.order.pop_front() else {
+            return;
+        };
+        let Some(positions) = self.by_project.get_mut(&project) else {
+            return;
+        };
         if let Some(oldest) = positions.pop_front() {
             self.complete_from = LogPosition(oldest.0 + 1);
         }
@@ -94,13 +106,39 @@ mod tests {
         feeds.add(OTHER, [at(200), at(300)].into_iter());
         feeds.add(HOME, [at(400)].into_iter());
         feeds.add(OTHER, [at(500)].into_iter());
-        assert_eq!(feeds.next(OTHER, at(199)), None, "older changes are unknown");
-        for (from, other, home) in [(200, 200, 400), (201, 300, 400), (400, 500, 400), (401, 500, 0)] {
-            let expected = |offset| if offset == 0 { LogPosition::MAX } else { at(offset) };
-            assert_eq!(feeds.next(OTHER, at(from)), Some(expected(other)), "from {from}");
-            assert_eq!(feeds.next(HOME, at(from)), Some(expected(home)), "from {from}");
+        assert_eq!(
+            feeds.next(OTHER, at(199)),
+            None,
+            "older changes are unknown"
+        );
+        for (from, other, home) in [
+            (200, 200, 400),
+            (201, 300, 400),
+            (400, 500, 400),
+            (401, 500, 0),
+        ] {
+            let expected = |offset| {
+                if offset == 0 {
+                    LogPosition::MAX
+                } else {
+                    at(offset)
+                }
+            };
+            assert_eq!(
+                feeds.next(OTHER, at(from)),
+                Some(expected(other)),
+                "from {from}"
+            );
+            assert_eq!(
+                feeds.next(HOME, at(from)),
+                Some(expected(home)),
+                "from {from}"
+            );
         }
-        assert_eq!(feeds.next(ProjectNumber(9), at(200)), Some(LogPosition::MAX));
+        assert_eq!(
+            feeds.next(ProjectNumber(9), at(200)),
+            Some(LogPosition::MAX)
+        );
     }
 
     #[test]
@@ -111,6 +149,10 @@ mod tests {
         assert_eq!(feeds.next(OTHER, at(1)), None);
         assert_eq!(feeds.next(OTHER, at(2)), Some(LogPosition::MAX));
         assert_eq!(feeds.next(HOME, at(2)), Some(at(2)));
-        assert_eq!(feeds.0.lock().by_project.len(), 1, "projects without changes take no memory");
+        assert_eq!(
+            feeds.0.lock().by_project.len(),
+            1,
+            "projects without changes take no memory"
+        );
     }
 }

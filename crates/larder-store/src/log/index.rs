@@ -16,8 +16,8 @@ use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 use lsm_tree::config::PartitioningPolicy;
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Checksum, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
-    TableId,
+    AbstractTree, AnyTree, Cache, Checksum, Config, DescriptorTable, Guard, SeqNo,
+    SequenceNumberCounter, TableId,
 };
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -90,8 +90,10 @@ impl IndexFile {
     pub(crate) fn read(&self) -> Result<Vec<u8>> {
         let content = catch_lsm(|| Ok(read_all(&self.file)?))?;
         if content_checksum(&content) != self.checksum {
-            return Err(Error::corrupt(format!("index file {} is damaged", self.name))
-                .with_hint("run `larder admin rebuild`"));
+            return Err(
+                Error::corrupt(format!("index file {} is damaged", self.name))
+                    .with_hint("run `larder admin rebuild`"),
+            );
         }
         Ok(content)
     }
@@ -105,15 +107,22 @@ impl Index {
     /// disk is full.
     pub(crate) fn open(folder: &Path, cache_bytes: u64) -> Result<Self> {
         let sequence_counter = SequenceNumberCounter::default();
-        let config = Config::new(folder, sequence_counter.clone(), SequenceNumberCounter::default())
-            .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
-            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(MAX_OPEN_FILES))))
-            // With partitioning, a lookup reads one 4 KiB block of the filter and of the block index instead
-            // of 100 KiB or more.
-            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
-            .index_block_partitioning_policy(PartitioningPolicy::all(true));
+        let config = Config::new(
+            folder,
+            sequence_counter.clone(),
+            SequenceNumberCounter::default(),
+        )
+        .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
+        .use_descriptor_table(Some(Arc::new(DescriptorTable::new(MAX_OPEN_FILES))))
+        // With partitioning, a lookup reads one 4 KiB block of the filter and of the block index instead
+        // of 100 KiB or more.
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+        .index_block_partitioning_policy(PartitioningPolicy::all(true));
         let tree = catch_lsm(|| config.open())?;
-        sequence_counter.set(tree.get_highest_persisted_seqno().map_or(0, |last| last + 1));
+        sequence_counter.set(
+            tree.get_highest_persisted_seqno()
+                .map_or(0, |last| last + 1),
+        );
         let folder = folder.to_owned();
         Ok(Self {
             tree,
@@ -137,13 +146,18 @@ impl Index {
         let folder = root.join(format!("{number:08}"));
         let failed = |e| Error::io("create an index", e);
         std::fs::create_dir_all(&folder).map_err(failed)?;
-        File::open(root).and_then(|root| root.sync_all()).map_err(failed)?;
+        File::open(root)
+            .and_then(|root| root.sync_all())
+            .map_err(failed)?;
         Self::open(&folder, cache_bytes)
     }
 
     /// Deletes all other indexes in `root`. None of them may be open.
     pub(crate) fn remove_others(&self, root: &Path) {
-        index_folders(root).iter().filter(|folder| **folder != self.folder).for_each(|folder| remove(folder));
+        index_folders(root)
+            .iter()
+            .filter(|folder| **folder != self.folder)
+            .for_each(|folder| remove(folder));
     }
 
     /// Deletes this index once its last reader has finished.
@@ -156,11 +170,17 @@ impl Index {
     /// # Errors
     /// `Corrupt` if the index is damaged or cannot be read.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.cache.get(key, || catch_lsm(|| Ok(self.tree.get(key, LATEST)?.map(|slot| slot.to_vec()))))
+        self.cache.get(key, || {
+            catch_lsm(|| Ok(self.tree.get(key, LATEST)?.map(|slot| slot.to_vec())))
+        })
     }
 
     /// Iterates in key order over the current pairs from `start` to the last key that starts with `prefix`.
-    pub(crate) fn range(&self, start: Bound<&[u8]>, prefix: &[u8]) -> impl Iterator<Item = Result<KeyValue>> {
+    pub(crate) fn range(
+        &self,
+        start: Bound<&[u8]>,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = Result<KeyValue>> {
         let end = prefix_end(prefix);
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let start = match start {
@@ -191,7 +211,10 @@ impl Index {
             self.merge_step()?;
         }
         if self.unmerged_runs()? >= MAX_RUNS {
-            return Err(Error::new(ErrorKind::NoSpace, "no space to merge the index tables"));
+            return Err(Error::new(
+                ErrorKind::NoSpace,
+                "no space to merge the index tables",
+            ));
         }
         let written = self.mutate(|| {
             let mut ingestion = self.tree.ingestion()?;
@@ -240,15 +263,16 @@ impl Index {
             let total_bytes: u64 = version.iter_levels().map(|level| level.size()).sum();
             Ok((version.l0().size(), version.l0().run_count(), total_bytes))
         })?;
-        let strategy: Arc<dyn CompactionStrategy> =
-            if available >= unmerged_bytes + (total_bytes - unmerged_bytes).min(MERGE_STEP_BYTES) {
-                Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES))
-            } else if unmerged_runs >= RUNS_BEFORE_MERGE_ON_FULL_DISK && available >= unmerged_bytes {
-                // Merges the new tables with each other only.
-                Arc::new(PullDown(0, 0))
-            } else {
-                return Ok(());
-            };
+        let strategy: Arc<dyn CompactionStrategy> = if available
+            >= unmerged_bytes + (total_bytes - unmerged_bytes).min(MERGE_STEP_BYTES)
+        {
+            Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES))
+        } else if unmerged_runs >= RUNS_BEFORE_MERGE_ON_FULL_DISK && available >= unmerged_bytes {
+            // Merges the new tables with each other only.
+            Arc::new(PullDown(0, 0))
+        } else {
+            return Ok(());
+        };
         match self.mutate(|| self.tree.compact(strategy, LATEST)) {
             Err(error) if error.kind().is_full() => Ok(()),
             merged => merged,
@@ -267,11 +291,17 @@ impl Index {
         let result = catch_lsm(mutate);
         if result.is_err() {
             let used: HashSet<TableId> = catch_lsm(|| {
-                Ok(self.tree.current_version().iter_tables().map(|table| table.id()).collect())
+                Ok(self
+                    .tree
+                    .current_version()
+                    .iter_tables()
+                    .map(|table| table.id())
+                    .collect())
             })?;
             for table in (first..self.tree.next_table_id()).filter(|table| !used.contains(table)) {
                 // Ignore errors, because the table's file may never have been created.
-                let _ = std::fs::remove_file(self.folder.join(TABLES_FOLDER).join(table.to_string()));
+                let _ =
+                    std::fs::remove_file(self.folder.join(TABLES_FOLDER).join(table.to_string()));
             }
         }
         result
@@ -287,13 +317,17 @@ impl Index {
             // The file holds the version number of the table list (8 bytes) and its checksum (16 bytes).
             // Source: lsm-tree, persist_version.
             let current = std::fs::read(self.folder.join(CURRENT_FILE))?;
-            let checksum =
-                current.get(8..24).and_then(|bytes| bytes.try_into().ok()).map(u128::from_le_bytes);
+            let checksum = current
+                .get(8..24)
+                .and_then(|bytes| bytes.try_into().ok())
+                .map(u128::from_le_bytes);
             verify_file(
                 &self.folder.join(format!("v{}", version.id())),
                 Checksum::from_raw(checksum.unwrap_or(0)),
             )?;
-            version.iter_tables().try_for_each(|table| verify_file(&table.path, table.checksum()))
+            version
+                .iter_tables()
+                .try_for_each(|table| verify_file(&table.path, table.checksum()))
         })
     }
 
@@ -308,12 +342,20 @@ impl Index {
             let mut files = Vec::new();
             for name in [CURRENT_FILE.to_owned(), format!("v{}", version.id())] {
                 let file = File::open(self.folder.join(&name))?;
-                files.push(IndexFile { name, checksum: content_checksum(&read_all(&file)?), file });
+                files.push(IndexFile {
+                    name,
+                    checksum: content_checksum(&read_all(&file)?),
+                    file,
+                });
             }
             for table in version.iter_tables() {
                 let name = format!("{TABLES_FOLDER}/{}", table.id());
                 let file = File::open(self.folder.join(&name))?;
-                files.push(IndexFile { name, checksum: table.checksum().into_u128(), file });
+                files.push(IndexFile {
+                    name,
+                    checksum: table.checksum().into_u128(),
+                    file,
+                });
             }
             Ok(files)
         })
@@ -351,7 +393,9 @@ fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 /// Computes the checksum that lsm-tree uses for tables, 128-bit XXH3.
 pub(crate) fn content_checksum(content: &[u8]) -> u128 {
     let mut hasher = ChecksummedWriter::new(std::io::sink());
-    hasher.write_all(content).expect("writing to a sink cannot fail");
+    hasher
+        .write_all(content)
+        .expect("writing to a sink cannot fail");
     hasher.checksum().into_u128()
 }
 
@@ -365,19 +409,32 @@ fn read_all(file: &File) -> std::io::Result<Vec<u8>> {
 /// its parent.
 pub(crate) fn keep_only(disk: &Disk, is_kept: impl Fn(&str) -> bool) -> Result<[String; 3]> {
     let root = disk.path(FOLDER);
-    let newest = format!("{FOLDER}/{:08}", index_numbers(&root).into_iter().max().unwrap_or(1));
-    index_folders(&root).iter().skip(1).for_each(|folder| remove(folder));
+    let newest = format!(
+        "{FOLDER}/{:08}",
+        index_numbers(&root).into_iter().max().unwrap_or(1)
+    );
+    index_folders(&root)
+        .iter()
+        .skip(1)
+        .for_each(|folder| remove(folder));
     disk.create_folder(&format!("{newest}/{TABLES_FOLDER}"))?;
     for prefix in [String::new(), format!("{TABLES_FOLDER}/")] {
         let entries = std::fs::read_dir(disk.path(&format!("{newest}/{prefix}")));
-        for entry in entries.map_err(|e| Error::io("list the index", e))?.flatten() {
+        for entry in entries
+            .map_err(|e| Error::io("list the index", e))?
+            .flatten()
+        {
             let name = format!("{prefix}{}", entry.file_name().display());
             if entry.path().is_file() && !is_kept(&name) {
                 disk.remove(&format!("{newest}/{name}"))?;
             }
         }
     }
-    Ok([format!("{newest}/{TABLES_FOLDER}"), newest, FOLDER.to_owned()])
+    Ok([
+        format!("{newest}/{TABLES_FOLDER}"),
+        newest,
+        FOLDER.to_owned(),
+    ])
 }
 
 /// Compares a file with its checksum.
@@ -406,24 +463,36 @@ pub(crate) fn existing_indexes(root: &Path) -> Vec<PathBuf> {
 fn index_folders(root: &Path) -> Vec<PathBuf> {
     let mut numbers = index_numbers(root);
     numbers.sort_unstable_by(|a, b| b.cmp(a));
-    numbers.into_iter().map(|number| root.join(format!("{number:08}"))).collect()
+    numbers
+        .into_iter()
+        .map(|number| root.join(format!("{number:08}")))
+        .collect()
 }
 
 fn index_numbers(root: &Path) -> Vec<u32> {
     let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
 }
 
 /// Resource exhaustion errors, which do not indicate damage to the index files.
-const TRANSIENT_ERRNOS: [i32; 6] =
-    [libc::ENOSPC, libc::EDQUOT, libc::EFBIG, libc::ENOMEM, libc::EMFILE, libc::ENFILE];
+const TRANSIENT_ERRNOS: [i32; 6] = [
+    libc::ENOSPC,
+    libc::EDQUOT,
+    libc::EFBIG,
+    libc::ENOMEM,
+    libc::EMFILE,
+    libc::ENFILE,
+];
 
 /// Calls into lsm-tree, which may panic on damaged data. Converts panics and errors to `Corrupt`, except for
 /// the errors listed in [`TRANSIENT_ERRNOS`].
 fn catch_lsm<T>(calls: impl FnOnce() -> lsm_tree::Result<T>) -> Result<T> {
     match catch_unwind(AssertUnwindSafe(calls)) {
         Ok(Err(lsm_tree::Error::Io(e)))
-            if e.raw_os_error().is_some_and(|e| TRANSIENT_ERRNOS.contains(&e)) =>
+            if e.raw_os_error()
+                .is_some_and(|e| TRANSIENT_ERRNOS.contains(&e)) =>
         {
             Err(Error::io("use the index", e))
         }
@@ -450,14 +519,22 @@ mod tests {
         for number in 0..300 {
             let mut new = Memtable::default();
             new.set(key(number), changed(number));
-            index.write(&new, Some(LogPosition(number.into()))).expect("the index is written");
+            index
+                .write(&new, Some(LogPosition(number.into())))
+                .expect("the index is written");
             index.merge_within(available).expect("the new tables fit");
-            assert!(index.unmerged_runs().expect("the index is readable") < RUNS_BEFORE_MERGE_ON_FULL_DISK);
+            assert!(
+                index.unmerged_runs().expect("the index is readable")
+                    < RUNS_BEFORE_MERGE_ON_FULL_DISK
+            );
         }
         let slot = |number| index.get(&key(number)).expect("the index is readable");
         assert!((0..300).all(|number| slot(number) == changed(number)));
         assert_eq!((slot(300), slot(10_000)), (Some(vec![1; 100]), None));
         assert_eq!(index.range(Bound::Unbounded, &[]).count(), 9850);
-        assert_eq!(index.complete_to().expect("the index is readable"), Some(LogPosition(299)));
+        assert_eq!(
+            index.complete_to().expect("the index is readable"),
+            Some(LogPosition(299))
+        );
     }
 }

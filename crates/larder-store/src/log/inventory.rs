@@ -24,13 +24,19 @@ pub struct Inventory {
 impl Inventory {
     /// Reads the whole index once, in key order, which is much faster than looking up each chunk.
     pub(crate) fn read(engine: &Engine, offloaded_bytes: u64) -> Result<Self> {
-        let mut inventory = Self { log_bytes: engine.log_bytes()?, offloaded_bytes, ..Self::default() };
+        let mut inventory = Self {
+            log_bytes: engine.log_bytes()?,
+            offloaded_bytes,
+            ..Self::default()
+        };
         inventory.disk_bytes = disk_usage(engine.disk.root())?;
         engine.for_each_slot(&[], |key, value| {
             match Slot::decode(&value)? {
                 Slot::Chunk(location) if key.first() == Some(&CHUNK) => {
                     let bytes = u32::try_from(location.record_bytes()).unwrap_or(u32::MAX);
-                    inventory.chunks.push((slot::parse_chunk_key(&key)?.prefix(), bytes));
+                    inventory
+                        .chunks
+                        .push((slot::parse_chunk_key(&key)?.prefix(), bytes));
                 }
                 Slot::Pointer(location) => inventory.metadata_bytes += location.record_bytes(),
                 _ => inventory.metadata_bytes += (key.len() + value.len()) as u64,
@@ -44,7 +50,10 @@ impl Inventory {
     /// Returns the bytes that a chunk takes in the log, after compression. Returns 0 if the chunk has been
     /// claimed before or is not stored.
     pub fn claim(&mut self, id: &ChunkId) -> u64 {
-        match self.chunks.binary_search_by_key(&id.prefix(), |(prefix, _)| *prefix) {
+        match self
+            .chunks
+            .binary_search_by_key(&id.prefix(), |(prefix, _)| *prefix)
+        {
             Ok(index) => std::mem::take(&mut self.chunks[index].1).into(),
             Err(_) => 0,
         }
@@ -58,10 +67,14 @@ fn disk_usage(root: &Path) -> Result<u64> {
     let mut bytes = 0;
     let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
-        let Ok(entries) = folder.read_dir() else { continue };
+        let Ok(entries) = folder.read_dir() else {
+            continue;
+        };
         for entry in entries.flatten() {
             stop::check()?;
-            let Ok(metadata) = entry.metadata() else { continue };
+            let Ok(metadata) = entry.metadata() else {
+                continue;
+            };
             // Source: st_blocks in stat(2).
             bytes += metadata.blocks() * 512;
             if metadata.is_dir() && Some(metadata.dev()) == device {

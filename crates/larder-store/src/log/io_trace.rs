@@ -63,7 +63,10 @@ struct Fault {
 impl IoTrace {
     /// Creates a trace that records every operation.
     pub fn recording() -> Self {
-        Self(Mutex::new(TraceState { recording: true, ..TraceState::default() }))
+        Self(Mutex::new(TraceState {
+            recording: true,
+            ..TraceState::default()
+        }))
     }
 
     /// Lets the next `successes` operations of this type succeed, and makes the following `failures`
@@ -101,7 +104,11 @@ impl IoTrace {
 
     pub(super) fn check(&self, operation: IoOperation) -> io::Result<()> {
         let mut state = self.0.lock();
-        for fault in state.faults.iter_mut().filter(|fault| fault.operation == operation) {
+        for fault in state
+            .faults
+            .iter_mut()
+            .filter(|fault| fault.operation == operation)
+        {
             if fault.remaining_successes > 0 {
                 fault.remaining_successes -= 1;
             } else if fault.remaining_failures > 0 {

@@ -35,7 +35,10 @@ impl Kv for LogKv {
     }
 
     fn apply_for(&self, project: ProjectNumber, batch: WriteBatch) -> Result<u64> {
-        self.0.engine.apply_for(project, batch).map(|position| position.0)
+        self.0
+            .engine
+            .apply_for(project, batch)
+            .map(|position| position.0)
     }
 
     fn wait_durable(&self, position: u64) -> Result<()> {

@@ -25,14 +25,23 @@ struct Edit {
 
 impl Edit {
     fn new(key: &[u8], slot: Option<&[u8]>) -> Self {
-        debug_assert!(slot.is_none_or(|slot| !slot.is_empty()), "a slot begins with its kind");
+        debug_assert!(
+            slot.is_none_or(|slot| !slot.is_empty()),
+            "a slot begins with its kind"
+        );
         let key_len = u16::try_from(key.len()).expect("log records cannot have longer keys");
         let bytes = [&key_len.to_le_bytes()[..], key, slot.unwrap_or_default()].concat();
-        Self { prefix: key_prefix(key), bytes: bytes.into_boxed_slice() }
+        Self {
+            prefix: key_prefix(key),
+            bytes: bytes.into_boxed_slice(),
+        }
     }
 
     fn parts(&self) -> (&[u8], Option<&[u8]>) {
-        let (key_len, rest) = self.bytes.split_first_chunk::<2>().expect("an edit begins with a length");
+        let (key_len, rest) = self
+            .bytes
+            .split_first_chunk::<2>()
+            .expect("an edit begins with a length");
         let (key, slot) = rest.split_at(usize::from(u16::from_le_bytes(*key_len)));
         (key, Some(slot).filter(|slot| !slot.is_empty()))
     }
@@ -58,7 +67,11 @@ fn key_prefix(key: &[u8]) -> u64 {
     // In the keys of projects other than `home`, the project number comes before the id. The prefix has room
     // for only 16 bits of it, so all higher project numbers share one prefix.
     let number = ((rest >> 96) as u64).min(0xffff);
-    let id = if number < 0xffff { id_prefix(rest << 32) >> 16 } else { 0 };
+    let id = if number < 0xffff {
+        id_prefix(rest << 32) >> 16
+    } else {
+        0
+    };
     kind | (number << 40) | id
 }
 
@@ -105,7 +118,9 @@ impl<'a> Borrow<dyn PrefixedKey + 'a> for Edit {
 
 impl Ord for dyn PrefixedKey + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.prefix().cmp(&other.prefix()).then_with(|| self.key().cmp(other.key()))
+        self.prefix()
+            .cmp(&other.prefix())
+            .then_with(|| self.key().cmp(other.key()))
     }
 }
 
@@ -126,7 +141,9 @@ impl Eq for dyn PrefixedKey + '_ {}
 impl Ord for Edit {
     fn cmp(&self, other: &Self) -> Ordering {
         // As for `dyn PrefixedKey`, but without virtual calls.
-        self.prefix.cmp(&other.prefix).then_with(|| self.key().cmp(other.key()))
+        self.prefix
+            .cmp(&other.prefix)
+            .then_with(|| self.key().cmp(other.key()))
     }
 }
 
@@ -197,13 +214,17 @@ impl Memtable {
         if self.kinds[word] & bit == 0 {
             return None;
         }
-        self.edits.get(&(key_prefix(key), key) as &dyn PrefixedKey).map(|edit| edit.parts().1)
+        self.edits
+            .get(&(key_prefix(key), key) as &dyn PrefixedKey)
+            .map(|edit| edit.parts().1)
     }
 
     fn range_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         let start = start.map(|key| (key_prefix(key), key));
         let start = start.as_ref().map(|key| key as &dyn PrefixedKey);
-        self.edits.range::<dyn PrefixedKey + '_, _>((start, Bound::Unbounded)).map(Edit::parts)
+        self.edits
+            .range::<dyn PrefixedKey + '_, _>((start, Bound::Unbounded))
+            .map(Edit::parts)
     }
 }
 
@@ -233,7 +254,9 @@ impl Memtables {
     /// Returns the slot of `key`, `Some(None)` if the key was deleted, or `None` if the tables do not have
     /// it.
     pub(crate) fn find(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.active.find(key).or_else(|| self.frozen.as_ref()?.find(key))
+        self.active
+            .find(key)
+            .or_else(|| self.frozen.as_ref()?.find(key))
     }
 
     /// Merges the tables with `index`, which yields the pairs of the index from `start` on in key order.
@@ -245,13 +268,25 @@ impl Memtables {
         mut visit: impl FnMut(Cow<'_, [u8]>, Cow<'_, [u8]>) -> bool,
     ) -> Result<(), E> {
         let mut active = self.active.range_from(start).peekable();
-        let mut frozen = self.frozen.iter().flat_map(|frozen| frozen.range_from(start)).peekable();
+        let mut frozen = self
+            .frozen
+            .iter()
+            .flat_map(|frozen| frozen.range_from(start))
+            .peekable();
         let mut index = index.peekable();
         loop {
-            let edited = active.peek().into_iter().chain(frozen.peek()).map(|edit| edit.0).min();
+            let edited = active
+                .peek()
+                .into_iter()
+                .chain(frozen.peek())
+                .map(|edit| edit.0)
+                .min();
             let is_later = |key: &[u8]| edited.is_some_and(|edited| edited < key);
-            let indexed = index.next_if(|pair| !matches!(pair, Ok((key, _)) if is_later(key))).transpose()?;
-            let edited = edited.filter(|edited| indexed.as_ref().is_none_or(|(key, _)| key == edited));
+            let indexed = index
+                .next_if(|pair| !matches!(pair, Ok((key, _)) if is_later(key)))
+                .transpose()?;
+            let edited =
+                edited.filter(|edited| indexed.as_ref().is_none_or(|(key, _)| key == edited));
             let should_continue = match (edited, indexed) {
                 (Some(key), _) => {
                     let active_edit = active.next_if(|edit| edit.0 == key);
@@ -311,26 +346,52 @@ mod tests {
 
     #[test]
     fn edits_are_sorted_by_key() {
-        let ids = [0, 1, 2, 255, 256, 0x0102_0304, 1 << 52, 1 << 60, u64::MAX].map(u64::to_be_bytes);
-        let names: [&[u8]; 6] = [b"", b"\0", b"\0\0\x01", b"a", b"a long name", b"a long name too"];
-        let mut keys = vec![vec![], vec![b'm'], vec![b'm', 0], vec![0; 9], vec![0; 20], vec![u8::MAX; 33]];
+        let ids =
+            [0, 1, 2, 255, 256, 0x0102_0304, 1 << 52, 1 << 60, u64::MAX].map(u64::to_be_bytes);
+        let names: [&[u8]; 6] = [
+            b"",
+            b"\0",
+            b"\0\0\x01",
+            b"a",
+            b"a long name",
+            b"a long name too",
+        ];
+        let mut keys = vec![
+            vec![],
+            vec![b'm'],
+            vec![b'm', 0],
+            vec![0; 9],
+            vec![0; 20],
+            vec![u8::MAX; 33],
+        ];
         for kind in [b"d", b"n", b"r"] {
             keys.extend((0..9).map(|len| [&kind[..], &ids[5][..len]].concat()));
-            keys.extend(ids.iter().flat_map(|id| names.map(|name| [&kind[..], id, name].concat())));
+            keys.extend(
+                ids.iter()
+                    .flat_map(|id| names.map(|name| [&kind[..], id, name].concat())),
+            );
         }
         for number in [1, 7, 0xfffe, 0xffff, 0x1_0000, u32::MAX] {
             let project = [&b"\xee"[..], &number.to_be_bytes()].concat();
-            keys.extend(ids.iter().flat_map(|id| names.map(|name| [&project[..], id, name].concat())));
+            keys.extend(
+                ids.iter()
+                    .flat_map(|id| names.map(|name| [&project[..], id, name].concat())),
+            );
         }
         keys.sort();
         keys.dedup();
         let mut table = Memtable::default();
-        keys.iter().rev().for_each(|key| table.set(key.clone(), Some(b"slot".to_vec())));
+        keys.iter()
+            .rev()
+            .for_each(|key| table.set(key.clone(), Some(b"slot".to_vec())));
         assert!(table.iter().map(|(key, _)| key).eq(&keys));
         for (i, key) in keys.iter().enumerate() {
             assert_eq!(table.find(key), Some(Some(&b"slot"[..])), "{key:?}");
             assert!(
-                table.range_from(Bound::Excluded(&key[..])).map(|(key, _)| key).eq(&keys[i + 1..]),
+                table
+                    .range_from(Bound::Excluded(&key[..]))
+                    .map(|(key, _)| key)
+                    .eq(&keys[i + 1..]),
                 "{key:?}"
             );
         }
@@ -356,7 +417,10 @@ mod tests {
         let mut table = Memtable::default();
         for i in 0..FILES {
             table.set([b"n", &i.to_be_bytes()[..]].concat(), Some(vec![1; 120]));
-            table.set([b"d12345678", format!("file-{i}").as_bytes()].concat(), Some(vec![1; 9]));
+            table.set(
+                [b"d12345678", format!("file-{i}").as_bytes()].concat(),
+                Some(vec![1; 9]),
+            );
         }
         let allocated = ALLOCATED_BYTES.get().wrapping_sub(before);
         assert!(
@@ -364,7 +428,11 @@ mod tests {
             "{allocated} bytes, reported as {}",
             table.bytes()
         );
-        assert!(allocated < 300 * FILES, "{} bytes for each file", allocated / FILES);
+        assert!(
+            allocated < 300 * FILES,
+            "{} bytes for each file",
+            allocated / FILES
+        );
     }
 
     #[test]
@@ -377,14 +445,20 @@ mod tests {
         frozen.set(b"b".to_vec(), Some(b"frozen".to_vec()));
         frozen.set(b"d".to_vec(), None);
         tables.frozen = Some(Arc::new(frozen));
-        let indexed =
-            ["a", "b", "c", "d", "e"].map(|key| Ok::<_, ()>((key.as_bytes().into(), b"index".into())));
+        let indexed = ["a", "b", "c", "d", "e"]
+            .map(|key| Ok::<_, ()>((key.as_bytes().into(), b"index".into())));
         let mut seen = Vec::new();
         let collect = |key: Cow<'_, [u8]>, slot: Cow<'_, [u8]>| {
-            seen.push(format!("{}={}", String::from_utf8_lossy(&key), String::from_utf8_lossy(&slot)));
+            seen.push(format!(
+                "{}={}",
+                String::from_utf8_lossy(&key),
+                String::from_utf8_lossy(&slot)
+            ));
             *key != *b"d"
         };
-        tables.merge(Bound::Included(b"a"), indexed.into_iter(), collect).expect("the index has no errors");
+        tables
+            .merge(Bound::Included(b"a"), indexed.into_iter(), collect)
+            .expect("the index has no errors");
         assert_eq!(seen, ["a=frozen", "c=index", "d=active"]);
     }
 

@@ -99,12 +99,19 @@ impl LogStore {
     pub fn open(folder: &Path, settings: LogSettings, deps: &LogDeps) -> Result<Arc<Self>> {
         Self::open_with(Disk::new(folder.to_owned(), deps.trace.clone()), |disk| {
             if backup::has_backup(folder)
-                || disk.superblock()?.is_some_and(|found| found.version == Version::Four)
+                || disk
+                    .superblock()?
+                    .is_some_and(|found| found.version == Version::Four)
             {
-                return Err(Error::invalid("this drive has a backup and cannot be opened without it")
-                    .with_hint("specify the backup with --backup"));
+                return Err(Error::invalid(
+                    "this drive has a backup and cannot be opened without it",
+                )
+                .with_hint("specify the backup with --backup"));
             }
-            Ok((Arc::new(open_engine(disk.clone(), settings, deps, None)?), None))
+            Ok((
+                Arc::new(open_engine(disk.clone(), settings, deps, None)?),
+                None,
+            ))
         })
     }
 
@@ -126,7 +133,8 @@ impl LogStore {
         tail: Option<Arc<dyn TailStore>>,
     ) -> Result<Arc<Self>> {
         Self::open_with(Disk::new(folder.to_owned(), deps.trace.clone()), |disk| {
-            backup::open(disk, settings, deps, backup, tail).map(|(engine, backup)| (engine, Some(backup)))
+            backup::open(disk, settings, deps, backup, tail)
+                .map(|(engine, backup)| (engine, Some(backup)))
         })
     }
 
@@ -140,10 +148,20 @@ impl LogStore {
     /// Same as [`LogStore::open`], except for missing segments.
     pub fn open_read_only(folder: &Path, scratch: &Path, deps: &LogDeps) -> Result<Arc<Self>> {
         // Short segments keep the space reserved in `scratch` small.
-        let settings = LogSettings { segment_bytes: 4 << 20, reserve_bytes: 0, ..LogSettings::default() };
-        Self::open_with(Disk::overlay(folder.to_owned(), scratch.to_owned()), |disk| {
-            Ok((Arc::new(open_engine(disk.clone(), settings, deps, None)?), None))
-        })
+        let settings = LogSettings {
+            segment_bytes: 4 << 20,
+            reserve_bytes: 0,
+            ..LogSettings::default()
+        };
+        Self::open_with(
+            Disk::overlay(folder.to_owned(), scratch.to_owned()),
+            |disk| {
+                Ok((
+                    Arc::new(open_engine(disk.clone(), settings, deps, None)?),
+                    None,
+                ))
+            },
+        )
     }
 
     fn open_with(
@@ -157,10 +175,17 @@ impl LogStore {
         let (lock, (engine, backup)) = opened.map_err(|error| error.context(folder.display()))?;
         let thread = {
             let engine = engine.clone();
-            std::thread::Builder::new().name("larder-index".into()).spawn(move || engine.checkpoint_loop())
+            std::thread::Builder::new()
+                .name("larder-index".into())
+                .spawn(move || engine.checkpoint_loop())
         };
         let thread = thread.map_err(|e| Error::io("start the checkpoint thread", e))?;
-        Ok(Arc::new(Self { engine, checkpointer: Mutex::new(Some(thread)), backup, _lock: lock }))
+        Ok(Arc::new(Self {
+            engine,
+            checkpointer: Mutex::new(Some(thread)),
+            backup,
+            _lock: lock,
+        }))
     }
 
     /// Returns the store's backup, if it has one.
@@ -174,12 +199,18 @@ impl LogStore {
     /// # Errors
     /// `Unavailable` if another server has become primary or the WAL tail is unreachable.
     pub fn wait_replicated(&self) -> Result<()> {
-        self.engine.appender.committed_end().map_or(Ok(()), |end| self.engine.appender.wait_durable(end))
+        self.engine
+            .appender
+            .committed_end()
+            .map_or(Ok(()), |end| self.engine.appender.wait_durable(end))
     }
 
     /// Returns true if [`LogStore::wait_replicated`] has nothing to wait for. Does not block.
     pub fn is_replicated(&self) -> bool {
-        self.engine.appender.committed_end().is_none_or(|end| self.engine.appender.is_durable(end))
+        self.engine
+            .appender
+            .committed_end()
+            .is_none_or(|end| self.engine.appender.is_durable(end))
     }
 
     /// Returns the key-value index for a catalog on this store.
@@ -242,7 +273,12 @@ impl LogStore {
     /// Returns how many more bytes of chunks fit. The limit is the drive's capacity if it can offload, and
     /// the free disk space otherwise.
     fn free_bytes(&self) -> Result<u64> {
-        let drive_bytes = self.backup.as_ref().map(LogBackup::available_bytes).transpose()?.flatten();
+        let drive_bytes = self
+            .backup
+            .as_ref()
+            .map(LogBackup::available_bytes)
+            .transpose()?
+            .flatten();
         drive_bytes.map_or_else(|| self.engine.reserve.available_bytes(), Ok)
     }
 
@@ -331,7 +367,10 @@ impl LogStore {
     /// Index errors. Disk read errors are counted as damage instead.
     pub fn scrub(&self, throttle: Throttle<'_>) -> Result<ScrubStats> {
         let stats = scrub::scrub(&mut Maintenance::begin(&self.engine), throttle)?;
-        Ok(ScrubStats { offloaded_bytes: self.offloaded_bytes()?, ..stats })
+        Ok(ScrubStats {
+            offloaded_bytes: self.offloaded_bytes()?,
+            ..stats
+        })
     }
 
     /// Builds a new index from the log, with the same content as the old one. Reads and writes continue
@@ -384,7 +423,11 @@ impl LogStore {
             return Ok(0);
         }
         let segments = &self.engine.segments;
-        let local_bytes = segments.numbers().into_iter().map(|number| segments.occupied_bytes(number)).sum();
+        let local_bytes = segments
+            .numbers()
+            .into_iter()
+            .map(|number| segments.occupied_bytes(number))
+            .sum();
         Ok(self.engine.log_bytes()?.saturating_sub(local_bytes))
     }
 
@@ -416,7 +459,9 @@ impl LogStore {
     /// # Errors
     /// Disk errors; `Internal` if the checkpointer panicked.
     pub fn close(&self) -> Result<()> {
-        let Some(thread) = self.checkpointer.lock().take() else { return Ok(()) };
+        let Some(thread) = self.checkpointer.lock().take() else {
+            return Ok(());
+        };
         self.leases().shortage().shut_down();
         self.engine.checkpointer.lock().closing = true;
         self.engine.checkpointer_changed.notify_all();
@@ -428,7 +473,9 @@ impl LogStore {
             // Acknowledged changes are in the log, so a full disk must not prevent closing.
             Err(error) if error.kind().is_full() => {
                 tracing::warn!(%error, "disk full; the next start replays the log");
-                self.engine.appender.wait_durable(self.engine.appender.end())
+                self.engine
+                    .appender
+                    .wait_durable(self.engine.appender.end())
             }
             done => done,
         }
@@ -445,7 +492,9 @@ impl Drop for LogStore {
 
 impl ChunkStore for LogStore {
     fn get(&self, id: &ChunkId) -> Result<Bytes> {
-        self.backup.iter().try_for_each(|backup| backup.wait_for_chunk(id))?;
+        self.backup
+            .iter()
+            .try_for_each(|backup| backup.wait_for_chunk(id))?;
         let body = self.engine.get_chunk(id);
         if let (Err(error), Some(backup)) = (&body, &self.backup)
             && error.kind() == ErrorKind::Corrupt
@@ -460,7 +509,9 @@ impl ChunkStore for LogStore {
     }
 
     fn get_compressed(&self, id: &ChunkId) -> Result<Option<Bytes>> {
-        self.backup.iter().try_for_each(|backup| backup.wait_for_chunk(id))?;
+        self.backup
+            .iter()
+            .try_for_each(|backup| backup.wait_for_chunk(id))?;
         self.engine.compressed_chunk(id)
     }
 
@@ -478,7 +529,9 @@ impl ChunkStore for LogStore {
     }
 
     fn is_offloaded(&self, id: &ChunkId) -> bool {
-        self.backup.as_ref().is_some_and(|backup| backup.is_offloaded(id))
+        self.backup
+            .as_ref()
+            .is_some_and(|backup| backup.is_offloaded(id))
     }
 
     fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
@@ -490,18 +543,30 @@ impl ChunkStore for LogStore {
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         let len = body.len() as u64;
-        self.backup.iter().try_for_each(|backup| backup.admit(len))?;
+        self.backup
+            .iter()
+            .try_for_each(|backup| backup.admit(len))?;
         let put = || self.engine.put_chunk(lease, id, body);
-        let put = if lease.waits_for_space() { self.retry_after_gc(len, put) } else { put() }?;
+        let put = if lease.waits_for_space() {
+            self.retry_after_gc(len, put)
+        } else {
+            put()
+        }?;
         lease.add_bytes(len);
         Ok(put)
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
-        self.backup.iter().try_for_each(|backup| backup.admit(len))?;
+        self.backup
+            .iter()
+            .try_for_each(|backup| backup.admit(len))?;
         let put = || self.engine.put_chunks(lease, chunks);
-        let put = if lease.waits_for_space() { self.retry_after_gc(len, put) } else { put() };
+        let put = if lease.waits_for_space() {
+            self.retry_after_gc(len, put)
+        } else {
+            put()
+        };
         put.map(|()| lease.add_bytes(len))
     }
 
@@ -521,7 +586,12 @@ impl ChunkStore for LogStore {
 
     fn lengths(&self, ids: &[ChunkId]) -> Result<Vec<Option<u64>>> {
         ids.iter()
-            .map(|id| Ok(self.engine.location(id)?.map(|location| u64::from(location.raw_len))))
+            .map(|id| {
+                Ok(self
+                    .engine
+                    .location(id)?
+                    .map(|location| u64::from(location.raw_len)))
+            })
             .collect()
     }
 
@@ -531,7 +601,9 @@ impl ChunkStore for LogStore {
     }
 
     fn sync(&self) -> Result<()> {
-        self.engine.appender.wait_durable(self.engine.appender.end())
+        self.engine
+            .appender
+            .wait_durable(self.engine.appender.end())
     }
 
     fn lease(&self) -> Lease {
@@ -562,7 +634,9 @@ fn open_engine(
     let engine = recover::recover(disk, settings, deps, backup)?;
     match engine.rebuilt.then(|| engine.checkpoint()) {
         // A full disk must not prevent opening. The next start rebuilds the index again.
-        Some(Err(error)) if error.kind().is_full() => tracing::warn!(%error, "rebuilt index not saved"),
+        Some(Err(error)) if error.kind().is_full() => {
+            tracing::warn!(%error, "rebuilt index not saved")
+        }
         outcome => outcome.unwrap_or(Ok(()))?,
     }
     Ok(engine)

@@ -90,7 +90,9 @@ impl RecordReader {
         let position = self.position;
         let format = self.format;
         let bytes = self.bytes(position.offset().into(), HEADER_BYTES)?;
-        let header = bytes.as_array().and_then(|bytes| format.decode(bytes, position));
+        let header = bytes
+            .as_array()
+            .and_then(|bytes| format.decode(bytes, position));
         Ok(header.filter(|header| u64::from(header.end().offset()) <= self.len))
     }
 
@@ -111,7 +113,9 @@ impl RecordReader {
     ) -> bool {
         let end = end_offset.map_or(self.len, u64::from);
         while u64::from(self.position.offset()) < end {
-            let Ok(Some(header)) = self.header() else { return false };
+            let Ok(Some(header)) = self.header() else {
+                return false;
+            };
             if needs_payload(&header) && !self.payload(&header).is_ok_and(|found| found.is_some()) {
                 return false;
             }
@@ -151,7 +155,8 @@ impl RecordReader {
                 Ok(bytes) => {
                     let skipped = bytes.iter().position(|byte| *byte == b'L');
                     self.position.0 += skipped.unwrap_or(bytes.len().max(1) - 1) as u64;
-                    (read_ahead, unreadable) = ((read_ahead * 4).clamp(BLOCK_BYTES, MAX_WINDOW_BYTES), 0);
+                    (read_ahead, unreadable) =
+                        ((read_ahead * 4).clamp(BLOCK_BYTES, MAX_WINDOW_BYTES), 0);
                 }
                 Err(_) if read_ahead > 0 => {
                     // Try again without read-ahead, up to the end of the block.
@@ -172,7 +177,10 @@ impl RecordReader {
                 found => all_read &= found.is_ok(),
             }
         }
-        self.position.0 = self.position.0.min(LogPosition::new(self.position.segment(), self.len as u32).0);
+        self.position.0 = self
+            .position
+            .0
+            .min(LogPosition::new(self.position.segment(), self.len as u32).0);
         Ok(all_read)
     }
 
@@ -213,6 +221,7 @@ impl RecordReader {
 /// Returns true if `payload` has the length and checksum in `header`. A COMMIT has no payload; its checksum
 /// covers the checksums of its META records.
 pub(crate) fn is_payload_valid(header: &Header, payload: &[u8]) -> bool {
-    let crc_matches = || header.kind == RecordKind::Commit || crc32c::crc32c(payload) == header.payload_crc;
+    let crc_matches =
+        || header.kind == RecordKind::Commit || crc32c::crc32c(payload) == header.payload_crc;
     payload.len() == header.stored_len as usize && crc_matches()
 }

@@ -56,7 +56,9 @@ impl Reserve {
         let reserve_bytes = settings.reserve_bytes.min(max_bytes);
         // Compaction moves the live records of a segment before it deletes the segment. Without this space, a
         // full disk whose segments are all half full would stay full.
-        let min_free_bytes = reserve_bytes.max(settings.segment_bytes.into()).min(max_bytes);
+        let min_free_bytes = reserve_bytes
+            .max(settings.segment_bytes.into())
+            .min(max_bytes);
         let bytes_until_check = AtomicU64::new(0);
         let reserve = Self {
             disk,
@@ -77,7 +79,11 @@ impl Reserve {
     /// `NoSpace` if the disk is nearly full, and errors of statvfs(2).
     pub(crate) fn check(&self, len: u64) -> Result<SpaceCheck> {
         let spend = |remaining: u64| remaining.checked_sub(len);
-        if self.bytes_until_check.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
+        if self
+            .bytes_until_check
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
+            .is_ok()
+        {
             return Ok(SpaceCheck::Estimated);
         }
         let (free, _) = self.disk.free_bytes()?;
@@ -85,7 +91,10 @@ impl Reserve {
             tracing::debug!(store = %self.disk.root().display(), free, "disk full");
             return Err(disk_full_error(free));
         }
-        self.bytes_until_check.store(self.reserve_bytes / CHUNK_CHECKS_PER_RESERVE, Ordering::Relaxed);
+        self.bytes_until_check.store(
+            self.reserve_bytes / CHUNK_CHECKS_PER_RESERVE,
+            Ordering::Relaxed,
+        );
         Ok(SpaceCheck::Measured)
     }
 
@@ -101,7 +110,11 @@ impl Reserve {
 
     /// Returns how many bytes of chunks [`Reserve::check`] still accepts.
     pub(crate) fn available_bytes(&self) -> Result<u64> {
-        Ok(self.disk.free_bytes()?.0.saturating_sub(self.min_free_bytes))
+        Ok(self
+            .disk
+            .free_bytes()?
+            .0
+            .saturating_sub(self.min_free_bytes))
     }
 
     /// Returns how many bytes have to be freed before [`Reserve::check`] accepts `len` more bytes of chunks.
@@ -186,7 +199,9 @@ impl Reserve {
     /// and the disk is still full, reserves whatever space is left.
     pub(crate) fn replenish(&self) {
         self.invalidate_measurement();
-        let Ok((free, _)) = self.disk.free_bytes() else { return };
+        let Ok((free, _)) = self.disk.free_bytes() else {
+            return;
+        };
         let current_size = self.file_bytes();
         let full_size = self.reserve_bytes / FILE_DIVISOR;
         let has_space = free + current_size > self.reserve_bytes + full_size;
@@ -195,7 +210,11 @@ impl Reserve {
         }
         let wanted = full_size.min(free + current_size);
         let mut options = std::fs::File::options();
-        options.write(true).create(true).truncate(true).custom_flags(libc::O_NOFOLLOW);
+        options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .custom_flags(libc::O_NOFOLLOW);
         let allocated = options.open(self.disk.path(FILE_NAME)).and_then(|file| {
             let flags = rustix::fs::FallocateFlags::empty();
             rustix::fs::fallocate(file, flags, 0, wanted).map_err(Into::into)
@@ -211,5 +230,8 @@ impl Reserve {
 
 /// Returns the error for a full disk with only `free` bytes left.
 fn disk_full_error(free: u64) -> Error {
-    Error::new(ErrorKind::NoSpace, format!("the drive's disk has only {free} bytes free"))
+    Error::new(
+        ErrorKind::NoSpace,
+        format!("the drive's disk has only {free} bytes free"),
+    )
 }

@@ -41,16 +41,26 @@ impl LogSettings {
     /// Returns these settings, adapted to a file system of `disk_bytes`.
     pub(crate) fn for_file_system(self, disk_bytes: u64) -> Self {
         let max_bytes = (disk_bytes / HEADROOM_DISK_DIVISOR).max(MIN_HEADROOM_BYTES);
-        let segment_bytes = self.segment_bytes.min(u32::try_from(max_bytes).unwrap_or(u32::MAX));
+        let segment_bytes = self
+            .segment_bytes
+            .min(u32::try_from(max_bytes).unwrap_or(u32::MAX));
         let reserve_bytes = self.reserve_bytes.min(max_bytes);
-        Self { segment_bytes, reserve_bytes, ..self }.for_disk_size(disk_bytes)
+        Self {
+            segment_bytes,
+            reserve_bytes,
+            ..self
+        }
+        .for_disk_size(disk_bytes)
     }
 
     /// Returns these settings, adapted to a log that may take up `disk_bytes`.
     pub(crate) fn for_disk_size(self, disk_bytes: u64) -> Self {
         let max_bytes = (disk_bytes / SEGMENT_DISK_DIVISOR).max(MIN_SEGMENT_BYTES);
         let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);
-        Self { segment_bytes: self.segment_bytes.min(max_bytes), ..self }
+        Self {
+            segment_bytes: self.segment_bytes.min(max_bytes),
+            ..self
+        }
     }
 }
 

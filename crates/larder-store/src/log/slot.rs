@@ -38,8 +38,19 @@ pub(crate) struct RecordLocation {
 impl RecordLocation {
     /// Returns the location of the record that starts with `header`.
     pub(crate) fn from_header(header: &Header) -> Self {
-        let Header { position, stored_len, raw_len, flags, .. } = *header;
-        Self { position, stored_len, raw_len, flags }
+        let Header {
+            position,
+            stored_len,
+            raw_len,
+            flags,
+            ..
+        } = *header;
+        Self {
+            position,
+            stored_len,
+            raw_len,
+            flags,
+        }
     }
 
     /// Returns the length of the record in bytes, with its header.
@@ -137,13 +148,17 @@ pub(crate) fn quarantine_key(id: &ChunkId) -> Vec<u8> {
 /// `Corrupt` if the key has the wrong length.
 pub(crate) fn parse_chunk_key(key: &[u8]) -> Result<ChunkId> {
     let id = key.get(1..).and_then(|id| id.try_into().ok());
-    id.map(ChunkId).ok_or_else(|| Error::corrupt("invalid chunk key in the index"))
+    id.map(ChunkId)
+        .ok_or_else(|| Error::corrupt("invalid chunk key in the index"))
 }
 
 fn decode_location(bytes: &[u8]) -> Result<RecordLocation> {
-    let bytes: &[u8; 17] =
-        bytes.try_into().map_err(|_| Error::corrupt("invalid record location in the index"))?;
-    let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the range has 4 bytes"));
+    let bytes: &[u8; 17] = bytes
+        .try_into()
+        .map_err(|_| Error::corrupt("invalid record location in the index"))?;
+    let word = |at: usize| {
+        u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the range has 4 bytes"))
+    };
     let position = u64::from_le_bytes(bytes[..8].try_into().expect("the range has 8 bytes"));
     Ok(RecordLocation {
         position: LogPosition(position),
@@ -159,11 +174,32 @@ mod tests {
 
     #[test]
     fn slot_encoding_is_stable() {
-        let at = RecordLocation { position: LogPosition::new(2, 64), stored_len: 5, raw_len: 9, flags: 3 };
-        assert_eq!(at.chunk_slot(), [2, 64, 0, 0, 0, 2, 0, 0, 0, 5, 0, 0, 0, 9, 0, 0, 0, 3]);
-        assert_eq!(Slot::decode(&at.chunk_slot()).expect("the slot is valid"), Slot::Chunk(at));
-        assert_eq!(Slot::decode(&at.pointer_slot()).expect("the slot is valid"), Slot::Pointer(at));
-        assert_eq!(Slot::decode(&inline(b"x")).expect("the slot is valid"), Slot::Inline(b"x"));
-        assert!(Slot::decode(&[2, 1]).is_err() && Slot::decode(&[]).is_err() && Slot::decode(&[9]).is_err());
+        let at = RecordLocation {
+            position: LogPosition::new(2, 64),
+            stored_len: 5,
+            raw_len: 9,
+            flags: 3,
+        };
+        assert_eq!(
+            at.chunk_slot(),
+            [2, 64, 0, 0, 0, 2, 0, 0, 0, 5, 0, 0, 0, 9, 0, 0, 0, 3]
+        );
+        assert_eq!(
+            Slot::decode(&at.chunk_slot()).expect("the slot is valid"),
+            Slot::Chunk(at)
+        );
+        assert_eq!(
+            Slot::decode(&at.pointer_slot()).expect("the slot is valid"),
+            Slot::Pointer(at)
+        );
+        assert_eq!(
+            Slot::decode(&inline(b"x")).expect("the slot is valid"),
+            Slot::Inline(b"x")
+        );
+        assert!(
+            Slot::decode(&[2, 1]).is_err()
+                && Slot::decode(&[]).is_err()
+                && Slot::decode(&[9]).is_err()
+        );
     }
 }

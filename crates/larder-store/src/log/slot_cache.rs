@@ -102,7 +102,10 @@ mod tests {
             cache.clear();
             Ok(Some(vec![1]))
         };
-        assert_eq!(cache.get(b"a", read).expect("the index is readable"), Some(vec![1]));
+        assert_eq!(
+            cache.get(b"a", read).expect("the index is readable"),
+            Some(vec![1])
+        );
         assert_eq!(lookup(&cache, b"a", Some(2)), (Some(2), true));
     }
 

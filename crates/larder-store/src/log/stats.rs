@@ -99,7 +99,10 @@ pub struct ScrubStats {
 
 /// Counts the contents of the store. Reads the whole index.
 pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
-    let mut stats = StoreStats { syncs: engine.appender.sync_stats(), ..StoreStats::default() };
+    let mut stats = StoreStats {
+        syncs: engine.appender.sync_stats(),
+        ..StoreStats::default()
+    };
     let mut chunk_bytes_by_segment: BTreeMap<u32, u64> = BTreeMap::new();
     engine.for_each_slot(&[CHUNK], |_, slot| {
         if let Slot::Chunk(location) = Slot::decode(&slot)? {
@@ -107,7 +110,9 @@ pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
             stats.chunks += 1;
             stats.plain_bytes += u64::from(location.raw_len);
             stats.stored_bytes += bytes;
-            *chunk_bytes_by_segment.entry(location.position.segment()).or_default() += bytes;
+            *chunk_bytes_by_segment
+                .entry(location.position.segment())
+                .or_default() += bytes;
         }
         Ok(())
     })?;
@@ -118,12 +123,23 @@ pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
     let end = engine.appender.end();
     for number in engine.segments.numbers() {
         // Skip the segment if compaction has deleted it since it was listed.
-        let Some(bytes) = existing(engine.segments.length(number, end))? else { continue };
+        let Some(bytes) = existing(engine.segments.length(number, end))? else {
+            continue;
+        };
         stats.log_bytes += bytes;
         let chunk_bytes = chunk_bytes_by_segment.get(&number).copied().unwrap_or(0);
-        stats.segments.push(SegmentStats { number, bytes, chunk_bytes });
+        stats.segments.push(SegmentStats {
+            number,
+            bytes,
+            chunk_bytes,
+        });
     }
-    stats.memtable_bytes = engine.tables.read().all().map(|table| table.bytes() as u64).sum();
+    stats.memtable_bytes = engine
+        .tables
+        .read()
+        .all()
+        .map(|table| table.bytes() as u64)
+        .sum();
     stats.checkpoints = engine.superblock.lock().generation;
     Ok(stats)
 }
@@ -133,8 +149,12 @@ pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
 pub(crate) fn digest(engine: &Engine) -> Result<[u8; 32]> {
     let mut hasher = blake3::Hasher::new();
     engine.for_each_slot(&[], |key, slot| {
-        hasher.update(&(key.len() as u32).to_le_bytes()).update(&key);
-        hasher.update(&(slot.len() as u32).to_le_bytes()).update(&slot);
+        hasher
+            .update(&(key.len() as u32).to_le_bytes())
+            .update(&key);
+        hasher
+            .update(&(slot.len() as u32).to_le_bytes())
+            .update(&slot);
         Ok(())
     })?;
     Ok(*hasher.finalize().as_bytes())

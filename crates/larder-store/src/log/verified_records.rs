@@ -48,11 +48,18 @@ mod tests {
     fn has_no_false_positives() {
         let verified = VerifiedRecords::new();
         // 255 records of 1 MiB in each segment.
-        let positions =
-            |step: u32| (0..SLOTS as u32).map(move |n| LogPosition::new(1 + n / 255, 64 + n % 255 * step));
+        let positions = |step: u32| {
+            (0..SLOTS as u32).map(move |n| LogPosition::new(1 + n / 255, 64 + n % 255 * step))
+        };
         positions((1 << 20) + 64).for_each(|at| verified.insert(at));
-        assert!(positions(1 << 20).filter(|at| at.offset() != 64).all(|at| !verified.contains(at)));
-        let kept = positions((1 << 20) + 64).filter(|at| verified.contains(*at)).count();
+        assert!(
+            positions(1 << 20)
+                .filter(|at| at.offset() != 64)
+                .all(|at| !verified.contains(at))
+        );
+        let kept = positions((1 << 20) + 64)
+            .filter(|at| verified.contains(*at))
+            .count();
         assert!(kept > SLOTS / 2, "{kept}");
     }
 }

@@ -24,12 +24,17 @@ impl MemoryChunks {
     /// Returns the number of chunks and the total size of their bodies in bytes.
     pub fn size(&self) -> (usize, u64) {
         let bodies = self.bodies.read();
-        (bodies.len(), bodies.values().map(|body| body.len() as u64).sum())
+        (
+            bodies.len(),
+            bodies.values().map(|body| body.len() as u64).sum(),
+        )
     }
 
     /// Deletes every chunk for which `is_live` returns false and that no lease protects.
     pub fn sweep(&self, is_live: impl Fn(&ChunkId) -> bool) {
-        self.bodies.write().retain(|id, _| is_live(id) || self.leases.protects(id));
+        self.bodies
+            .write()
+            .retain(|id, _| is_live(id) || self.leases.protects(id));
     }
 
     /// Returns the leases on these chunks.
@@ -57,17 +62,26 @@ impl ChunkStore for MemoryChunks {
             return Ok(PutOutcome::Duplicate);
         }
         bodies.insert(*id, Bytes::copy_from_slice(body));
-        Ok(PutOutcome::New { stored_bytes: body.len() as u64 })
+        Ok(PutOutcome::New {
+            stored_bytes: body.len() as u64,
+        })
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
         let bodies = self.bodies.read();
-        Ok(ids.iter().filter(|id| !bodies.contains_key(id)).copied().collect())
+        Ok(ids
+            .iter()
+            .filter(|id| !bodies.contains_key(id))
+            .copied()
+            .collect())
     }
 
     fn lengths(&self, ids: &[ChunkId]) -> Result<Vec<Option<u64>>> {
         let bodies = self.bodies.read();
-        Ok(ids.iter().map(|id| bodies.get(id).map(|body| body.len() as u64)).collect())
+        Ok(ids
+            .iter()
+            .map(|id| bodies.get(id).map(|body| body.len() as u64))
+            .collect())
     }
 
     fn sync(&self) -> Result<()> {
@@ -119,7 +133,9 @@ impl Kv for MemoryKv {
                 None => inner.pairs.remove(&key),
             };
         }
-        inner.feed.extend(batch.changes.into_iter().map(|change| (project, change)));
+        inner
+            .feed
+            .extend(batch.changes.into_iter().map(|change| (project, change)));
         inner.batch_count += 1;
         Ok(inner.batch_count)
     }
@@ -142,10 +158,15 @@ impl Kv for MemoryKv {
         let malformed = |_| Error::invalid("malformed change feed cursor");
         let from = match after.0.as_slice() {
             [] => 0,
-            bytes => bytes.try_into().map(u64::from_be_bytes).map_err(malformed)? as usize,
+            bytes => bytes
+                .try_into()
+                .map(u64::from_be_bytes)
+                .map_err(malformed)? as usize,
         };
-        let rest =
-            inner.feed.get(from..).ok_or_else(|| Error::conflict("cursor belongs to another store"))?;
+        let rest = inner
+            .feed
+            .get(from..)
+            .ok_or_else(|| Error::conflict("cursor belongs to another store"))?;
         let mut changes = Vec::new();
         let mut read = 0;
         for (change_project, change) in rest {
@@ -157,7 +178,10 @@ impl Kv for MemoryKv {
                 changes.push(change.clone());
             }
         }
-        Ok((changes, Cursor(((from + read) as u64).to_be_bytes().to_vec())))
+        Ok((
+            changes,
+            Cursor(((from + read) as u64).to_be_bytes().to_vec()),
+        ))
     }
 
     fn latest_cursor(&self) -> Cursor {

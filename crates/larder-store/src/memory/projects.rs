@@ -26,9 +26,13 @@ impl MemoryProjects {
         let leases = chunks.leases().clone();
         // This catalog only supplies the shared index and the owner of the other projects' root folders.
         let placeholder = KvCatalog::open(kv.clone(), Timestamp(0), (0, 0));
-        let others =
-            placeholder.and_then(|placeholder| Projects::open(Arc::new(placeholder), chunks, leases));
-        Self { home, kv, others: others.expect("an in-memory index cannot fail") }
+        let others = placeholder
+            .and_then(|placeholder| Projects::open(Arc::new(placeholder), chunks, leases));
+        Self {
+            home,
+            kv,
+            others: others.expect("an in-memory index cannot fail"),
+        }
     }
 
     /// Returns the index shared by all projects other than `home`.
@@ -39,7 +43,11 @@ impl MemoryProjects {
 
 impl ProjectStore for MemoryProjects {
     fn catalog(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<dyn Catalog>> {
-        if project == ProjectNumber::HOME { Ok(self.home.clone()) } else { self.others.catalog(project, at) }
+        if project == ProjectNumber::HOME {
+            Ok(self.home.clone())
+        } else {
+            self.others.catalog(project, at)
+        }
     }
 
     fn chunks(&self, project: ProjectNumber) -> Arc<dyn ChunkStore> {

@@ -45,16 +45,31 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
     }
 
     fn is_compressed(&self, id: &ChunkId) -> bool {
-        self.shared().is_compressed(id) && self.possession.may_read(self.project, id).unwrap_or_default()
+        self.shared().is_compressed(id)
+            && self
+                .possession
+                .may_read(self.project, id)
+                .unwrap_or_default()
     }
 
     fn get_compressed(&self, id: &ChunkId) -> Result<Option<Bytes>> {
-        if self.possession.may_read(self.project, id)? { self.shared().get_compressed(id) } else { Ok(None) }
+        if self.possession.may_read(self.project, id)? {
+            self.shared().get_compressed(id)
+        } else {
+            Ok(None)
+        }
     }
 
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
-        let may_read = self.possession.may_read(self.project, id).unwrap_or_default();
-        if may_read { self.shared().try_get(id) } else { None }
+        let may_read = self
+            .possession
+            .may_read(self.project, id)
+            .unwrap_or_default();
+        if may_read {
+            self.shared().try_get(id)
+        } else {
+            None
+        }
     }
 
     fn prefetch(&self, ids: &[ChunkId]) {

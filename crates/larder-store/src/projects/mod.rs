@@ -129,10 +129,18 @@ impl<C: ChunkStore + 'static> Projects<C> {
     /// previous collection. Two collections are required because a device reports content before committing
     /// it. A commit made after the catalog was scanned is detected by a change in
     /// [`HostedContent::last_referenced_at`].
-    fn delete_unreferenced_hosted(&self, unreferenced: HashMap<HostedKey, Timestamp>) -> Result<()> {
-        let previously_unreferenced =
-            std::mem::replace(&mut *self.unreferenced.lock(), unreferenced.keys().copied().collect());
-        if !unreferenced.keys().any(|key| previously_unreferenced.contains(key)) {
+    fn delete_unreferenced_hosted(
+        &self,
+        unreferenced: HashMap<HostedKey, Timestamp>,
+    ) -> Result<()> {
+        let previously_unreferenced = std::mem::replace(
+            &mut *self.unreferenced.lock(),
+            unreferenced.keys().copied().collect(),
+        );
+        if !unreferenced
+            .keys()
+            .any(|key| previously_unreferenced.contains(key))
+        {
             return Ok(());
         }
         let mut to_delete = Vec::new();
@@ -154,8 +162,18 @@ impl<C: ChunkStore + 'static> Projects<C> {
             let table = RawTable::Hosted;
             let key = digest.to_vec();
             let preconditions = vec![Expect::Record(table, key.clone(), Some(value))];
-            let ops = vec![Op::SetRecord { table, key, value: None }];
-            let commit = Commit { at, op_id: None, preconditions, ops, durability: Durability::Process };
+            let ops = vec![Op::SetRecord {
+                table,
+                key,
+                value: None,
+            }];
+            let commit = Commit {
+                at,
+                op_id: None,
+                preconditions,
+                ops,
+                durability: Durability::Process,
+            };
             match catalog.commit(commit) {
                 // A commit has referenced the content in the meantime, or the disk is full.
                 Err(error) if error.kind() == ErrorKind::Conflict || error.kind().is_full() => {}
@@ -185,7 +203,11 @@ impl<C: ChunkStore + 'static> Projects<C> {
     /// Returns the size of all projects together.
     pub fn counts(&self) -> Result<Counts> {
         let others = self.home.other_projects()?;
-        Ok(others.into_iter().map(|(_, counts)| counts).chain([self.home.counts()?]).sum())
+        Ok(others
+            .into_iter()
+            .map(|(_, counts)| counts)
+            .chain([self.home.counts()?])
+            .sum())
     }
 
     /// Recounts the nodes and bytes of every project, like [`KvCatalog::recount`], and returns the projects
@@ -232,7 +254,10 @@ impl<C: ChunkStore + 'static> ProjectStore for Projects<C> {
     }
 
     fn chunks(&self, project: ProjectNumber) -> Arc<dyn ChunkStore> {
-        Arc::new(ProjectChunks { project, possession: self.possession.clone() })
+        Arc::new(ProjectChunks {
+            project,
+            possession: self.possession.clone(),
+        })
     }
 
     fn hosted_cache(&self) -> Arc<HostedCache> {
@@ -258,14 +283,27 @@ impl<C: ChunkStore + 'static> ProjectStore for Projects<C> {
         let totals = KvCatalog::TOTALS_KEY;
         // Delete the totals first. Without them, the remaining keys are not mistaken for a project after a
         // restart.
-        let mut keys: BTreeSet<Vec<u8>> = kv.get(totals)?.map(|_| totals.to_vec()).into_iter().collect();
+        let mut keys: BTreeSet<Vec<u8>> = kv
+            .get(totals)?
+            .map(|_| totals.to_vec())
+            .into_iter()
+            .collect();
         let found = kv.scan(&[], None, limit)?;
         let remaining = limit.saturating_sub(keys.len());
-        keys.extend(found.into_iter().map(|(key, _)| key).filter(|key| key != totals).take(remaining));
+        keys.extend(
+            found
+                .into_iter()
+                .map(|(key, _)| key)
+                .filter(|key| key != totals)
+                .take(remaining),
+        );
         let count = keys.len();
         if count > 0 {
             let edits = keys.into_iter().map(|key| (key, None)).collect();
-            kv.apply(WriteBatch { edits, changes: Vec::new() })?;
+            kv.apply(WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })?;
         }
         Ok(count)
     }

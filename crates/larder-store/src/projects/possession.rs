@@ -93,7 +93,8 @@ impl<C: ChunkStore> Possession<C> {
     /// Returns true if `project` possesses chunk `id`, provided that the chunk is stored.
     pub(super) fn possesses(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
         if project == HOME {
-            Ok(self.possesses_all(HOME) || self.first_possessor(id)?.is_none_or(|first| first == HOME))
+            Ok(self.possesses_all(HOME)
+                || self.first_possessor(id)?.is_none_or(|first| first == HOME))
         } else {
             Ok(self.kv.get(&key(id, project))?.is_some())
         }
@@ -116,7 +117,9 @@ impl<C: ChunkStore> Possession<C> {
         for id in ids {
             let first = self.first_possessor(id)?;
             let is_possessed = match first {
-                Some(first) => first == project || project != HOME && self.possesses(project, id)?,
+                Some(first) => {
+                    first == project || project != HOME && self.possesses(project, id)?
+                }
                 None => project == HOME,
             };
             if is_possessed {
@@ -127,7 +130,12 @@ impl<C: ChunkStore> Possession<C> {
             }
             added.insert(key(id, project));
         }
-        self.apply(added.into_iter().map(|key| (key, Some(Vec::new()))).collect())
+        self.apply(
+            added
+                .into_iter()
+                .map(|key| (key, Some(Vec::new())))
+                .collect(),
+        )
     }
 
     /// Adds any missing keys for chunks that `project` references. Keys are missing only if the log was
@@ -149,15 +157,22 @@ impl<C: ChunkStore> Possession<C> {
             let chunks = unrecorded.len();
             tracing::warn!(%project, chunks, "recording missing chunks of a project");
         }
-        unrecorded.chunks(PAGE_SIZE).try_for_each(|ids| self.add(project, ids))
+        unrecorded
+            .chunks(PAGE_SIZE)
+            .try_for_each(|ids| self.add(project, ids))
     }
 
     /// Deletes the keys of chunks that were deleted.
     pub(super) fn forget_deleted(&self) -> Result<()> {
-        let read =
-            |last: Option<&KeyValue>| self.kv.scan(PREFIX, last.map(|(key, _)| key.as_slice()), PAGE_SIZE);
+        let read = |last: Option<&KeyValue>| {
+            self.kv
+                .scan(PREFIX, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
+        };
         for page in paginate_pages(read) {
-            let mut ids = page?.iter().map(|(key, _)| Ok(parse_key(key)?.0)).collect::<Result<Vec<_>>>()?;
+            let mut ids = page?
+                .iter()
+                .map(|(key, _)| Ok(parse_key(key)?.0))
+                .collect::<Result<Vec<_>>>()?;
             ids.dedup();
             self.forget_missing(&self.chunks.missing(&ids)?)?;
         }
@@ -182,7 +197,10 @@ impl<C: ChunkStore> Possession<C> {
     /// Returns the lowest-numbered project with a key for chunk `id`, which is `home` if `home` has one.
     fn first_possessor(&self, id: &ChunkId) -> Result<Option<ProjectNumber>> {
         let found = self.kv.scan(&key_prefix(id), None, 1)?;
-        found.first().map(|(key, _)| Ok(parse_key(key)?.1)).transpose()
+        found
+            .first()
+            .map(|(key, _)| Ok(parse_key(key)?.1))
+            .transpose()
     }
 
     /// Returns true if chunk `id` is stored or quarantined. Quarantined chunks count because storing one
@@ -191,21 +209,32 @@ impl<C: ChunkStore> Possession<C> {
         if self.chunks.missing(std::slice::from_ref(id))?.is_empty() {
             return Ok(true);
         }
-        Ok(!self.chunks.get(id).is_err_and(|error| error.kind() == ErrorKind::NotFound))
+        Ok(!self
+            .chunks
+            .get(id)
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound))
     }
 
     fn apply(&self, edits: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> Result<()> {
         if edits.is_empty() {
             return Ok(());
         }
-        self.kv.apply(WriteBatch { edits, changes: Vec::new() }).map(drop)
+        self.kv
+            .apply(WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })
+            .map(drop)
     }
 }
 
 /// Returns true if `batch` does nothing but record that projects possess chunks.
 pub(crate) fn only_adds_possession(batch: &WriteBatch) -> bool {
     batch.changes.is_empty()
-        && batch.edits.iter().all(|(key, value)| key.starts_with(PREFIX) && value.is_some())
+        && batch
+            .edits
+            .iter()
+            .all(|(key, value)| key.starts_with(PREFIX) && value.is_some())
 }
 
 /// Returns the prefix of all keys of a chunk.
@@ -221,7 +250,10 @@ fn key(id: &ChunkId, project: ProjectNumber) -> Vec<u8> {
 fn parse_key(key: &[u8]) -> Result<(ChunkId, ProjectNumber)> {
     let parse_key = key.strip_prefix(PREFIX).and_then(|rest| {
         let (id, number) = rest.split_first_chunk::<32>()?;
-        Some((ChunkId(*id), ProjectNumber(u32::from_be_bytes(number.try_into().ok()?))))
+        Some((
+            ChunkId(*id),
+            ProjectNumber(u32::from_be_bytes(number.try_into().ok()?)),
+        ))
     });
     parse_key.ok_or_else(|| Error::corrupt("invalid possession key"))
 }

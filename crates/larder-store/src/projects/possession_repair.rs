@@ -17,7 +17,11 @@ pub(super) struct PossessionRepair<'a, C> {
 
 impl<'a, C: ChunkStore> PossessionRepair<'a, C> {
     pub(super) fn new(possession: &'a Possession<C>) -> Self {
-        Self { possession, project: ProjectNumber::HOME, ids: Vec::new() }
+        Self {
+            possession,
+            project: ProjectNumber::HOME,
+            ids: Vec::new(),
+        }
     }
 
     /// Adds a chunk referenced by `project`.

@@ -7,8 +7,8 @@ use larder_store::kv::Kv;
 use larder_store::log::{LogDeps, LogKv, LogSettings, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{
-    Catalog, ChunkStore, Commit, Durability, KvCatalog, Leases, Op, ProjectKv, ProjectStore, Projects,
-    forward_kv,
+    Catalog, ChunkStore, Commit, Durability, KvCatalog, Leases, Op, ProjectKv, ProjectStore,
+    Projects, forward_kv,
 };
 use larder_testkit::faulty::{Faults, Faulty};
 use std::sync::Arc;
@@ -26,7 +26,12 @@ const SMALL: LogSettings = LogSettings {
 };
 
 fn open_log(folder: &TempDir, key: Option<[u8; 32]>) -> Arc<LogStore> {
-    let deps = LogDeps { boot_id: "boot".into(), random: |bytes| bytes.fill(7), key, trace: None };
+    let deps = LogDeps {
+        boot_id: "boot".into(),
+        random: |bytes| bytes.fill(7),
+        key,
+        trace: None,
+    };
     LogStore::open(folder.path(), SMALL, &deps).expect("the store opens")
 }
 
@@ -35,7 +40,10 @@ fn folder() -> TempDir {
 }
 
 /// A log that deletes its folder when it is dropped.
-struct TempLog(LogKv, #[expect(dead_code, reason = "deletes the folder when dropped")] TempDir);
+struct TempLog(
+    LogKv,
+    #[expect(dead_code, reason = "deletes the folder when dropped")] TempDir,
+);
 
 impl Kv for TempLog {
     forward_kv!(this => this.0; get, scan, keys, apply, apply_for, wait_durable, changes, changes_for, latest_cursor);
@@ -98,30 +106,75 @@ impl Home {
         let catalog = open_catalog(kv);
         for i in 0..20 {
             let id = catalog.new_id().expect("an id is reserved");
-            let kind = if i == 0 { NodeKind::Folder } else { NodeKind::File };
-            let content = if i == 0 { NodeContent::None } else { NodeContent::File(Default::default()) };
-            let node = NewNode { id, kind, mode: 0o644, uid: 1, gid: 1, content, mtime: None, draft: false };
+            let kind = if i == 0 {
+                NodeKind::Folder
+            } else {
+                NodeKind::File
+            };
+            let content = if i == 0 {
+                NodeContent::None
+            } else {
+                NodeContent::File(Default::default())
+            };
+            let node = NewNode {
+                id,
+                kind,
+                mode: 0o644,
+                uid: 1,
+                gid: 1,
+                content,
+                mtime: None,
+                draft: false,
+            };
             let name = Name::new(format!("file{i}")).expect("the name is valid");
-            let ops = vec![Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) }];
+            let ops = vec![Op::Create {
+                parent: NodeId::ROOT,
+                name,
+                node: Box::new(node),
+            }];
             let at = Timestamp(1);
-            let commit =
-                Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
+            let commit = Commit {
+                at,
+                op_id: None,
+                preconditions: Vec::new(),
+                ops,
+                durability: Durability::Process,
+            };
             catalog.commit(commit).expect("the change is committed");
         }
         let counts = catalog.counts().expect("the catalog is readable");
         let cursor = catalog.latest_cursor().expect("the catalog is readable");
-        Self { catalog, counts, cursor }
+        Self {
+            catalog,
+            counts,
+            cursor,
+        }
     }
 
     /// Checks that the catalog is unchanged.
     fn check(&self) {
-        let listed = self.catalog.list(NodeId::ROOT, None, usize::MAX).expect("the folder is listed");
+        let listed = self
+            .catalog
+            .list(NodeId::ROOT, None, usize::MAX)
+            .expect("the folder is listed");
         assert_eq!(
-            (listed.len(), self.catalog.counts().expect("the catalog is readable")),
+            (
+                listed.len(),
+                self.catalog.counts().expect("the catalog is readable")
+            ),
             (20, self.counts)
         );
-        assert_eq!(self.catalog.recount().expect("the catalog is counted"), None);
-        assert_eq!(self.catalog.changes(&self.cursor, usize::MAX).expect("the feed is readable").0, []);
+        assert_eq!(
+            self.catalog.recount().expect("the catalog is counted"),
+            None
+        );
+        assert_eq!(
+            self.catalog
+                .changes(&self.cursor, usize::MAX)
+                .expect("the feed is readable")
+                .0,
+            []
+        );
     }
 }
 
@@ -160,7 +213,9 @@ fn project_chunks<C: ChunkStore + 'static>(
 ) -> Arc<dyn ChunkStore> {
     let others = projects.chunks(ProjectNumber(9));
     let body = b"the chunk of another project";
-    others.put(&others.lease(), &ChunkId::from_body(body), body).expect("the chunk is stored");
+    others
+        .put(&others.lease(), &ChunkId::from_body(body), body)
+        .expect("the chunk is stored");
     projects.chunks(project)
 }
 
@@ -171,7 +226,10 @@ fn memory_project_chunks() {
             let chunks = Arc::new(MemoryChunks::default());
             let leases: Leases = chunks.leases().clone();
             let home = Arc::new(open_catalog(Arc::new(MemoryKv::default())));
-            project_chunks(&Projects::open(home, chunks, leases).expect("the catalog opens"), project)
+            project_chunks(
+                &Projects::open(home, chunks, leases).expect("the catalog opens"),
+                project,
+            )
         });
     }
 }
@@ -185,7 +243,10 @@ fn log_project_chunks() {
             let store = open_log(folders.last().expect("the folder was just pushed"), None);
             let home = Arc::new(open_catalog(store.kv()));
             let leases = store.leases().clone();
-            project_chunks(&Projects::open(home, store, leases).expect("the catalog opens"), project)
+            project_chunks(
+                &Projects::open(home, store, leases).expect("the catalog opens"),
+                project,
+            )
         });
     }
 }

@@ -24,7 +24,8 @@ struct Fixture(KvCatalog, std::cell::Cell<i64>);
 
 impl Fixture {
     fn new() -> Self {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
         Fixture(catalog, std::cell::Cell::new(0))
     }
 
@@ -32,7 +33,10 @@ impl Fixture {
     fn reopen(&self) -> (KvCatalog, Arc<AtomicUsize>) {
         let index = SharedKv::new(self.0.kv());
         let reads = index.reads.clone();
-        (KvCatalog::open(index, Timestamp(99), (0, 0)).expect("the catalog is reopened"), reads)
+        (
+            KvCatalog::open(index, Timestamp(99), (0, 0)).expect("the catalog is reopened"),
+            reads,
+        )
     }
 
     fn commit(&self, ops: Vec<Op>) -> larder_core::Result<Committed> {
@@ -57,15 +61,20 @@ impl Fixture {
 
     fn create_node(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
         let id = self.new_id();
-        self.commit(vec![create(id, parent, text, kind, false)]).expect("the change is committed");
+        self.commit(vec![create(id, parent, text, kind, false)])
+            .expect("the change is committed");
         id
     }
 
     fn purge(&self, limit: usize) -> usize {
         let before = Timestamp(i64::MAX);
-        self.commit(vec![Op::PurgeHistory { before, interim_before: before, limit }])
-            .expect("the change is committed")
-            .purged
+        self.commit(vec![Op::PurgeHistory {
+            before,
+            interim_before: before,
+            limit,
+        }])
+        .expect("the change is committed")
+        .purged
     }
 }
 
@@ -74,10 +83,26 @@ fn name(text: &str) -> Name {
 }
 
 fn create(id: NodeId, parent: NodeId, text: &str, kind: NodeKind, draft: bool) -> Op {
-    let content =
-        if kind == NodeKind::File { NodeContent::File(ManifestRoot::default()) } else { NodeContent::None };
-    let node = Box::new(NewNode { id, kind, mode: 0o644, uid: 1, gid: 1, content, mtime: None, draft });
-    Op::Create { parent, name: name(text), node }
+    let content = if kind == NodeKind::File {
+        NodeContent::File(ManifestRoot::default())
+    } else {
+        NodeContent::None
+    };
+    let node = Box::new(NewNode {
+        id,
+        kind,
+        mode: 0o644,
+        uid: 1,
+        gid: 1,
+        content,
+        mtime: None,
+        draft,
+    });
+    Op::Create {
+        parent,
+        name: name(text),
+        node,
+    }
 }
 
 fn manifest_root(size_bytes: u64) -> ManifestRoot {
@@ -86,7 +111,10 @@ fn manifest_root(size_bytes: u64) -> ManifestRoot {
         size_bytes,
         allocated_bytes: size_bytes,
         depth: 0,
-        extents: vec![Extent { id, len_bytes: size_bytes }],
+        extents: vec![Extent {
+            id,
+            len_bytes: size_bytes,
+        }],
     }
 }
 
@@ -98,10 +126,22 @@ fn failed_commit_changes_nothing() {
     let id = f.new_id();
     let result = f.commit(vec![
         create(id, ROOT, "a", NodeKind::File, false),
-        Op::Unlink { parent: ROOT, name: name("missing"), mode: Unlink::File },
+        Op::Unlink {
+            parent: ROOT,
+            name: name("missing"),
+            mode: Unlink::File,
+        },
     ]);
-    assert_eq!(result.expect_err("nothing to unlink").kind(), ErrorKind::NotFound);
-    assert_eq!(f.0.lookup(ROOT, &name("a")).expect_err("not created").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        result.expect_err("nothing to unlink").kind(),
+        ErrorKind::NotFound
+    );
+    assert_eq!(
+        f.0.lookup(ROOT, &name("a"))
+            .expect_err("not created")
+            .kind(),
+        ErrorKind::NotFound
+    );
     assert_eq!(f.counts().nodes, 1);
 }
 
@@ -120,7 +160,11 @@ fn replaced_content_is_a_version_until_the_history_is_purged() {
         .expect("the change is committed");
     }
     let sizes: Vec<u64> =
-        f.0.versions(id).expect("the history is readable").iter().map(|v| v.node.size_bytes()).collect();
+        f.0.versions(id)
+            .expect("the history is readable")
+            .iter()
+            .map(|v| v.node.size_bytes())
+            .collect();
     assert_eq!(sizes, [0, 10, 20]);
     assert_eq!(f.purge(100), 3);
     assert_eq!(f.0.versions(id).expect("the history is readable"), []);
@@ -133,19 +177,49 @@ fn undelete_restores_a_whole_tree() {
     let top = f.create_node(ROOT, "top", NodeKind::Folder);
     let sub = f.create_node(top, "sub", NodeKind::Folder);
     f.create_node(sub, "file", NodeKind::File);
-    f.commit(vec![Op::Unlink { parent: ROOT, name: name("top"), mode: Unlink::Tree }])
-        .expect("the change is committed");
+    f.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("top"),
+        mode: Unlink::Tree,
+    }])
+    .expect("the change is committed");
     assert!(f.0.lookup(ROOT, &name("top")).is_err());
-    assert_eq!(f.0.deleted(ROOT, Some(&name("top"))).expect("the history is readable").len(), 1);
-    f.commit(vec![Op::Undelete { node: top, to: (ROOT, name("back")) }]).expect("the change is committed");
+    assert_eq!(
+        f.0.deleted(ROOT, Some(&name("top")))
+            .expect("the history is readable")
+            .len(),
+        1
+    );
+    f.commit(vec![Op::Undelete {
+        node: top,
+        to: (ROOT, name("back")),
+    }])
+    .expect("the change is committed");
     assert_eq!(f.0.node(top).expect("the folder is back").nlink, 3);
     assert!(f.0.lookup(sub, &name("file")).is_ok());
-    assert_eq!(f.0.deleted(ROOT, None).expect("the history is readable"), []);
-    f.commit(vec![Op::Unlink { parent: ROOT, name: name("back"), mode: Unlink::Tree }])
-        .expect("the change is committed");
-    let unlink_sub = Op::Unlink { parent: top, name: name("sub"), mode: Unlink::Tree };
-    f.commit(vec![unlink_sub, Op::Undelete { node: top, to: (ROOT, name("back")) }])
-        .expect("the change is committed");
+    assert_eq!(
+        f.0.deleted(ROOT, None).expect("the history is readable"),
+        []
+    );
+    f.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("back"),
+        mode: Unlink::Tree,
+    }])
+    .expect("the change is committed");
+    let unlink_sub = Op::Unlink {
+        parent: top,
+        name: name("sub"),
+        mode: Unlink::Tree,
+    };
+    f.commit(vec![
+        unlink_sub,
+        Op::Undelete {
+            node: top,
+            to: (ROOT, name("back")),
+        },
+    ])
+    .expect("the change is committed");
     assert_eq!(f.0.node(top).expect("the folder is back").nlink, 2);
 }
 
@@ -158,12 +232,26 @@ fn purge_in_small_steps_keeps_only_files_linked_elsewhere() {
         f.create_node(sub, "file", NodeKind::File);
     }
     let linked = f.create_node(top, "linked", NodeKind::File);
-    f.commit(vec![Op::Link { node: linked, parent: ROOT, name: name("other") }])
-        .expect("the change is committed");
-    f.commit(vec![Op::Unlink { parent: ROOT, name: name("top"), mode: Unlink::Tree }])
-        .expect("the change is committed");
+    f.commit(vec![Op::Link {
+        node: linked,
+        parent: ROOT,
+        name: name("other"),
+    }])
+    .expect("the change is committed");
+    f.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("top"),
+        mode: Unlink::Tree,
+    }])
+    .expect("the change is committed");
     while f.purge(3) > 0 {}
-    assert_eq!(f.counts(), Counts { nodes: 2, allocated_bytes: 0 });
+    assert_eq!(
+        f.counts(),
+        Counts {
+            nodes: 2,
+            allocated_bytes: 0
+        }
+    );
     assert_eq!(f.0.node(linked).expect("it has another name").nlink, 1);
 }
 
@@ -173,10 +261,13 @@ fn drafts_do_not_survive_a_restart() {
     let kept = f.new_id();
     let lost = f.new_id();
     let folder = f.new_id();
-    f.commit(vec![create(folder, ROOT, "folder", NodeKind::Folder, true)]).expect("the change is committed");
+    f.commit(vec![create(folder, ROOT, "folder", NodeKind::Folder, true)])
+        .expect("the change is committed");
     f.create_node(folder, "inside", NodeKind::File);
-    f.commit(vec![create(kept, ROOT, "kept", NodeKind::File, true)]).expect("the change is committed");
-    f.commit(vec![create(lost, ROOT, "lost", NodeKind::File, true)]).expect("the change is committed");
+    f.commit(vec![create(kept, ROOT, "kept", NodeKind::File, true)])
+        .expect("the change is committed");
+    f.commit(vec![create(lost, ROOT, "lost", NodeKind::File, true)])
+        .expect("the change is committed");
     f.commit(vec![Op::SetContent {
         node: kept,
         root: manifest_root(0),
@@ -186,12 +277,26 @@ fn drafts_do_not_survive_a_restart() {
     }])
     .expect("the change is committed");
     let (reopened, _) = f.reopen();
-    assert!(!reopened.lookup(ROOT, &name("kept")).expect("the lookup succeeds").draft);
+    assert!(
+        !reopened
+            .lookup(ROOT, &name("kept"))
+            .expect("the lookup succeeds")
+            .draft
+    );
     assert_eq!(
-        reopened.lookup(ROOT, &name("lost")).expect_err("the name is gone").kind(),
+        reopened
+            .lookup(ROOT, &name("lost"))
+            .expect_err("the name is gone")
+            .kind(),
         ErrorKind::NotFound
     );
-    assert_eq!(reopened.deleted(ROOT, None).expect("the history is readable"), [], "no user has seen them");
+    assert_eq!(
+        reopened
+            .deleted(ROOT, None)
+            .expect("the history is readable"),
+        [],
+        "no user has seen them"
+    );
     assert_ne!(reopened.new_id().expect("an id is reserved"), lost);
 }
 
@@ -200,9 +305,22 @@ fn folders_cannot_move_into_themselves_but_may_replace_a_parent() {
     let f = Fixture::new();
     let a = f.create_node(ROOT, "a", NodeKind::Folder);
     let b = f.create_node(a, "b", NodeKind::Folder);
-    let into_itself = Op::Rename { from: (ROOT, name("a")), to: (b, name("a")), replace: Replace::Posix };
-    assert_eq!(f.commit(vec![into_itself]).expect_err("a cycle is rejected").kind(), ErrorKind::Invalid);
-    let over_parent = Op::Rename { from: (a, name("b")), to: (ROOT, name("a")), replace: Replace::Tree };
+    let into_itself = Op::Rename {
+        from: (ROOT, name("a")),
+        to: (b, name("a")),
+        replace: Replace::Posix,
+    };
+    assert_eq!(
+        f.commit(vec![into_itself])
+            .expect_err("a cycle is rejected")
+            .kind(),
+        ErrorKind::Invalid
+    );
+    let over_parent = Op::Rename {
+        from: (a, name("b")),
+        to: (ROOT, name("a")),
+        replace: Replace::Tree,
+    };
     f.commit(vec![over_parent]).expect("moved up");
     assert_eq!(f.0.lookup(ROOT, &name("a")).expect("node exists").id, b);
     assert_eq!(f.0.node(ROOT).expect("the root exists").nlink, 3);
@@ -219,7 +337,13 @@ fn repeated_operation_id_changes_nothing() {
         ops: vec![create(id, ROOT, "a", NodeKind::File, false)],
         durability: Durability::Power,
     };
-    assert_eq!(f.0.commit(commit.clone()).expect("the commit succeeds").changes.len(), 1);
+    assert_eq!(
+        f.0.commit(commit.clone())
+            .expect("the commit succeeds")
+            .changes
+            .len(),
+        1
+    );
     assert_eq!(f.0.commit(commit).expect("the retry succeeds").changes, []);
 }
 
@@ -239,37 +363,94 @@ fn trees_cannot_exceed_the_maximum_path_depth() {
     let at = Timestamp(0);
     let preconditions = vec![Expect::Alive(file)];
     let durability = Durability::Process;
-    let change = Commit { at, op_id: None, preconditions, ops: Vec::new(), durability };
+    let change = Commit {
+        at,
+        op_id: None,
+        preconditions,
+        ops: Vec::new(),
+        durability,
+    };
     f.0.commit(change).expect("a device can change the file");
-    let too_deep = f.commit(vec![create(f.new_id(), deepest, "d", NodeKind::Folder, false)]);
-    assert_eq!(too_deep.expect_err("no depth is left for its files").kind(), ErrorKind::Invalid);
+    let too_deep = f.commit(vec![create(
+        f.new_id(),
+        deepest,
+        "d",
+        NodeKind::Folder,
+        false,
+    )]);
+    assert_eq!(
+        too_deep.expect_err("no depth is left for its files").kind(),
+        ErrorKind::Invalid
+    );
     // Two trees, each within the depth limit on its own.
     let other = f.create_node(ROOT, "other", NodeKind::Folder);
     let half = create_nested_folders(&f, other, "o", max_folder_depth / 2);
     let to = || (half, name("deep"));
-    let rename = Op::Rename { from: (ROOT, name("deep")), to: to(), replace: Replace::Posix };
+    let rename = Op::Rename {
+        from: (ROOT, name("deep")),
+        to: to(),
+        replace: Replace::Posix,
+    };
     assert_eq!(
-        f.commit(vec![rename]).expect_err("both trees together are too deep").kind(),
+        f.commit(vec![rename])
+            .expect_err("both trees together are too deep")
+            .kind(),
         ErrorKind::Invalid
     );
     f.create_node(half, "swapped", NodeKind::Folder);
-    let exchange = Op::Exchange { a: (ROOT, name("deep")), b: (half, name("swapped")) };
-    assert_eq!(f.commit(vec![exchange]).expect_err("an exchange is checked, too").kind(), ErrorKind::Invalid);
-    f.commit(vec![Op::Unlink { parent: ROOT, name: name("deep"), mode: Unlink::Tree }])
-        .expect("the change is committed");
+    let exchange = Op::Exchange {
+        a: (ROOT, name("deep")),
+        b: (half, name("swapped")),
+    };
+    assert_eq!(
+        f.commit(vec![exchange])
+            .expect_err("an exchange is checked, too")
+            .kind(),
+        ErrorKind::Invalid
+    );
+    f.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("deep"),
+        mode: Unlink::Tree,
+    }])
+    .expect("the change is committed");
     let undelete = |to| f.commit(vec![Op::Undelete { node: deep, to }]);
-    assert_eq!(undelete(to()).expect_err("an undelete is checked, too").kind(), ErrorKind::Invalid);
+    assert_eq!(
+        undelete(to())
+            .expect_err("an undelete is checked, too")
+            .kind(),
+        ErrorKind::Invalid
+    );
     undelete((ROOT, name("deep"))).expect("the folder is restored to its old location");
     // Restore a folder whose parent was deleted. Its own link count is still nonzero.
     let above = f.create_node(ROOT, "above", NodeKind::Folder);
-    let down =
-        Op::Rename { from: (ROOT, name("other")), to: (above, name("other")), replace: Replace::Posix };
-    f.commit(vec![down, Op::Unlink { parent: ROOT, name: name("above"), mode: Unlink::Tree }])
-        .expect("the change is committed");
+    let down = Op::Rename {
+        from: (ROOT, name("other")),
+        to: (above, name("other")),
+        replace: Replace::Posix,
+    };
+    f.commit(vec![
+        down,
+        Op::Unlink {
+            parent: ROOT,
+            name: name("above"),
+            mode: Unlink::Tree,
+        },
+    ])
+    .expect("the change is committed");
     let revive = |to| f.commit(vec![Op::Revive { node: other, to }]);
-    assert_eq!(revive((deepest, name("o"))).expect_err("the tree is too deep").kind(), ErrorKind::Invalid);
+    assert_eq!(
+        revive((deepest, name("o")))
+            .expect_err("the tree is too deep")
+            .kind(),
+        ErrorKind::Invalid
+    );
     revive((ROOT, name("other"))).expect("it fits");
-    let up = Op::Rename { from: (ROOT, name("other")), to: (ROOT, name("else")), replace: Replace::Posix };
+    let up = Op::Rename {
+        from: (ROOT, name("other")),
+        to: (ROOT, name("else")),
+        replace: Replace::Posix,
+    };
     f.commit(vec![up]).expect("the depth does not change");
 }
 
@@ -283,13 +464,25 @@ fn creating_folders_needs_the_same_lookups_at_any_depth() {
     for text in 0..FOLDERS {
         let outer = reopened.new_id().expect("an id is reserved");
         let inner = reopened.new_id().expect("an id is reserved");
-        ops.push(create(outer, deepest, &text.to_string(), NodeKind::Folder, false));
+        ops.push(create(
+            outer,
+            deepest,
+            &text.to_string(),
+            NodeKind::Folder,
+            false,
+        ));
         ops.push(create(inner, outer, "in it", NodeKind::Folder, false));
     }
     let before = reads.load(Ordering::Relaxed);
     let at = Timestamp(100);
     reopened
-        .commit(Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process })
+        .commit(Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        })
         .expect("node was created");
     let lookups = reads.load(Ordering::Relaxed) - before;
     // Expect one read per ancestor folder, plus one for each outer folder's name. Names inside a new folder
@@ -304,8 +497,14 @@ fn total_size_overflow_never_fails_a_commit() {
     let set = |node, size_bytes| {
         let mtime = Timestamp(0);
         let manifest_root = manifest_root(size_bytes);
-        f.commit(vec![Op::SetContent { node, root: manifest_root, mtime, interim: None, base: None }])
-            .expect("the change is committed");
+        f.commit(vec![Op::SetContent {
+            node,
+            root: manifest_root,
+            mtime,
+            interim: None,
+            base: None,
+        }])
+        .expect("the change is committed");
     };
     files.iter().for_each(|file| set(*file, MAX_FILE_BYTES));
     let small = f.create_node(ROOT, "small", NodeKind::File);
@@ -316,7 +515,11 @@ fn total_size_overflow_never_fails_a_commit() {
     let (reopened, _) = f.reopen();
     assert_eq!(reopened.recount().expect("the catalog is counted"), None);
     files.iter().for_each(|file| set(*file, 1));
-    assert_eq!(f.counts().allocated_bytes, 8, "the total should be exact again after the files shrink");
+    assert_eq!(
+        f.counts().allocated_bytes,
+        8,
+        "the total should be exact again after the files shrink"
+    );
 }
 
 #[test]
@@ -325,14 +528,33 @@ fn rejects_files_above_the_maximum_size() {
     let node = f.create_node(ROOT, "a", NodeKind::File);
     let mtime = Timestamp(0);
     let manifest_root = manifest_root(MAX_FILE_BYTES + 1);
-    let set = Op::SetContent { node, root: manifest_root.clone(), mtime, interim: None, base: None };
-    assert_eq!(f.commit(vec![set]).expect_err("the file is too large").kind(), ErrorKind::Invalid);
-    let Op::Create { parent, name, mut node } = create(f.new_id(), ROOT, "b", NodeKind::File, false) else {
+    let set = Op::SetContent {
+        node,
+        root: manifest_root.clone(),
+        mtime,
+        interim: None,
+        base: None,
+    };
+    assert_eq!(
+        f.commit(vec![set])
+            .expect_err("the file is too large")
+            .kind(),
+        ErrorKind::Invalid
+    );
+    let Op::Create {
+        parent,
+        name,
+        mut node,
+    } = create(f.new_id(), ROOT, "b", NodeKind::File, false)
+    else {
         unreachable!("the operation is a Create")
     };
     node.content = NodeContent::File(manifest_root);
     let created = f.commit(vec![Op::Create { parent, name, node }]);
-    assert_eq!(created.expect_err("the file is too large").kind(), ErrorKind::Invalid);
+    assert_eq!(
+        created.expect_err("the file is too large").kind(),
+        ErrorKind::Invalid
+    );
 }
 
 #[test]
@@ -341,53 +563,90 @@ fn repeated_manifest_pages_are_read_once() {
     let chunks = MemoryChunks::default();
     let put = |body: &[u8]| {
         let id = ChunkId::from_body(body);
-        chunks.put(&chunks.lease(), &id, body).expect("the content is stored");
+        chunks
+            .put(&chunks.lease(), &id, body)
+            .expect("the content is stored");
         id
     };
     let bottom = put(b"a");
-    let mut extent = Extent { id: bottom, len_bytes: 1 };
+    let mut extent = Extent {
+        id: bottom,
+        len_bytes: 1,
+    };
     let mut pages = Vec::new();
     for _ in 0..manifest::MAX_DEPTH {
         let extents = vec![extent; manifest::PAGE_EXTENTS];
-        extent = Extent { id: put(&manifest::encode(&extents)), len_bytes: extent.len_bytes << 10 };
+        extent = Extent {
+            id: put(&manifest::encode(&extents)),
+            len_bytes: extent.len_bytes << 10,
+        };
         pages.push(extent.id);
     }
     let extents = vec![extent; manifest::MAX_ROOT_EXTENTS];
     let depth = manifest::MAX_DEPTH;
     let size_bytes = extent.len_bytes * manifest::MAX_ROOT_EXTENTS as u64;
-    let manifest_root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth, extents };
+    let manifest_root = ManifestRoot {
+        size_bytes,
+        allocated_bytes: size_bytes,
+        depth,
+        extents,
+    };
     let files = ["a", "b"].map(|text| f.create_node(ROOT, text, NodeKind::File));
     for node in files {
         let mtime = Timestamp(0);
         let manifest_root = manifest_root.clone();
-        f.commit(vec![Op::SetContent { node, root: manifest_root, mtime, interim: None, base: None }])
-            .expect("the change is committed");
+        f.commit(vec![Op::SetContent {
+            node,
+            root: manifest_root,
+            mtime,
+            interim: None,
+            base: None,
+        }])
+        .expect("the change is committed");
     }
     let all: HashSet<ChunkId> = pages.iter().copied().chain([bottom]).collect();
     let faults = Faults::default();
     let chunks = Faulty::new(chunks, faults.clone());
     let read_each_once = |scan: &dyn Fn()| {
-        faults.fail(StoreCall::Get, pages.len() as u64, u64::MAX, ErrorKind::Unavailable);
+        faults.fail(
+            StoreCall::Get,
+            pages.len() as u64,
+            u64::MAX,
+            ErrorKind::Unavailable,
+        );
         scan();
         faults.clear();
     };
     read_each_once(&|| {
         let mut live = HashSet::new();
-        assert_eq!(f.0.mark(&chunks, |id| _ = live.insert(*id)).expect("the chunks are marked"), 0);
+        assert_eq!(
+            f.0.mark(&chunks, |id| _ = live.insert(*id))
+                .expect("the chunks are marked"),
+            0
+        );
         assert_eq!(live, all);
     });
     for in_use in [HashSet::new(), HashSet::from(files)] {
-        let expected = if in_use.is_empty() { pages.iter().copied().collect() } else { all.clone() };
+        let expected = if in_use.is_empty() {
+            pages.iter().copied().collect()
+        } else {
+            all.clone()
+        };
         read_each_once(&|| {
             let mut live = HashSet::new();
-            assert_eq!(f.0.mark_mirror(&chunks, &in_use, |id| _ = live.insert(*id)).expect("no fault"), 0);
+            assert_eq!(
+                f.0.mark_mirror(&chunks, &in_use, |id| _ = live.insert(*id))
+                    .expect("no fault"),
+                0
+            );
             assert_eq!(live, expected);
         });
     }
     let referring = files.map(|file| (ProjectNumber::HOME, file));
     read_each_once(&|| {
         assert_eq!(
-            f.0.find_referencing_nodes(&chunks, |id| *id == bottom).expect("the files are found"),
+            f.0.find_referencing_nodes(&chunks, |id| *id == bottom)
+                .expect("the files are found"),
             referring
         )
     });
@@ -409,15 +668,24 @@ fn recount_corrects_wrong_counts() {
     // A record as an earlier release wrote it: a format byte, nodes, bytes and the next id.
     let wrong = vec![1, 9, 3, 100];
     let edits = vec![(b"m".to_vec(), Some(wrong))];
-    let batch = larder_store::kv::WriteBatch { edits, changes: Vec::new() };
+    let batch = larder_store::kv::WriteBatch {
+        edits,
+        changes: Vec::new(),
+    };
     larder_store::kv::Kv::apply(f.0.kv(), batch).expect("the change is applied");
     let (reopened, _) = f.reopen();
-    let wrong = Counts { nodes: 9, allocated_bytes: 3 };
+    let wrong = Counts {
+        nodes: 9,
+        allocated_bytes: 3,
+    };
     assert_eq!(reopened.counts().expect("the catalog is readable"), wrong);
-    assert_eq!(reopened.recount().expect("the catalog is counted"), Some((wrong, correct)));
+    assert_eq!(
+        reopened.recount().expect("the catalog is counted"),
+        Some((wrong, correct))
+    );
     assert_eq!(reopened.counts().expect("the catalog is readable"), correct);
-    let third =
-        KvCatalog::open(SharedKv::new(f.0.kv()), Timestamp(99), (0, 0)).expect("the catalog is reopened");
+    let third = KvCatalog::open(SharedKv::new(f.0.kv()), Timestamp(99), (0, 0))
+        .expect("the catalog is reopened");
     assert_eq!(third.counts().expect("the catalog is readable"), correct);
     assert_eq!(third.new_id().expect("an id is reserved"), NodeId(100));
 }

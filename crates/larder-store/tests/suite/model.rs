@@ -26,7 +26,11 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Vec<(Vec<u8>, Option<Vec<u8>>)>),
-    Scan { prefix: Vec<u8>, after: Option<Vec<u8>>, limit: usize },
+    Scan {
+        prefix: Vec<u8>,
+        after: Option<Vec<u8>>,
+        limit: usize,
+    },
     Checkpoint,
     Rebuild,
     Collect,
@@ -42,7 +46,10 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn content() -> impl Strategy<Value = Vec<u8>> {
-    (any::<u8>(), prop_oneof![0..100usize, 3000..3200usize, 9000..9001usize])
+    (
+        any::<u8>(),
+        prop_oneof![0..100usize, 3000..3200usize, 9000..9001usize],
+    )
         .prop_map(|(byte, len)| vec![byte; len])
 }
 
@@ -62,18 +69,33 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn open(folder: &Path) -> Arc<LogStore> {
-    let deps = LogDeps { boot_id: "boot".into(), random: |bytes| bytes.fill(7), key: None, trace: None };
+    let deps = LogDeps {
+        boot_id: "boot".into(),
+        random: |bytes| bytes.fill(7),
+        key: None,
+        trace: None,
+    };
     LogStore::open(folder, SETTINGS, &deps).expect("the store opens")
 }
 
-fn scan_model(model: &Model, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn scan_model(
+    model: &Model,
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
     let pairs = model.iter().filter(|(key, _)| key.starts_with(prefix));
     let pairs = pairs.filter(|(key, _)| after.is_none_or(|after| key.as_slice() > after));
-    pairs.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect()
+    pairs
+        .take(limit)
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 fn run(steps: Vec<Step>) {
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("it is created");
+    let folder = tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("it is created");
     let mut generation = 0;
     let mut dir = folder.path().join("0");
     let mut store = open(&dir);
@@ -83,7 +105,10 @@ fn run(steps: Vec<Step>) {
             Step::Apply(edits) => {
                 store
                     .kv()
-                    .apply(WriteBatch { edits: edits.clone(), changes: Vec::new() })
+                    .apply(WriteBatch {
+                        edits: edits.clone(),
+                        changes: Vec::new(),
+                    })
                     .expect("the change is committed");
                 for (key, value) in edits {
                     match value {
@@ -92,26 +117,41 @@ fn run(steps: Vec<Step>) {
                     };
                 }
             }
-            Step::Scan { prefix, after, limit } => {
+            Step::Scan {
+                prefix,
+                after,
+                limit,
+            } => {
                 // A scan can only resume after a key that has the scan's prefix.
                 let after = after.filter(|after| after.starts_with(&prefix));
-                let found =
-                    store.kv().scan(&prefix, after.as_deref(), limit).expect("the index lookup succeeds");
-                let keys =
-                    store.kv().keys(&prefix, after.as_deref(), limit).expect("the index lookup succeeds");
+                let found = store
+                    .kv()
+                    .scan(&prefix, after.as_deref(), limit)
+                    .expect("the index lookup succeeds");
+                let keys = store
+                    .kv()
+                    .keys(&prefix, after.as_deref(), limit)
+                    .expect("the index lookup succeeds");
                 assert!(found.iter().map(|(key, _)| key).eq(&keys), "{prefix:?}");
                 assert_eq!(found, scan_model(&model, &prefix, after.as_deref(), limit));
                 let mut visited = Vec::new();
-                let outcome = store.kv().visit(&prefix, after.as_deref(), limit, &mut |key, value| {
-                    visited.push((key.to_vec(), value.to_vec()));
-                    Ok(())
-                });
+                let outcome =
+                    store
+                        .kv()
+                        .visit(&prefix, after.as_deref(), limit, &mut |key, value| {
+                            visited.push((key.to_vec(), value.to_vec()));
+                            Ok(())
+                        });
                 outcome.expect("the index lookup succeeds");
                 assert_eq!(visited, found);
             }
             Step::Checkpoint => store.checkpoint().expect("the index is written"),
             Step::Rebuild => store.rebuild().expect("the index is rebuilt"),
-            Step::Collect => drop(store.collect(|_| Ok(0), &mut |_| ()).expect("the garbage is collected")),
+            Step::Collect => drop(
+                store
+                    .collect(|_| Ok(0), &mut |_| ())
+                    .expect("the garbage is collected"),
+            ),
             Step::Close | Step::LoseIndex => {
                 store.close().expect("the store is closed");
                 drop(store);
@@ -130,11 +170,21 @@ fn run(steps: Vec<Step>) {
             }
         }
         assert_eq!(
-            store.kv().scan(b"n", None, usize::MAX).expect("the index lookup succeeds"),
+            store
+                .kv()
+                .scan(b"n", None, usize::MAX)
+                .expect("the index lookup succeeds"),
             scan_model(&model, b"n", None, usize::MAX)
         );
         for key in model.keys() {
-            assert_eq!(store.kv().get(key).expect("the index lookup succeeds").as_ref(), model.get(key));
+            assert_eq!(
+                store
+                    .kv()
+                    .get(key)
+                    .expect("the index lookup succeeds")
+                    .as_ref(),
+                model.get(key)
+            );
         }
     }
 }

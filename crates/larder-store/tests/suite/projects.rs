@@ -20,16 +20,26 @@ fn projects_do_not_see_each_other() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let server = Server::new(open(folder.path()));
     server.write(HOME, "file", &[b"home"]);
-    let before = (server.counts(HOME), server.catalog(HOME).node(ROOT).expect("the root exists"));
+    let before = (
+        server.counts(HOME),
+        server.catalog(HOME).node(ROOT).expect("the root exists"),
+    );
     server.write(PHOTOS, "file", &[b"a photo"]);
     server.write(PHOTOS, "other", &[b"another photo"]);
     server.write(MUSIC, "song", &[b"a song"]);
-    assert_eq!(before, (server.counts(HOME), server.catalog(HOME).node(ROOT).expect("the root exists")));
+    assert_eq!(
+        before,
+        (
+            server.counts(HOME),
+            server.catalog(HOME).node(ROOT).expect("the root exists")
+        )
+    );
     assert_eq!(server.names(HOME), ["file"]);
     assert_eq!(server.names(PHOTOS), ["file", "other"]);
     assert_eq!(server.names(MUSIC), ["song"]);
     assert_eq!(server.counts(PHOTOS).nodes, 3);
-    let [one, other] = [HOME, MUSIC].map(|project| server.catalog(project).new_id().expect("an id is free"));
+    let [one, other] =
+        [HOME, MUSIC].map(|project| server.catalog(project).new_id().expect("an id is free"));
     assert_eq!(one, other, "ids reveal no activity");
     let root = server.catalog(MUSIC).node(ROOT).expect("the root exists");
     assert_eq!((root.uid, root.gid), (7, 8), "the owner of `home` owns it");
@@ -46,18 +56,37 @@ fn a_chunk_is_missing_until_the_project_possesses_it() {
     assert_eq!(missing(), [vec![ids[1]], ids.to_vec(), ids.to_vec()]);
     server.write(PHOTOS, "file", &bodies[1..]);
     assert_eq!(missing(), [vec![ids[1]], vec![ids[0]], ids.to_vec()]);
-    let lengths = server.projects.chunks(PHOTOS).lengths(&ids).expect("the index lookup succeeds");
+    let lengths = server
+        .projects
+        .chunks(PHOTOS)
+        .lengths(&ids)
+        .expect("the index lookup succeeds");
     assert_eq!(lengths, [None, Some(bodies[1].len() as u64)]);
     // Reads are not checked, because a reader learns chunk ids from files that it may read.
-    assert_eq!(server.projects.chunks(MUSIC).get(&ids[0]).expect("chunk exists"), bodies[0]);
+    assert_eq!(
+        server
+            .projects
+            .chunks(MUSIC)
+            .get(&ids[0])
+            .expect("chunk exists"),
+        bodies[0]
+    );
     // Cover each way in which a project gains possession of a chunk that others already have.
     server.write(PHOTOS, "copy", &bodies[..1]);
     server.write(HOME, "copy", &bodies[1..]);
     let lease = server.store.leases().start();
     ids.iter().for_each(|id| lease.protect(id));
-    server.projects.chunks(MUSIC).possess(&ids).expect("the chunks are recorded");
+    server
+        .projects
+        .chunks(MUSIC)
+        .possess(&ids)
+        .expect("the chunks are recorded");
     assert!(missing().iter().all(Vec::is_empty));
-    let rejected = server.projects.chunks(MUSIC).possess(&[ids[0]; 1025]).expect_err("there are too many");
+    let rejected = server
+        .projects
+        .chunks(MUSIC)
+        .possess(&[ids[0]; 1025])
+        .expect_err("there are too many");
     assert_eq!(rejected.kind(), ErrorKind::Invalid);
 }
 
@@ -84,13 +113,28 @@ fn a_repaired_chunk_belongs_to_all_its_projects() {
     let ids = bodies.each_ref().map(|body| ChunkId::from_body(body));
     server.write(HOME, "file", &[&bodies[0], &bodies[1]]);
     server.write(MUSIC, "file", &[&bodies[1]]);
-    bodies.iter().for_each(|body| flip_bit(folder.path(), &body[..64], 5000));
-    assert_eq!(server.store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, ids);
-    assert_eq!(server.missing(HOME, &ids), ids, "a device may send them again");
+    bodies
+        .iter()
+        .for_each(|body| flip_bit(folder.path(), &body[..64], 5000));
+    assert_eq!(
+        server
+            .store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged,
+        ids
+    );
+    assert_eq!(
+        server.missing(HOME, &ids),
+        ids,
+        "a device may send them again"
+    );
     // Garbage collection must not forget which projects possess the quarantined chunks.
     server.collect();
     server.write(PHOTOS, "file", &[&bodies[0], &bodies[1]]);
-    [HOME, PHOTOS, MUSIC].into_iter().for_each(|project| server.assert_possesses_chunks(project));
+    [HOME, PHOTOS, MUSIC]
+        .into_iter()
+        .for_each(|project| server.assert_possesses_chunks(project));
 }
 
 #[test]
@@ -107,7 +151,14 @@ fn gc_keeps_the_chunks_of_unopened_projects() {
         server.write(project, "file", &[b"present"]);
         let name = Name::new("deleted").expect("the name is valid");
         server.write(project, "deleted", &[b"deleted"]);
-        server.commit(project, vec![Op::Unlink { parent: ROOT, name, mode: Unlink::File }]);
+        server.commit(
+            project,
+            vec![Op::Unlink {
+                parent: ROOT,
+                name,
+                mode: Unlink::File,
+            }],
+        );
     }
     let stored = store.stats().expect("the store is readable").chunks;
     assert_eq!(stored, bodies.len() as u64 + 1 + 3);
@@ -117,13 +168,21 @@ fn gc_keeps_the_chunks_of_unopened_projects() {
     assert_eq!(server.collect().chunks, 0);
     server.assert_possesses_chunks(PHOTOS);
     server.assert_possesses_chunks(MUSIC);
-    let deleted = server.catalog(PHOTOS).deleted(ROOT, None).expect("the history is readable");
+    let deleted = server
+        .catalog(PHOTOS)
+        .deleted(ROOT, None)
+        .expect("the history is readable");
     assert_eq!(deleted.len(), 1);
-    for (project, remaining) in [(PHOTOS, bodies.len() as u64 + 1 + 3), (MUSIC, bodies.len() as u64 + 1 + 1)]
-    {
+    for (project, remaining) in [
+        (PHOTOS, bodies.len() as u64 + 1 + 3),
+        (MUSIC, bodies.len() as u64 + 1 + 1),
+    ] {
         server.purge(project);
         server.collect();
-        assert_eq!(server.store.stats().expect("the store is readable").chunks, remaining);
+        assert_eq!(
+            server.store.stats().expect("the store is readable").chunks,
+            remaining
+        );
     }
 }
 
@@ -135,7 +194,12 @@ fn gc_keeps_chunks_referenced_by_project_records() {
     let id = ChunkId::from_body(body);
     let len_bytes = body.len() as u64;
     let extents = vec![Extent { id, len_bytes }];
-    let root = ManifestRoot { size_bytes: len_bytes, allocated_bytes: len_bytes, depth: 0, extents };
+    let root = ManifestRoot {
+        size_bytes: len_bytes,
+        allocated_bytes: len_bytes,
+        depth: 0,
+        extents,
+    };
     let table = RecordTable::UploadParts;
     let key = b"piece".to_vec();
     let record = NewRecord {
@@ -167,10 +231,19 @@ fn gc_repairs_lost_possession_records() {
     let ids = [&b"of home"[..], b"shared", b"of photos"].map(ChunkId::from_body);
     drop(server);
     // Delete the possession keys, as if the log had lost them.
-    let keys = store.kv().scan(b"z", None, usize::MAX).expect("the index lookup succeeds");
+    let keys = store
+        .kv()
+        .scan(b"z", None, usize::MAX)
+        .expect("the index lookup succeeds");
     assert_eq!(keys.len(), 3, "chunks that only `home` has need no key");
     let edits = keys.into_iter().map(|(key, _)| (key, None)).collect();
-    store.kv().apply(WriteBatch { edits, changes: Vec::new() }).expect("the batch is applied");
+    store
+        .kv()
+        .apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })
+        .expect("the batch is applied");
     let server = Server::new(store);
     assert_eq!(server.missing(PHOTOS, &ids), ids);
     server.collect();
@@ -196,9 +269,19 @@ fn wrong_counts_of_each_project_are_corrected() {
     let wrong = store.kv().get(b"m").expect("the index lookup succeeds");
     let edits = vec![(b"m".to_vec(), wrong)];
     let photos = ProjectKv::new(store.kv(), PHOTOS);
-    photos.apply(WriteBatch { edits, changes: Vec::new() }).expect("the batch is applied");
+    photos
+        .apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })
+        .expect("the batch is applied");
     let server = Server::new(store);
-    let recount = || server.projects.recount(Timestamp(1)).expect("the projects are counted");
+    let recount = || {
+        server
+            .projects
+            .recount(Timestamp(1))
+            .expect("the projects are counted")
+    };
     assert_eq!(recount(), [(PHOTOS, (counts[0], counts[1]))]);
     assert!(recount().is_empty());
 }
@@ -213,24 +296,46 @@ fn purged_project_leaves_no_keys() {
     }
     let keys = |project| {
         let kv = ProjectKv::new(server.store.kv(), project);
-        kv.scan(b"", None, usize::MAX).expect("the index lookup succeeds").len()
+        kv.scan(b"", None, usize::MAX)
+            .expect("the index lookup succeeds")
+            .len()
     };
     let others = keys(MUSIC);
     let mut remaining = keys(PHOTOS);
     while remaining > 0 {
-        let deleted = server.projects.purge_project(PHOTOS, 3).expect("the keys are deleted");
+        let deleted = server
+            .projects
+            .purge_project(PHOTOS, 3)
+            .expect("the keys are deleted");
         assert_eq!(deleted, remaining.min(3));
         remaining -= deleted;
-        server.projects.recount(Timestamp(1)).expect("the others are counted");
+        server
+            .projects
+            .recount(Timestamp(1))
+            .expect("the others are counted");
         assert_eq!(keys(PHOTOS), remaining);
     }
-    assert_eq!(server.projects.purge_project(PHOTOS, 3).expect("nothing is left"), 0);
+    assert_eq!(
+        server
+            .projects
+            .purge_project(PHOTOS, 3)
+            .expect("nothing is left"),
+        0
+    );
     assert_eq!(keys(MUSIC), others);
-    assert_eq!(server.collect().chunks, 1, "only the project's own chunk is deleted");
+    assert_eq!(
+        server.collect().chunks,
+        1,
+        "only the project's own chunk is deleted"
+    );
     server.assert_possesses_chunks(HOME);
     server.assert_possesses_chunks(MUSIC);
     assert_eq!(
-        server.projects.purge_project(HOME, 3).expect_err("home cannot be deleted").kind(),
+        server
+            .projects
+            .purge_project(HOME, 3)
+            .expect_err("home cannot be deleted")
+            .kind(),
         ErrorKind::Denied
     );
 }
@@ -244,15 +349,32 @@ fn partly_purged_project_stays_deleted_after_a_restart() {
         server.write(project, "file", &[b"a file"]);
     }
     let others = [HOME, MUSIC].map(|project| server.counts(project));
-    assert_eq!(server.projects.purge_project(PHOTOS, 2).expect("two keys are deleted"), 2);
+    assert_eq!(
+        server
+            .projects
+            .purge_project(PHOTOS, 2)
+            .expect("two keys are deleted"),
+        2
+    );
     drop(server);
     let server = Server::new(store);
-    assert!(server.projects.recount(Timestamp(1)).expect("the others are counted").is_empty());
+    assert!(
+        server
+            .projects
+            .recount(Timestamp(1))
+            .expect("the others are counted")
+            .is_empty()
+    );
     assert_eq!(
         server.projects.counts().expect("the index lookup succeeds"),
         others.into_iter().sum::<Counts>()
     );
-    while server.projects.purge_project(PHOTOS, 2).expect("the keys are deleted") > 0 {}
+    while server
+        .projects
+        .purge_project(PHOTOS, 2)
+        .expect("the keys are deleted")
+        > 0
+    {}
     server.assert_possesses_chunks(HOME);
     server.assert_possesses_chunks(MUSIC);
 }

@@ -29,13 +29,21 @@ pub(super) fn mergeable_folder(
 ) -> Result<Option<NodeWithXattrs>> {
     let theirs = remote.lookup(at).and_then(|id| remote.folders.get(&id));
     let is_folder = created.node.is_folder() && remote.exists(at.0);
-    let Some(theirs) = theirs.filter(|_| is_folder) else { return Ok(None) };
+    let Some(theirs) = theirs.filter(|_| is_folder) else {
+        return Ok(None);
+    };
     let id = created.node.id;
-    if !store.catalog().lookup(at.0, &at.1).is_ok_and(|node| node.id == id) {
+    if !store
+        .catalog()
+        .lookup(at.0, &at.1)
+        .is_ok_and(|node| node.id == id)
+    {
         return Ok(None);
     }
     let moves_or_removes_folder = |step: &OutboxStep| match step {
-        OutboxStep::Rename { node, over, .. } => *node == id || over.as_ref().is_some_and(|o| o.0 == id),
+        OutboxStep::Rename { node, over, .. } => {
+            *node == id || over.as_ref().is_some_and(|o| o.0 == id)
+        }
         OutboxStep::Exchange { a, b } => a.1 == id || b.1 == id,
         OutboxStep::Unlink { node, .. } | OutboxStep::Undelete { node, .. } => *node == id,
         _ => false,
@@ -68,7 +76,9 @@ pub(super) fn is_same_file(
     if created.is_folder() || !remote.exists(at.0) {
         return Ok(false);
     }
-    let Some(server_id) = remote.identical_node_at(at, created, &file.xattrs) else { return Ok(false) };
+    let Some(server_id) = remote.identical_node_at(at, created, &file.xattrs) else {
+        return Ok(false);
+    };
     // Another client may have moved the server's file to this name. If that file has pending local changes,
     // the two files will not stay identical.
     if store.pending_step_count(server_id, None)? > 0 {
@@ -78,7 +88,12 @@ pub(super) fn is_same_file(
         OutboxStep::Create { node, .. } if node.node.id == created.id => false,
         step => step.touched().nodes.contains(&created.id),
     };
-    Ok(!is_any_queued(store, TouchedItem::Node(created.id), None, is_other_change)?)
+    Ok(!is_any_queued(
+        store,
+        TouchedItem::Node(created.id),
+        None,
+        is_other_change,
+    )?)
 }
 
 /// Returns true if the target of a rejected rename is an identical file on the server, and neither file has
@@ -89,11 +104,23 @@ pub(super) fn is_rename_onto_identical(
     renamed: &OutboxStep,
     remote: &ServerState,
 ) -> Result<bool> {
-    let OutboxStep::Rename { node: id, to, over, .. } = renamed else { return Ok(false) };
-    let has_single_link = |file: &&Node| !file.is_folder() && file.nlink == 1 && remote.exists(to.0);
-    let file = remote.nodes.get(id).and_then(Option::as_ref).filter(has_single_link);
+    let OutboxStep::Rename {
+        node: id, to, over, ..
+    } = renamed
+    else {
+        return Ok(false);
+    };
+    let has_single_link =
+        |file: &&Node| !file.is_folder() && file.nlink == 1 && remote.exists(to.0);
+    let file = remote
+        .nodes
+        .get(id)
+        .and_then(Option::as_ref)
+        .filter(has_single_link);
     let server_id = file.and_then(|file| remote.identical_node_at(to, file, remote.xattrs_of(*id)));
-    let Some(server_id) = server_id else { return Ok(false) };
+    let Some(server_id) = server_id else {
+        return Ok(false);
+    };
     // One pending step on the server's file is allowed if it is the rename itself, replacing that file.
     let own_step_count = u32::from(over.as_ref().is_some_and(|over| over.0 == server_id));
     if !local::local_node(store.catalog(), *id)?.is_some_and(|file| is_new(&file))
@@ -102,13 +129,19 @@ pub(super) fn is_rename_onto_identical(
         return Ok(false);
     }
     let is_other_change = |step: &OutboxStep| step != renamed && step.touched().nodes.contains(id);
-    Ok(!is_any_queued(store, TouchedItem::Node(*id), None, is_other_change)?)
+    Ok(!is_any_queued(
+        store,
+        TouchedItem::Node(*id),
+        None,
+        is_other_change,
+    )?)
 }
 
 /// Returns true if an entry other than `rejected` will create the node on the server. The rejected entry may
 /// create the node too, but the server did not apply it.
 pub(super) fn is_created_later(store: &MirrorStore, id: NodeId, rejected: u64) -> Result<bool> {
-    let creates = |step: &OutboxStep| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id);
+    let creates =
+        |step: &OutboxStep| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id);
     is_any_queued(store, TouchedItem::Node(id), Some(rejected), creates)
 }
 

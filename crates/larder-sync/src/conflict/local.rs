@@ -15,10 +15,17 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
         return Ok((node.parent, name.clone()));
     }
     // The node's most recent name on the server is gone, but it has another hard link.
-    if let Some(Node { parent, name: Some(name), .. }) = local_node(catalog, node.id)? {
+    if let Some(Node {
+        parent,
+        name: Some(name),
+        ..
+    }) = local_node(catalog, node.id)?
+    {
         return Ok((parent, name));
     }
-    if let Some(location) = existing(catalog.names(node.id))?.and_then(|names| names.into_iter().next()) {
+    if let Some(location) =
+        existing(catalog.names(node.id))?.and_then(|names| names.into_iter().next())
+    {
         return Ok(location);
     }
     // Older releases did not record the name. This is rare enough that searching the tree is acceptable.
@@ -51,7 +58,9 @@ pub(super) fn unused_sibling_name(
             return Ok((*parent, name));
         }
     }
-    Err(Error::exists(format!("{MAX_NAME_ATTEMPTS} names for a copy of {name} are taken")))
+    Err(Error::exists(format!(
+        "{MAX_NAME_ATTEMPTS} names for a copy of {name} are taken"
+    )))
 }
 
 /// Returns the local state of a node; `None` if it is unknown here.
@@ -86,7 +95,9 @@ pub(super) fn last_known_path(catalog: &dyn Catalog, folder: NodeId) -> Result<V
     // Two devices may have moved two folders into each other.
     let mut seen = HashSet::new();
     while current != NodeId::ROOT && seen.insert(current) {
-        let Some(node) = local_node(catalog, current)? else { break };
+        let Some(node) = local_node(catalog, current)? else {
+            break;
+        };
         let Some(name) = node.name else { break };
         names.push(name);
         current = node.parent;

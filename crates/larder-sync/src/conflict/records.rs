@@ -23,7 +23,9 @@ impl Mirror {
 
     /// Returns the keys of all conflict records.
     fn conflict_keys(&self) -> Result<Vec<Vec<u8>>> {
-        records(self.local(), RawTable::Conflicts).map(|record| record.map(|(key, _)| key)).collect()
+        records(self.local(), RawTable::Conflicts)
+            .map(|record| record.map(|(key, _)| key))
+            .collect()
     }
 
     /// Returns the operations that record `conflict`. If there are too many records, the operations also
@@ -40,11 +42,24 @@ impl Mirror {
         let count = cached_count.map_or_else(|| self.conflict_keys().map(|keys| keys.len()), Ok)?;
         let mut ops = Vec::new();
         if count >= MAX_RECORDS && count.is_multiple_of(PRUNE_INTERVAL) {
-            let live: HashSet<NodeId> = self.conflicts()?.iter().map(|conflict| conflict.ours).collect();
-            let is_live =
-                |key: &[u8]| key.try_into().is_ok_and(|id| live.contains(&NodeId(u64::from_be_bytes(id))));
-            let stale = self.conflict_keys()?.into_iter().filter(|key| !is_live(key));
-            ops.extend(stale.map(|key| Op::SetRecord { table: RawTable::Conflicts, key, value: None }));
+            let live: HashSet<NodeId> = self
+                .conflicts()?
+                .iter()
+                .map(|conflict| conflict.ours)
+                .collect();
+            let is_live = |key: &[u8]| {
+                key.try_into()
+                    .is_ok_and(|id| live.contains(&NodeId(u64::from_be_bytes(id))))
+            };
+            let stale = self
+                .conflict_keys()?
+                .into_iter()
+                .filter(|key| !is_live(key));
+            ops.extend(stale.map(|key| Op::SetRecord {
+                table: RawTable::Conflicts,
+                key,
+                value: None,
+            }));
             *cached_count = Some(live.len());
         } else {
             *cached_count = Some(count);
@@ -60,7 +75,8 @@ impl Mirror {
 
 /// Implements [`Mirror::conflicts`] for any catalog.
 pub(super) fn recorded_conflicts(catalog: &dyn Catalog) -> Result<Vec<Conflict>> {
-    let is_live = |id| local::local_node(catalog, id).map(|node| node.is_some_and(|node| node.nlink > 0));
+    let is_live =
+        |id| local::local_node(catalog, id).map(|node| node.is_some_and(|node| node.nlink > 0));
     let mut live = Vec::new();
     for record in records(catalog, RawTable::Conflicts) {
         let conflict = Conflict::decode(&record?.1)?;

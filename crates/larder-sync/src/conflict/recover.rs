@@ -8,8 +8,8 @@ use super::server_state::ServerState;
 use crate::mirror::Mirror;
 use crate::outbox::{Redirect, Rewrite};
 use larder_core::{
-    ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, QueuedEntry, Result, Timestamp,
-    name,
+    ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, QueuedEntry, Result,
+    Timestamp, name,
 };
 use larder_drive::acl::{self, Acl};
 use larder_drive::conflict::{Conflict, ConflictSubject};
@@ -61,7 +61,10 @@ impl Mirror {
                     }
                     let at = recovery.remap_location(at);
                     recovery.used_names.insert(at.clone(), node.node.id);
-                    recovery.steps.push(OutboxStep::Create { at, node: node.clone() });
+                    recovery.steps.push(OutboxStep::Create {
+                        at,
+                        node: node.clone(),
+                    });
                 }
                 OutboxStep::Create { at, node }
                     if node.node.is_folder()
@@ -84,20 +87,30 @@ impl Mirror {
                 }
                 OutboxStep::Create { at, node } => {
                     let mut node = (**node).clone();
-                    let mut written =
-                        entry.steps.iter().filter_map(|step| written_content(step, node.node.id));
+                    let mut written = entry
+                        .steps
+                        .iter()
+                        .filter_map(|step| written_content(step, node.node.id));
                     if let Some((root, mtime)) = written.next_back() {
                         (node.node.content, node.node.mtime) = (NodeContent::File(root), mtime);
                     }
                     self.recover_file(node, at, options, &mut recovery)?;
                 }
-                OutboxStep::Content { node, head: root, mtime, .. } if !recovery.is_redirected(*node) => {
+                OutboxStep::Content {
+                    node,
+                    head: root,
+                    mtime,
+                    ..
+                } if !recovery.is_redirected(*node) => {
                     let (mut original, at) = self.file_with_location(*node)?;
-                    (original.node.content, original.node.mtime) = (NodeContent::File(root.clone()), *mtime);
+                    (original.node.content, original.node.mtime) =
+                        (NodeContent::File(root.clone()), *mtime);
                     self.recover_file(original, &at, options, &mut recovery)?;
                 }
                 OutboxStep::Undelete { node, to } if !remote.exists(*node) => {
-                    if let Some(folder) = local::local_node(self.local(), *node)?.filter(Node::is_folder) {
+                    if let Some(folder) =
+                        local::local_node(self.local(), *node)?.filter(Node::is_folder)
+                    {
                         self.recover_folder(
                             local::with_xattrs(self.local(), folder)?,
                             to,
@@ -110,19 +123,37 @@ impl Mirror {
                 _ => {}
             }
         }
-        let Recovery { steps, merged, redirected, conflicts, .. } = recovery;
-        self.recovered_total.fetch_add(conflicts.len() as u64, Ordering::Relaxed);
+        let Recovery {
+            steps,
+            merged,
+            redirected,
+            conflicts,
+            ..
+        } = recovery;
+        self.recovered_total
+            .fetch_add(conflicts.len() as u64, Ordering::Relaxed);
         let mut records = Vec::new();
         for conflict in &conflicts {
             records.extend(self.record_conflict_ops(conflict)?);
         }
-        Ok(Some(Rewrite { number: entry.number, steps, moved: None, redirected, merged, records }))
+        Ok(Some(Rewrite {
+            number: entry.number,
+            steps,
+            moved: None,
+            redirected,
+            merged,
+            records,
+        }))
     }
 
     /// Builds the rewrite, to be passed to [`Mirror::rewrite`], for an entry whose content this device has
     /// partly lost. `entry` holds the surviving content, which goes to the recovery folder. The file itself
     /// reverts to the server's content.
-    pub fn recover_salvaged(&self, entry: &QueuedEntry, options: &ResolveOptions<'_>) -> Result<Rewrite> {
+    pub fn recover_salvaged(
+        &self,
+        entry: &QueuedEntry,
+        options: &ResolveOptions<'_>,
+    ) -> Result<Rewrite> {
         let rewrite = self.recover(entry, &ServerState::default(), options)?;
         // `None` means that the entry already writes to the recovery folder.
         Ok(rewrite.unwrap_or_else(|| Rewrite::new(entry, entry.steps.clone())))
@@ -157,10 +188,32 @@ impl Mirror {
         }
         let mut ops = Vec::new();
         for step in recovery.steps {
-            if let OutboxStep::Create { at: (parent, name), node } = step {
-                let Node { id, kind, mode, uid, gid, content, mtime, .. } = node.node;
+            if let OutboxStep::Create {
+                at: (parent, name),
+                node,
+            } = step
+            {
+                let Node {
+                    id,
+                    kind,
+                    mode,
+                    uid,
+                    gid,
+                    content,
+                    mtime,
+                    ..
+                } = node.node;
                 let mtime = (kind == NodeKind::File).then_some(mtime);
-                let node = Box::new(NewNode { id, kind, mode, uid, gid, content, mtime, draft: false });
+                let node = Box::new(NewNode {
+                    id,
+                    kind,
+                    mode,
+                    uid,
+                    gid,
+                    content,
+                    mtime,
+                    draft: false,
+                });
                 ops.push(Op::Create { parent, name, node });
             }
         }
@@ -168,7 +221,8 @@ impl Mirror {
             ops.extend(self.record_conflict_ops(conflict)?);
         }
         self.queue_unchecked(ops)?;
-        self.recovered_total.fetch_add(recovery.conflicts.len() as u64, Ordering::Relaxed);
+        self.recovered_total
+            .fetch_add(recovery.conflicts.len() as u64, Ordering::Relaxed);
         Ok(recovery.conflicts.len())
     }
 
@@ -179,8 +233,9 @@ impl Mirror {
 
     /// Returns the local path of the node that an entry writes, or else of the node in its first step.
     pub fn entry_path(&self, entry: &QueuedEntry) -> Result<Option<String>> {
-        let is_written =
-            |step: &&OutboxStep| matches!(step, OutboxStep::Create { .. } | OutboxStep::Content { .. });
+        let is_written = |step: &&OutboxStep| {
+            matches!(step, OutboxStep::Create { .. } | OutboxStep::Content { .. })
+        };
         let step = entry.steps.iter().rfind(is_written).or(entry.steps.first());
         let location = match step {
             Some(
@@ -223,13 +278,18 @@ impl Mirror {
         let old_folder_path = local::last_known_path(self.local(), at.0)?;
         let parent = self.ensure_folder(&old_folder_path, recovery)?;
         let mut to = (parent, at.1.clone());
-        if recovery.used_names.contains_key(&to) || local::local_entry(self.local(), &to)?.is_some() {
+        if recovery.used_names.contains_key(&to) || local::local_entry(self.local(), &to)?.is_some()
+        {
             to = local::unused_sibling_name(self.local(), &to, options.label)?;
         }
         let old_id = original.node.id;
         let id = self.allocate_id()?;
         if original.node.is_file() {
-            recovery.redirected.push(Redirect { from: old_id, to: id, server_content: None });
+            recovery.redirected.push(Redirect {
+                from: old_id,
+                to: id,
+                server_content: None,
+            });
         }
         recovery.record_conflict(id, path(&old_folder_path, &at.1), options.at);
         recovery.create(original, to, id);
@@ -283,8 +343,20 @@ impl Mirror {
         });
         let created = match created {
             Some(created) => {
-                let Node { mode, uid, gid, mtime, .. } = original.node;
-                created.node = Node { mode, uid, gid, mtime, ..created.node.clone() };
+                let Node {
+                    mode,
+                    uid,
+                    gid,
+                    mtime,
+                    ..
+                } = original.node;
+                created.node = Node {
+                    mode,
+                    uid,
+                    gid,
+                    mtime,
+                    ..created.node.clone()
+                };
                 Some((**created).clone())
             }
             None => local::local_node(self.local(), id)?
@@ -301,7 +373,9 @@ impl Mirror {
     /// A new folder gets the owner and mode of the folder that it stands for, or else of its parent.
     fn ensure_folder(&self, names: &[Name], recovery: &mut Recovery) -> Result<NodeId> {
         let recovery_folder = recovery.recovery_folder.clone();
-        let names = names.strip_prefix(std::slice::from_ref(&recovery_folder)).unwrap_or(names);
+        let names = names
+            .strip_prefix(std::slice::from_ref(&recovery_folder))
+            .unwrap_or(names);
         let names = &names[names.len().saturating_sub(MAX_PATH_DEPTH)..];
         let mut parent = NodeId::ROOT;
         let mut original = self.local().node(NodeId::ROOT)?;
@@ -322,11 +396,17 @@ impl Mirror {
                     parent = node.id;
                     continue;
                 }
-                Some(_) => location = local::unused_sibling_name(self.local(), &location, "folder")?,
+                Some(_) => {
+                    location = local::unused_sibling_name(self.local(), &location, "folder")?
+                }
                 None => {}
             }
             let id = self.allocate_id()?;
-            recovery.create(NodeWithXattrs::new(folder_like(&original, id), Vec::new()), location, id);
+            recovery.create(
+                NodeWithXattrs::new(folder_like(&original, id), Vec::new()),
+                location,
+                id,
+            );
             parent = id;
         }
         Ok(parent)
@@ -334,7 +414,12 @@ impl Mirror {
 
     /// Returns true if a name lies below `recovery_folder`, given the local tree and the nodes that `steps`
     /// create.
-    fn is_below(&self, at: &Location, recovery_folder: &Name, steps: &[OutboxStep]) -> Result<bool> {
+    fn is_below(
+        &self,
+        at: &Location,
+        recovery_folder: &Name,
+        steps: &[OutboxStep],
+    ) -> Result<bool> {
         let created_location = |id: NodeId| {
             steps.iter().find_map(|step| match step {
                 OutboxStep::Create { at, node } if node.node.id == id => Some(at.clone()),
@@ -346,9 +431,19 @@ impl Mirror {
             if at.0 == NodeId::ROOT {
                 return Ok(at.1 == *recovery_folder);
             }
-            at = match (created_location(at.0), local::local_node(self.local(), at.0)?) {
+            at = match (
+                created_location(at.0),
+                local::local_node(self.local(), at.0)?,
+            ) {
                 (Some(location), _) => location,
-                (None, Some(Node { parent, name: Some(name), .. })) => (parent, name),
+                (
+                    None,
+                    Some(Node {
+                        parent,
+                        name: Some(name),
+                        ..
+                    }),
+                ) => (parent, name),
                 _ => return Ok(false),
             };
         }
@@ -386,33 +481,60 @@ impl Recovery {
     /// Returns the location with its parent replaced by the parent's new id, if it has one.
     fn remap_location(&self, (folder, name): &Location) -> Location {
         let merged = self.merged.iter().find(|(old_id, _)| old_id == folder);
-        (merged.map_or(*folder, |(_, new_folder)| new_folder.node.id), name.clone())
+        (
+            merged.map_or(*folder, |(_, new_folder)| new_folder.node.id),
+            name.clone(),
+        )
     }
 
-    fn create(&mut self, original: NodeWithXattrs, at: Location, id: NodeId) -> Box<NodeWithXattrs> {
-        let mut node =
-            Node { id, nlink: 1, parent: at.0, name: Some(at.1.clone()), draft: false, ..original.node };
+    fn create(
+        &mut self,
+        original: NodeWithXattrs,
+        at: Location,
+        id: NodeId,
+    ) -> Box<NodeWithXattrs> {
+        let mut node = Node {
+            id,
+            nlink: 1,
+            parent: at.0,
+            name: Some(at.1.clone()),
+            draft: false,
+            ..original.node
+        };
         self.used_names.insert(at.clone(), id);
         // Omit extended attributes. The server may reject one, and that must not hold up the content.
         if let Some((_, acl)) = original.xattrs.iter().find(|(name, _)| name == acl::ACCESS) {
-            node.mode = Acl::decode(acl).map_or(node.mode & 0o700, |acl| acl.mode_for_copy(node.mode));
+            node.mode =
+                Acl::decode(acl).map_or(node.mode & 0o700, |acl| acl.mode_for_copy(node.mode));
         }
         let created = Box::new(NodeWithXattrs::new(node, Vec::new()));
-        self.steps.push(OutboxStep::Create { at, node: created.clone() });
+        self.steps.push(OutboxStep::Create {
+            at,
+            node: created.clone(),
+        });
         created
     }
 }
 
 fn written_content(step: &OutboxStep, id: NodeId) -> Option<(ManifestRoot, Timestamp)> {
     match step {
-        OutboxStep::Content { node, head: root, mtime, .. } if *node == id => Some((root.clone(), *mtime)),
+        OutboxStep::Content {
+            node,
+            head: root,
+            mtime,
+            ..
+        } if *node == id => Some((root.clone(), *mtime)),
         _ => None,
     }
 }
 
 /// Joins `folders` and `name` into an absolute path.
 pub(super) fn path(folders: &[Name], name: &Name) -> String {
-    folders.iter().chain([name]).map(|name| format!("/{name}")).collect()
+    folders
+        .iter()
+        .chain([name])
+        .map(|name| format!("/{name}"))
+        .collect()
 }
 
 /// Returns a placeholder for a node when only its id is known.

@@ -40,10 +40,16 @@ impl Replacement<'_> {
         let mut chain = Vec::new();
         let mut current = folder;
         while current != NodeId::ROOT && !remote.exists(current) {
-            let Some(node) = local::local_node(self.store.catalog(), current)?.filter(Node::is_folder) else {
+            let Some(node) =
+                local::local_node(self.store.catalog(), current)?.filter(Node::is_folder)
+            else {
                 return Ok(false);
             };
-            let Some(name) = node.name.clone().filter(|_| chain.len() < MAX_RESTORED_DEPTH) else {
+            let Some(name) = node
+                .name
+                .clone()
+                .filter(|_| chain.len() < MAX_RESTORED_DEPTH)
+            else {
                 return Ok(false);
             };
             current = node.parent;

@@ -13,14 +13,31 @@ use larder_store::catalog::{OutboxStep, Removal};
 
 impl Replacement<'_> {
     /// Resolves an [`OutboxStep::Rename`]. Drops it if the server no longer has the node under its old name.
-    pub(super) fn resolve_rename(&mut self, step: &OutboxStep, remote: &mut ServerState) -> Result<()> {
-        let OutboxStep::Rename { node, from, to, over } = step else { return Ok(()) };
+    pub(super) fn resolve_rename(
+        &mut self,
+        step: &OutboxStep,
+        remote: &mut ServerState,
+    ) -> Result<()> {
+        let OutboxStep::Rename {
+            node,
+            from,
+            to,
+            over,
+        } = step
+        else {
+            return Ok(());
+        };
         let node = *node;
         let occupant = remote.lookup(to);
         if remote.lookup(from) != Some(node) || occupant == Some(node) || !remote.exists(node) {
             return Ok(());
         }
-        let rename_to = |to| OutboxStep::Rename { node, from: from.clone(), to, over: None };
+        let rename_to = |to| OutboxStep::Rename {
+            node,
+            from: from.clone(),
+            to,
+            over: None,
+        };
         let is_expected = |(id, expected_content): &(NodeId, Option<ManifestRoot>)| {
             occupant == Some(*id)
                 && expected_content
@@ -34,13 +51,24 @@ impl Replacement<'_> {
                 // itself.
             }
             Some(over) if is_expected(over) && remote.nodes.get(&over.0).is_some_and(is_file) => {}
-            Some(_) if occupant.is_none() && parent_exists => self.steps.push(rename_to(to.clone())),
+            Some(_) if occupant.is_none() && parent_exists => {
+                self.steps.push(rename_to(to.clone()))
+            }
             // Keep the server's identical file, just as when a create of that name is rejected.
             _ if equivalent::is_rename_onto_identical(self.store, step, remote)? => {
-                let expected_content =
-                    remote.nodes.get(&node).and_then(Option::as_ref).and_then(Node::manifest_root).cloned();
+                let expected_content = remote
+                    .nodes
+                    .get(&node)
+                    .and_then(Option::as_ref)
+                    .and_then(Node::manifest_root)
+                    .cloned();
                 let at = from.clone();
-                self.steps.push(OutboxStep::Unlink { at, node, was: expected_content, what: Removal::File });
+                self.steps.push(OutboxStep::Unlink {
+                    at,
+                    node,
+                    was: expected_content,
+                    what: Removal::File,
+                });
             }
             _ => {
                 let to = self.find_location(node, to.clone(), remote)?;

@@ -17,7 +17,8 @@ use super::{equivalent, local};
 use crate::mirror::Mirror;
 use crate::outbox::{MirrorStore, Redirect, Rewrite};
 use larder_core::{
-    Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result, Timestamp,
+    Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result,
+    Timestamp,
 };
 use larder_device_proto::{MAX_PUSH_ENTRIES, RemoteChange};
 use larder_drive::conflict::{Conflict, ConflictSubject};
@@ -78,8 +79,20 @@ struct LocalContent {
 }
 
 impl From<LocalContent> for OutboxStep {
-    fn from(LocalContent { node, expected_content, root, mtime }: LocalContent) -> OutboxStep {
-        OutboxStep::Content { node, was: expected_content, head: root, mtime }
+    fn from(
+        LocalContent {
+            node,
+            expected_content,
+            root,
+            mtime,
+        }: LocalContent,
+    ) -> OutboxStep {
+        OutboxStep::Content {
+            node,
+            was: expected_content,
+            head: root,
+            mtime,
+        }
     }
 }
 
@@ -97,22 +110,42 @@ impl Mirror {
             return Ok(None);
         }
         let mut steps = entry.steps.clone();
-        self.create_or_undelete(&mut steps, error.kind(), &ServerState::from_changes(changes))?;
-        let replacement =
-            self.resolve_steps(entry.number, steps, ServerState::from_changes(changes), options)?;
+        self.create_or_undelete(
+            &mut steps,
+            error.kind(),
+            &ServerState::from_changes(changes),
+        )?;
+        let replacement = self.resolve_steps(
+            entry.number,
+            steps,
+            ServerState::from_changes(changes),
+            options,
+        )?;
         if options.stage == RetryStage::Recover
-            && let Some(recovered) = self.recover(entry, &ServerState::from_changes(changes), options)?
+            && let Some(recovered) =
+                self.recover(entry, &ServerState::from_changes(changes), options)?
         {
             return Ok(Some(recovered));
         }
-        let Replacement { mut steps, moved, redirected, merged, conflict, needs_recovery, .. } = replacement;
-        let is_unchanged =
-            |steps: &Vec<OutboxStep>| *steps == entry.steps && moved.is_none() && redirected.is_none();
+        let Replacement {
+            mut steps,
+            moved,
+            redirected,
+            merged,
+            conflict,
+            needs_recovery,
+            ..
+        } = replacement;
+        let is_unchanged = |steps: &Vec<OutboxStep>| {
+            *steps == entry.steps && moved.is_none() && redirected.is_none()
+        };
         if options.stage != RetryStage::Retry && is_unchanged(&steps) {
             steps.retain(|step| {
                 matches!(
                     step,
-                    OutboxStep::Create { .. } | OutboxStep::Content { .. } | OutboxStep::Undelete { .. }
+                    OutboxStep::Create { .. }
+                        | OutboxStep::Content { .. }
+                        | OutboxStep::Undelete { .. }
                 )
             });
         }
@@ -125,12 +158,23 @@ impl Mirror {
         let redirected = redirected.into_iter().collect();
         let merged = merged.into_iter().collect();
         let records = match conflict {
-            Some((theirs, ours, subject)) => {
-                self.record_conflict_ops(&Conflict { theirs, ours, subject, at: options.at, old: None })?
-            }
+            Some((theirs, ours, subject)) => self.record_conflict_ops(&Conflict {
+                theirs,
+                ours,
+                subject,
+                at: options.at,
+                old: None,
+            })?,
             None => Vec::new(),
         };
-        Ok(Some(Rewrite { number: entry.number, steps, moved, redirected, merged, records }))
+        Ok(Some(Rewrite {
+            number: entry.number,
+            steps,
+            moved,
+            redirected,
+            merged,
+            records,
+        }))
     }
 
     /// Rewrites an entry that refers to a chunk that neither side has, by dropping the steps that restore the
@@ -138,16 +182,29 @@ impl Mirror {
     pub fn without_server_content(&self, entry: &QueuedEntry) -> Option<Rewrite> {
         let was_on_server = |id: NodeId, content: &ManifestRoot| {
             entry.steps.iter().any(|step| match step {
-                OutboxStep::Content { node, was: Some(was), .. } => *node == id && was == content,
+                OutboxStep::Content {
+                    node,
+                    was: Some(was),
+                    ..
+                } => *node == id && was == content,
                 _ => false,
             })
         };
         let restores_server_content = |step: &OutboxStep| match step {
-            OutboxStep::Content { node, was: None, head: root, .. } => was_on_server(*node, root),
+            OutboxStep::Content {
+                node,
+                was: None,
+                head: root,
+                ..
+            } => was_on_server(*node, root),
             _ => false,
         };
-        let steps: Vec<OutboxStep> =
-            entry.steps.iter().filter(|step| !restores_server_content(step)).cloned().collect();
+        let steps: Vec<OutboxStep> = entry
+            .steps
+            .iter()
+            .filter(|step| !restores_server_content(step))
+            .cloned()
+            .collect();
         let has_dropped_steps = steps.len() < entry.steps.len();
         has_dropped_steps.then(|| Rewrite::new(entry, steps))
     }
@@ -184,26 +241,36 @@ impl Mirror {
         remote: &ServerState,
     ) -> Result<()> {
         let needs_conversion = |step: &OutboxStep| match step {
-            OutboxStep::Undelete { node, .. } => error == ErrorKind::NotFound && !remote.exists(*node),
+            OutboxStep::Undelete { node, .. } => {
+                error == ErrorKind::NotFound && !remote.exists(*node)
+            }
             OutboxStep::Create { node, .. } => {
                 let id = node.node.id;
                 let was_restored = node.node.is_folder()
-                    || steps.iter().any(|s| matches!(s, OutboxStep::Content { node, .. } if *node == id));
+                    || steps
+                        .iter()
+                        .any(|s| matches!(s, OutboxStep::Content { node, .. } if *node == id));
                 error == ErrorKind::Invalid && was_restored && !remote.exists(id)
             }
             _ => false,
         };
-        let Some(index) = steps.iter().rposition(needs_conversion) else { return Ok(()) };
+        let Some(index) = steps.iter().rposition(needs_conversion) else {
+            return Ok(());
+        };
         match steps[index].clone() {
             OutboxStep::Undelete { node, to } => match local::local_node(self.local(), node)? {
                 Some(node) => {
-                    let node = Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
+                    let node =
+                        Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
                     steps[index] = OutboxStep::Create { at: to, node };
                 }
                 None => drop(steps.remove(index)),
             },
             OutboxStep::Create { at, node } => {
-                steps[index] = OutboxStep::Undelete { node: node.node.id, to: at }
+                steps[index] = OutboxStep::Undelete {
+                    node: node.node.id,
+                    to: at,
+                }
             }
             _ => {}
         }
@@ -241,8 +308,10 @@ impl Mirror {
                 continue;
             }
             if let Some((from, to)) = &replacement.merged {
-                let locations_in_folder =
-                    step.locations_mut().into_iter().filter(|location| location.0 == *from);
+                let locations_in_folder = step
+                    .locations_mut()
+                    .into_iter()
+                    .filter(|location| location.0 == *from);
                 locations_in_folder.for_each(|location| location.0 = to.node.id);
             }
             self.resolve_step(step, &mut remote, &mut replacement)?;
@@ -254,7 +323,8 @@ impl Mirror {
                 Some(OutboxStep::Undelete { node, to }) => {
                     remote.names.insert(to.clone(), Some(*node));
                     remote.nodes.extend(
-                        local::local_node(self.local(), *node)?.map(|local_node| (*node, Some(local_node))),
+                        local::local_node(self.local(), *node)?
+                            .map(|local_node| (*node, Some(local_node))),
                     );
                 }
                 _ => {}
@@ -271,7 +341,8 @@ impl Mirror {
     ) -> Result<()> {
         match step {
             OutboxStep::Create { at, node } if !remote.exists(node.node.id) => {
-                if let Some(folder) = equivalent::mergeable_folder(&self.store, &at, &node, remote)? {
+                if let Some(folder) = equivalent::mergeable_folder(&self.store, &at, &node, remote)?
+                {
                     replacement.merged = Some((node.node.id, Box::new(folder)));
                     return Ok(());
                 }
@@ -287,19 +358,35 @@ impl Mirror {
             OutboxStep::Create { node, .. } if !remote.is_same_node(&node.node) => {
                 replacement.needs_recovery = true
             }
-            OutboxStep::Content { node, was: expected_content, head: root, mtime } => {
+            OutboxStep::Content {
+                node,
+                was: expected_content,
+                head: root,
+                mtime,
+            } => {
                 self.resolve_content(
-                    LocalContent { node, expected_content, root, mtime },
+                    LocalContent {
+                        node,
+                        expected_content,
+                        root,
+                        mtime,
+                    },
                     remote,
                     replacement,
                 )?;
             }
-            OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } if remote.exists(node) => {
+            OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. }
+                if remote.exists(node) =>
+            {
                 replacement.steps.push(step);
             }
-            OutboxStep::Link { node, at } if remote.exists(node) && remote.lookup(&at) != Some(node) => {
+            OutboxStep::Link { node, at }
+                if remote.exists(node) && remote.lookup(&at) != Some(node) =>
+            {
                 let at = replacement.find_location(node, at, remote)?;
-                replacement.steps.extend(at.map(|at| OutboxStep::Link { node, at }));
+                replacement
+                    .steps
+                    .extend(at.map(|at| OutboxStep::Link { node, at }));
             }
             // Another client deleted the file without knowing about this link, so restore the file under this
             // name.
@@ -311,14 +398,21 @@ impl Mirror {
                 let to = replacement.find_location(node, to, remote)?;
                 match to {
                     Some(at)
-                        if equivalent::is_created_later(&self.store, node, replacement.entry_number)? =>
+                        if equivalent::is_created_later(
+                            &self.store,
+                            node,
+                            replacement.entry_number,
+                        )? =>
                     {
                         let created = local::local_node(self.local(), node)?
                             .map(|local_node| local::with_xattrs(self.local(), local_node))
                             .transpose()?;
-                        replacement.steps.extend(
-                            created.map(|created| OutboxStep::Create { at, node: Box::new(created) }),
-                        );
+                        replacement
+                            .steps
+                            .extend(created.map(|created| OutboxStep::Create {
+                                at,
+                                node: Box::new(created),
+                            }));
                     }
                     Some(to) => replacement.steps.push(OutboxStep::Undelete { node, to }),
                     None => replacement.needs_recovery = true,
@@ -346,28 +440,57 @@ impl Mirror {
                 return Ok(());
             };
             let to = local::location_of(self.local(), &local_node)?;
-            if !replacement.steps.contains(&OutboxStep::Undelete { node, to: to.clone() }) {
+            if !replacement.steps.contains(&OutboxStep::Undelete {
+                node,
+                to: to.clone(),
+            }) {
                 replacement.steps.push(OutboxStep::Undelete { node, to });
             }
-            replacement.steps.push(LocalContent { expected_content: None, ..written }.into());
+            replacement.steps.push(
+                LocalContent {
+                    expected_content: None,
+                    ..written
+                }
+                .into(),
+            );
             return Ok(());
         };
-        if written.expected_content.as_ref().is_none_or(|was| remote.has_content(node, was)) {
+        if written
+            .expected_content
+            .as_ref()
+            .is_none_or(|was| remote.has_content(node, was))
+        {
             replacement.steps.push(written.into());
             return Ok(());
         }
         if remote.has_content(node, &written.root) {
             return Ok(());
         }
-        match replacement.options.policy.choose(written.mtime, server_node.mtime) {
+        match replacement
+            .options
+            .policy
+            .choose(written.mtime, server_node.mtime)
+        {
             None => self.create_conflict_copy(written, server_node, replacement)?,
             Some(side) => {
                 // The losing content becomes a version in the history.
                 let was = server_node.manifest_root().cloned();
-                replacement.steps.push(LocalContent { expected_content: was.clone(), ..written }.into());
+                replacement.steps.push(
+                    LocalContent {
+                        expected_content: was.clone(),
+                        ..written
+                    }
+                    .into(),
+                );
                 if let Some(root) = was.filter(|_| side == Side::Remote) {
                     replacement.steps.push(
-                        LocalContent { node, expected_content: None, root, mtime: server_node.mtime }.into(),
+                        LocalContent {
+                            node,
+                            expected_content: None,
+                            root,
+                            mtime: server_node.mtime,
+                        }
+                        .into(),
                     );
                 }
             }
@@ -383,14 +506,17 @@ impl Mirror {
         server_node: &Node,
         replacement: &mut Replacement<'_>,
     ) -> Result<()> {
-        let LocalContent { node, root, mtime, .. } = written;
+        let LocalContent {
+            node, root, mtime, ..
+        } = written;
         let id = self.allocate_id()?;
         let at = local::unused_sibling_name(
             self.local(),
             &local::location_of(self.local(), server_node)?,
             replacement.options.label,
         )?;
-        let local_node = local::local_node(self.local(), node)?.unwrap_or_else(|| server_node.clone());
+        let local_node =
+            local::local_node(self.local(), node)?.unwrap_or_else(|| server_node.clone());
         let mut copy = local::with_xattrs(self.local(), local_node)?;
         copy.node = Node {
             id,
@@ -401,10 +527,19 @@ impl Mirror {
             mtime,
             ..copy.node
         };
-        let content = server_node.manifest_root().map(|root| (root.clone(), server_node.mtime));
-        replacement.redirected = Some(Redirect { from: node, to: id, server_content: content });
+        let content = server_node
+            .manifest_root()
+            .map(|root| (root.clone(), server_node.mtime));
+        replacement.redirected = Some(Redirect {
+            from: node,
+            to: id,
+            server_content: content,
+        });
         replacement.conflict = Some((node, id, ConflictSubject::Content));
-        replacement.steps.push(OutboxStep::Create { at, node: Box::new(copy) });
+        replacement.steps.push(OutboxStep::Create {
+            at,
+            node: Box::new(copy),
+        });
         Ok(())
     }
 }

@@ -95,10 +95,16 @@ impl Scan<'_> {
     fn search(&mut self, folder: NodeId) -> Result<()> {
         let mut after = None;
         loop {
-            let page = self.deps.mirror.local().list(folder, after.as_ref(), PAGE_SIZE);
+            let page = self
+                .deps
+                .mirror
+                .local()
+                .list(folder, after.as_ref(), PAGE_SIZE);
             let page = none_if_gone(page)?.unwrap_or_default();
             self.read_outbox()?;
-            let Some(last_name) = page.last().map(|entry| entry.name.clone()) else { return Ok(()) };
+            let Some(last_name) = page.last().map(|entry| entry.name.clone()) else {
+                return Ok(());
+            };
             let mut files = Vec::new();
             for entry in page {
                 if entry.node.is_folder() {
@@ -108,9 +114,19 @@ impl Scan<'_> {
                 }
             }
             if !files.is_empty() {
-                self.batch.push(CachedFiles { folder, after, files });
+                self.batch.push(CachedFiles {
+                    folder,
+                    after,
+                    files,
+                });
             }
-            if self.batch.iter().map(|cached| cached.files.len()).sum::<usize>() >= BATCH_FILES {
+            if self
+                .batch
+                .iter()
+                .map(|cached| cached.files.len())
+                .sum::<usize>()
+                >= BATCH_FILES
+            {
                 self.recover_batch()?;
             }
             after = Some(last_name);
@@ -139,10 +155,13 @@ impl Scan<'_> {
         }
         for CachedFiles { folder, files, .. } in batch {
             let (complete, incomplete): (Vec<_>, Vec<_>) = files.iter().partition(|file| {
-                uncached.get(&file.node.id).is_some_and(|ids| !ids.iter().any(|id| lost_chunks.contains(id)))
+                uncached
+                    .get(&file.node.id)
+                    .is_some_and(|ids| !ids.iter().any(|id| lost_chunks.contains(id)))
             });
             for file in incomplete {
-                let path = recover::path(&local::last_known_path(mirror.local(), folder)?, &file.name);
+                let path =
+                    recover::path(&local::last_known_path(mirror.local(), folder)?, &file.name);
                 tracing::warn!(
                     path,
                     "cannot recover a lost file: the cached copy is incomplete or unreadable"
@@ -163,14 +182,18 @@ impl Scan<'_> {
     fn read_outbox(&mut self) -> Result<()> {
         loop {
             let entries = self.deps.mirror.store.queued(self.next_entry, PAGE_SIZE)?;
-            let Some(last) = entries.last() else { return Ok(()) };
+            let Some(last) = entries.last() else {
+                return Ok(());
+            };
             self.next_entry = last.number + 1;
             for step in entries.iter().flat_map(|entry| &entry.steps) {
                 match step {
                     OutboxStep::Create { node, .. } => _ = self.unsent.insert(node.node.id),
                     OutboxStep::Content { node, .. } => _ = self.unsent.insert(*node),
                     // The item may come from a folder that has not been searched yet.
-                    OutboxStep::Rename { to, .. } if self.visited.remove(&to.0) => self.folders.push(to.0),
+                    OutboxStep::Rename { to, .. } if self.visited.remove(&to.0) => {
+                        self.folders.push(to.0)
+                    }
                     _ => {}
                 }
             }
@@ -180,7 +203,9 @@ impl Scan<'_> {
     /// Returns true if the cache holds any of a file's content. Files that this device publishes do not
     /// count, because they are published again from their originals.
     fn is_cached(&self, node: &Node) -> Result<bool> {
-        let Some(root) = node.manifest_root().filter(|_| !node.draft) else { return Ok(false) };
+        let Some(root) = node.manifest_root().filter(|_| !node.draft) else {
+            return Ok(false);
+        };
         let residency = none_if_unreadable(self.deps.drive.contents().residency(node))?;
         Ok(residency.is_none_or(|residency| residency.bytes > 0)
             && HostedContent::read(self.deps.mirror.local(), root)?.is_none())
@@ -194,7 +219,9 @@ impl Scan<'_> {
         while !first_pages.is_empty() {
             let folders = first_pages.iter().map(|cached| cached.folder);
             let pages = match self.deps.mirror.fetch_first_pages(folders) {
-                Err(error) if error.kind() == ErrorKind::Corrupt => vec![(first_pages[0].folder, None)],
+                Err(error) if error.kind() == ErrorKind::Corrupt => {
+                    vec![(first_pages[0].folder, None)]
+                }
                 pages => pages?,
             };
             for (cached, (_, page)) in first_pages.drain(..pages.len()).zip(pages) {
@@ -202,7 +229,10 @@ impl Scan<'_> {
             }
         }
         for cached in later_pages {
-            self.drop_listed(cached, self.fetch_page(cached.folder, cached.after.as_ref())?)?;
+            self.drop_listed(
+                cached,
+                self.fetch_page(cached.folder, cached.after.as_ref())?,
+            )?;
         }
         Ok(())
     }
@@ -211,9 +241,15 @@ impl Scan<'_> {
     fn drop_listed(&self, cached: &mut CachedFiles, mut page: Option<FolderPage>) -> Result<()> {
         let CachedFiles { folder, files, .. } = cached;
         while let Some(FolderPage { entries, next }) = page.take() {
-            let contents: HashSet<&ManifestRoot> =
-                entries.iter().filter_map(|(_, remote)| remote.node.manifest_root()).collect();
-            files.retain(|file| file.node.manifest_root().is_some_and(|root| !contents.contains(root)));
+            let contents: HashSet<&ManifestRoot> = entries
+                .iter()
+                .filter_map(|(_, remote)| remote.node.manifest_root())
+                .collect();
+            files.retain(|file| {
+                file.node
+                    .manifest_root()
+                    .is_some_and(|root| !contents.contains(root))
+            });
             if let Some(after) = next
                 && files.last().is_some_and(|last| after < last.name)
             {
@@ -233,7 +269,9 @@ impl Scan<'_> {
 
     /// Returns the chunks of a file that are not cached, and adds all of the file's chunks to `lease`.
     fn uncached_chunks(&self, node: &Node, lease: &Lease) -> Result<Vec<ChunkId>> {
-        let Some(root) = node.manifest_root() else { return Ok(Vec::new()) };
+        let Some(root) = node.manifest_root() else {
+            return Ok(Vec::new());
+        };
         let manifest = self.deps.drive.contents().local_manifest(root)?;
         // A manifest page that is not cached stands for the chunks below it.
         let ids = manifest.locate(0).map(|entry| entry.located().extent.id);

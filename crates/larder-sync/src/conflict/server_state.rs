@@ -27,19 +27,30 @@ impl ServerState {
             match changes {
                 RemoteChange::Name { parent, name, node } => {
                     let named_node = node.as_ref().map(|described| described.node.clone());
-                    if let Some(described) = node.as_ref().filter(|described| described.node.is_folder()) {
-                        remote.folders.insert(described.node.id, (**described).clone());
+                    if let Some(described) =
+                        node.as_ref().filter(|described| described.node.is_folder())
+                    {
+                        remote
+                            .folders
+                            .insert(described.node.id, (**described).clone());
                     }
-                    let xattrs = node.iter().map(|described| (described.node.id, described.xattrs.clone()));
+                    let xattrs = node
+                        .iter()
+                        .map(|described| (described.node.id, described.xattrs.clone()));
                     remote.xattrs.extend(xattrs);
-                    remote.names.insert((*parent, name.clone()), named_node.as_ref().map(|node| node.id));
+                    remote.names.insert(
+                        (*parent, name.clone()),
+                        named_node.as_ref().map(|node| node.id),
+                    );
                     if let Some(node) = named_node {
                         remote.nodes.insert(node.id, Some(node));
                     }
                 }
-                RemoteChange::Node(described) => {
-                    drop(remote.nodes.insert(described.node.id, Some(described.node.clone())))
-                }
+                RemoteChange::Node(described) => drop(
+                    remote
+                        .nodes
+                        .insert(described.node.id, Some(described.node.clone())),
+                ),
                 RemoteChange::Gone(id) => drop(remote.nodes.insert(*id, None)),
             }
         }
@@ -53,8 +64,9 @@ impl ServerState {
     /// Returns true if the server already has `created`: a node with the same id, kind and creation time.
     pub(super) fn is_same_node(&self, created: &Node) -> bool {
         let server_node = self.nodes.get(&created.id).and_then(Option::as_ref);
-        server_node
-            .is_some_and(|server_node| (server_node.kind, server_node.btime) == (created.kind, created.btime))
+        server_node.is_some_and(|server_node| {
+            (server_node.kind, server_node.btime) == (created.kind, created.btime)
+        })
     }
 
     pub(super) fn lookup(&self, location: &Location) -> Option<NodeId> {
@@ -79,11 +91,17 @@ impl ServerState {
         let server_node = self.nodes.get(&self.lookup(location)?)?.as_ref()?;
         let is_equal = (server_node.kind, server_node.mode, &server_node.content)
             == (created.kind, created.mode, &created.content)
-            && xattrs.iter().all(|xattr| self.xattrs_of(server_node.id).contains(xattr));
+            && xattrs
+                .iter()
+                .all(|xattr| self.xattrs_of(server_node.id).contains(xattr));
         is_equal.then_some(server_node.id)
     }
 
     pub(super) fn has_content(&self, id: NodeId, root: &ManifestRoot) -> bool {
-        self.nodes.get(&id).and_then(Option::as_ref).and_then(Node::manifest_root) == Some(root)
+        self.nodes
+            .get(&id)
+            .and_then(Option::as_ref)
+            .and_then(Node::manifest_root)
+            == Some(root)
     }
 }

@@ -39,7 +39,11 @@ impl ConflictPaths {
         let path = |id: NodeId| drive.path_of(id).ok();
         let theirs = path(conflict.theirs)?;
         let ours = path(conflict.ours)?;
-        Some(Self { conflict, theirs, ours })
+        Some(Self {
+            conflict,
+            theirs,
+            ours,
+        })
     }
 }
 
@@ -51,7 +55,9 @@ pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPa
         .filter_map(|conflict| ConflictPaths::find(drive, conflict));
     // A recovered file that is back at its old path needs no more attention.
     let conflicts = conflicts.filter(|paths| paths.conflict.old != Some(paths.ours.to_string()));
-    Ok(conflicts.filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours)).collect())
+    Ok(conflicts
+        .filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours))
+        .collect())
 }
 
 /// Resolves the conflict that has `path` as one of its sides, on behalf of `actor`.
@@ -59,18 +65,31 @@ pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPa
 /// # Errors
 /// `NotFound` if there is no such conflict. `Invalid` if `path` has several conflict copies. `Unsupported` if
 /// a side is not a file, unless both are kept. Errors from the commit are passed through.
-pub fn resolve_conflict(drive: &Drive, actor: &Actor, path: &DrivePath, keep: Keep) -> Result<ConflictPaths> {
+pub fn resolve_conflict(
+    drive: &Drive,
+    actor: &Actor,
+    path: &DrivePath,
+    keep: Keep,
+) -> Result<ConflictPaths> {
     let node = drive.resolve(path)?.id;
     let mut conflicts = recorded_conflicts(drive.catalog())?.into_iter();
     let is_theirs = |conflict: &Conflict| conflict.old.is_none() && conflict.theirs == node;
-    let mut matching = conflicts.by_ref().filter(|conflict| conflict.ours == node || is_theirs(conflict));
-    let conflict =
-        matching.next().ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
+    let mut matching = conflicts
+        .by_ref()
+        .filter(|conflict| conflict.ours == node || is_theirs(conflict));
+    let conflict = matching
+        .next()
+        .ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
     if matching.next().is_some() {
-        return Err(Error::invalid(format!("{path} has several conflict copies: name one of them")));
+        return Err(Error::invalid(format!(
+            "{path} has several conflict copies: name one of them"
+        )));
     }
-    let other_side_gone_error =
-        || Error::not_found(format!("the other file in the conflict of {path} no longer exists"));
+    let other_side_gone_error = || {
+        Error::not_found(format!(
+            "the other file in the conflict of {path} no longer exists"
+        ))
+    };
     let paths = ConflictPaths::find(drive, conflict).ok_or_else(other_side_gone_error)?;
     let (expect, ops) = resolution_commit(drive, &paths, keep)?;
     drive.commit(actor, expect, ops, Durability::Power)?;
@@ -79,7 +98,11 @@ pub fn resolve_conflict(drive: &Drive, actor: &Actor, path: &DrivePath, keep: Ke
 
 /// Builds the commit that resolves a conflict. The discarded side remains in the history, as a version or a
 /// deleted file, so `larder restore` can recover it.
-fn resolution_commit(drive: &Drive, paths: &ConflictPaths, keep: Keep) -> Result<(Vec<Expect>, Vec<Op>)> {
+fn resolution_commit(
+    drive: &Drive,
+    paths: &ConflictPaths,
+    keep: Keep,
+) -> Result<(Vec<Expect>, Vec<Op>)> {
     let conflict = &paths.conflict;
     let delete_record = conflict.delete_op();
     if keep == Keep::Both {
@@ -88,14 +111,16 @@ fn resolution_commit(drive: &Drive, paths: &ConflictPaths, keep: Keep) -> Result
     let catalog = drive.catalog();
     let ours = catalog.node(conflict.ours)?;
     let theirs = catalog.node(conflict.theirs)?;
-    let (NodeContent::File(root), Some(was)) = (&ours.content, theirs.manifest_root().cloned()) else {
+    let (NodeContent::File(root), Some(was)) = (&ours.content, theirs.manifest_root().cloned())
+    else {
         let problem = format!("{} and {} are not both files", paths.theirs, paths.ours);
         return Err(Error::new(
             ErrorKind::Unsupported,
             format!("{problem}: move or remove one, or keep both"),
         ));
     };
-    let (Some(name), [parent_names @ .., _]) = (paths.ours.names().last().cloned(), paths.ours.names())
+    let (Some(name), [parent_names @ .., _]) =
+        (paths.ours.names().last().cloned(), paths.ours.names())
     else {
         return Err(Error::invalid("the top folder cannot be in conflict"));
     };
@@ -109,8 +134,18 @@ fn resolution_commit(drive: &Drive, paths: &ConflictPaths, keep: Keep) -> Result
     if keep == Keep::Local {
         let root = root.clone();
         let mtime = ours.mtime;
-        ops.push(Op::SetContent { node: theirs.id, root, mtime, interim: None, base: Some(was) });
+        ops.push(Op::SetContent {
+            node: theirs.id,
+            root,
+            mtime,
+            interim: None,
+            base: Some(was),
+        });
     }
-    ops.push(Op::Unlink { parent, name, mode: Unlink::File });
+    ops.push(Op::Unlink {
+        parent,
+        name,
+        mode: Unlink::File,
+    });
     Ok((expect, ops))
 }

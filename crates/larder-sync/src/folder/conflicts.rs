@@ -46,12 +46,17 @@ pub struct FolderConflict {
 
 impl FolderConflict {
     pub(super) fn new(path: &[u8], copy: &[u8], found_at: Timestamp) -> Self {
-        Self { path: escape_bytes(path), copy: escape_bytes(copy), found_at }
+        Self {
+            path: escape_bytes(path),
+            copy: escape_bytes(copy),
+            found_at,
+        }
     }
 
     /// Returns the paths of the file and its conflict copy, joined to `folder`.
     pub fn local_paths(&self, folder: &Path) -> [PathBuf; 2] {
-        self.paths().map(|path| folder.join(OsStr::from_bytes(&path)))
+        self.paths()
+            .map(|path| folder.join(OsStr::from_bytes(&path)))
     }
 
     /// Returns the paths of the file and its conflict copy, relative to the synced folder.
@@ -90,7 +95,9 @@ impl FolderConflict {
             return Ok(());
         }
         let root = LocalRoot::open(folder, run, Arc::default())?;
-        let discarded = root.entry(&copy).and_then(|entry| root.discard(&copy, &entry));
+        let discarded = root
+            .entry(&copy)
+            .and_then(|entry| root.discard(&copy, &entry));
         discarded.map_err(|e| LocalRoot::io_error(&copy, e))
     }
 
@@ -99,7 +106,9 @@ impl FolderConflict {
     pub(super) fn save(&self, folder: &Path) -> Result<()> {
         let json = serde_json::to_vec(self).expect("plain values always serialize");
         let disk = Disk::new(folder.to_owned(), None);
-        let saved = disk.create_root().and_then(|()| disk.replace(&self.file_name(), &json));
+        let saved = disk
+            .create_root()
+            .and_then(|()| disk.replace(&self.file_name(), &json));
         saved.map_err(|error| error.context(folder.display()))
     }
 
@@ -123,17 +132,26 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
     // If the disk is not mounted, every file appears to be missing.
     let has_marker = folder.join(MARKER_FILE).exists();
     let mut conflicts = Vec::new();
-    for file in std::fs::read_dir(data.join(CONFLICTS_DIR)).into_iter().flatten().flatten() {
+    for file in std::fs::read_dir(data.join(CONFLICTS_DIR))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         // Skip temporary files left by an interrupted run.
         if !file.file_name().as_bytes().ends_with(SUFFIX.as_bytes()) {
             continue;
         }
         let json = std::fs::read(file.path()).unwrap_or_default();
-        let Ok(conflict) = serde_json::from_slice::<FolderConflict>(&json) else { continue };
+        let Ok(conflict) = serde_json::from_slice::<FolderConflict>(&json) else {
+            continue;
+        };
         let is_current = if conflict.copy.is_empty() {
             now.0.saturating_sub(conflict.found_at.0) < LISTING_TTL_NS
         } else {
-            conflict.local_paths(folder).iter().all(|path| path.symlink_metadata().is_ok())
+            conflict
+                .local_paths(folder)
+                .iter()
+                .all(|path| path.symlink_metadata().is_ok())
         };
         if is_current {
             conflicts.push(conflict);
@@ -151,14 +169,20 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
 fn numbered_copy_path(path: &[u8], number: u32) -> TreePath {
     let name = name(path);
     let suffix = format!(" {number}");
-    let label_start = name.windows(2).rposition(|pair| pair == b" (").unwrap_or(name.len());
+    let label_start = name
+        .windows(2)
+        .rposition(|pair| pair == b" (")
+        .unwrap_or(name.len());
     let excess = (name.len() + suffix.len()).saturating_sub(MAX_NAME_BYTES);
     let mut len = label_start.saturating_sub(excess);
     // Cutting a character in half would make the name invalid UTF-8.
     while std::str::from_utf8(name).is_ok_and(|text| !text.is_char_boundary(len)) {
         len -= 1;
     }
-    join(parent(path), &[&name[..len], &name[label_start..], suffix.as_bytes()].concat())
+    join(
+        parent(path),
+        &[&name[..len], &name[label_start..], suffix.as_bytes()].concat(),
+    )
 }
 
 impl Round<'_> {
@@ -181,7 +205,9 @@ impl Round<'_> {
 
     fn record_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {
         self.tracker.update(|summary| {
-            summary.conflicts.insert(String::from_utf8_lossy(path).into_owned());
+            summary
+                .conflicts
+                .insert(String::from_utf8_lossy(path).into_owned());
         });
         let [path, copy] = [path, copy].map(|path| self.root.disk_path(path));
         FolderConflict::new(&path, &copy, (self.now)()).save(self.conflicts_dir)
@@ -195,8 +221,13 @@ impl Round<'_> {
         }
         let numbered_paths = (2..MAX_COPIES).map(|number| numbered_copy_path(to, number));
         let is_taken = |path: &TreePath| {
-            let exists_locally = self.root.entry(path).is_ok_and(|entry| entry.stat().is_ok());
-            exists_locally || self.rows.contains_key(path) || self.journal.lock().synced(path).is_some()
+            let exists_locally = self
+                .root
+                .entry(path)
+                .is_ok_and(|entry| entry.stat().is_ok());
+            exists_locally
+                || self.rows.contains_key(path)
+                || self.journal.lock().synced(path).is_some()
         };
         std::iter::once(to.clone())
             .chain(numbered_paths)
@@ -219,12 +250,19 @@ impl Round<'_> {
         // A previous item with the copy's name is gone locally, and this run may delete it on the server. If
         // the run is then interrupted, the next run must not mistake the copy for that item and delete it
         // too.
-        let replaced = self.rows.range(below(to)).chain(self.rows.get_key_value(to));
+        let replaced = self
+            .rows
+            .range(below(to))
+            .chain(self.rows.get_key_value(to));
         // If the server's file is about to replace a local folder, forget the folder's contents now. Once a
         // file occupies the path, no scan would notice that they are gone.
-        let is_file = !row.content(Side::Remote).is_some_and(ItemContent::is_folder);
+        let is_file = !row
+            .content(Side::Remote)
+            .is_some_and(ItemContent::is_folder);
         let descendants = self.rows.range(below(path)).filter(|_| is_file);
-        let gone = replaced.chain(descendants).filter(|(_, row)| row.base.is_some());
+        let gone = replaced
+            .chain(descendants)
+            .filter(|(_, row)| row.base.is_some());
         let gone = gone.map(|(path, _)| JournalRecord::Forgotten(path.clone()));
         self.record(gone.chain([record]).collect())?;
         let io_error = |e| LocalRoot::io_error(path, e);
@@ -233,7 +271,10 @@ impl Round<'_> {
             let change_token = row.local_change_token().unwrap_or_default();
             self.root.check_unchanged(&source, &change_token)?;
             // The parent folder's mtime is not restored, because the copy is new to both sides.
-            match (self.create_new(to, |copy| source.rename(copy)), row.content(Side::Local)) {
+            match (
+                self.create_new(to, |copy| source.rename(copy)),
+                row.content(Side::Local),
+            ) {
                 // The name contains the content hash, so an interrupted run must already have made an
                 // identical copy.
                 (Err(e), Some(ItemContent::File(_) | ItemContent::Symlink(_)))
@@ -241,9 +282,9 @@ impl Round<'_> {
                 {
                     self.root.discard(path, &source).map_err(io_error)
                 }
-                (Err(e), _) if e.kind() == ErrorKind::Exists => {
-                    Err(Error::exists("rename its earlier conflict copy, whose name the new copy needs"))
-                }
+                (Err(e), _) if e.kind() == ErrorKind::Exists => Err(Error::exists(
+                    "rename its earlier conflict copy, whose name the new copy needs",
+                )),
                 (done, _) => done.map(|copy| self.root.record_rename(&change_token, &copy)),
             }
         };
@@ -269,20 +310,34 @@ mod tests {
         let run = || "today".to_owned();
         let trashed = |path: &str| format!("{TRASH}/today{path}");
         // The second copy was put into the trash within the same second.
-        for (copy, old) in [("a (copy)".to_owned(), trashed("/a")), (trashed("/a"), trashed(" 2/a"))] {
+        for (copy, old) in [
+            ("a (copy)".to_owned(), trashed("/a")),
+            (trashed("/a"), trashed(" 2/a")),
+        ] {
             write("a", "server");
             write(&copy, "device");
             let conflict = FolderConflict::new(b"a", copy.as_bytes(), Timestamp::default());
-            conflict.replace_with_copy(dir.path(), run()).expect("the copy is there");
+            conflict
+                .replace_with_copy(dir.path(), run())
+                .expect("the copy is there");
             let found = ["a", &copy, &old].map(read);
-            assert_eq!(found, [Some("device".to_owned()), None, Some("server".to_owned())], "{copy}");
+            assert_eq!(
+                found,
+                [Some("device".to_owned()), None, Some("server".to_owned())],
+                "{copy}"
+            );
         }
         write("a (copy)", "device");
         let [beside, in_trash] = ["a (copy)".to_owned(), trashed("/a (copy)")];
         for copy in [&beside, &in_trash] {
             let conflict = FolderConflict::new(b"a", copy.as_bytes(), Timestamp::default());
-            conflict.discard_copy(dir.path(), run()).expect("the copy is there");
-            assert_eq!([&beside, &in_trash].map(|path| read(path)), [None, Some("device".to_owned())]);
+            conflict
+                .discard_copy(dir.path(), run())
+                .expect("the copy is there");
+            assert_eq!(
+                [&beside, &in_trash].map(|path| read(path)),
+                [None, Some("device".to_owned())]
+            );
         }
     }
 
@@ -295,7 +350,9 @@ mod tests {
             std::fs::write(folder.join(name), "").expect("the file is written");
         }
         let conflict = FolderConflict::new(b"a", b"a (copy)", Timestamp(1));
-        conflict.save(&data.join(CONFLICTS_DIR)).expect("the conflict is saved");
+        conflict
+            .save(&data.join(CONFLICTS_DIR))
+            .expect("the conflict is saved");
         let listed = || folder_conflicts(&data, &folder, Timestamp(1)).len();
         std::fs::rename(&folder, &disk).expect("the folder is renamed");
         assert_eq!(listed(), 0);
@@ -319,12 +376,16 @@ mod tests {
         let first = saved(1);
         saved(2);
         // A power failure during the second write leaves the first file intact.
-        let kept: FolderConflict = serde_json::from_reader(first).expect("it was not written again");
+        let kept: FolderConflict =
+            serde_json::from_reader(first).expect("it was not written again");
         assert_eq!(kept.found_at, Timestamp(1));
         // A power failure during the third write also leaves a temporary file.
         let json = serde_json::to_vec(&kept).expect("plain values always serialize");
         std::fs::write(folder.join("0.json.new"), json).expect("the file is written");
-        assert_eq!(folder_conflicts(dir.path(), dir.path(), Timestamp(2)).len(), 1);
+        assert_eq!(
+            folder_conflicts(dir.path(), dir.path(), Timestamp(2)).len(),
+            1
+        );
     }
 
     #[test]
@@ -333,9 +394,18 @@ mod tests {
         let longest = format!("in/{} (conflict from laptop)", "ä".repeat(116));
         assert_eq!(longest.len(), "in/".len() + MAX_NAME_BYTES);
         for (number, characters) in [(2, 115), (10, 114)] {
-            let expected = format!("in/{} (conflict from laptop) {number}", "ä".repeat(characters));
-            assert_eq!(numbered_copy_path(longest.as_bytes(), number), expected.as_bytes());
+            let expected = format!(
+                "in/{} (conflict from laptop) {number}",
+                "ä".repeat(characters)
+            );
+            assert_eq!(
+                numbered_copy_path(longest.as_bytes(), number),
+                expected.as_bytes()
+            );
         }
-        assert_eq!(numbered_copy_path(b"a (conflict from laptop)", 2), b"a (conflict from laptop) 2");
+        assert_eq!(
+            numbered_copy_path(b"a (conflict from laptop)", 2),
+            b"a (conflict from laptop) 2"
+        );
     }
 }

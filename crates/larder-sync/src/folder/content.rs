@@ -32,8 +32,13 @@ impl ComparedFile<'_> {
     /// Returns the file's disk usage in bytes, which is less than its length if it has holes.
     fn stored_bytes(&self) -> Result<u64> {
         let file = self.root.entry(self.path).and_then(|entry| entry.open());
-        let found = file.and_then(|file| file.metadata()).map_err(|e| LocalRoot::io_error(self.path, e))?;
-        Ok(self.change_token.size_bytes.min(found.blocks().saturating_mul(BLOCK_BYTES)))
+        let found = file
+            .and_then(|file| file.metadata())
+            .map_err(|e| LocalRoot::io_error(self.path, e))?;
+        Ok(self
+            .change_token
+            .size_bytes
+            .min(found.blocks().saturating_mul(BLOCK_BYTES)))
     }
 
     /// Chunks the file, passes its chunks and manifest pages to `keep`, and returns the manifest root. If the
@@ -48,7 +53,11 @@ impl ComparedFile<'_> {
         mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>,
     ) -> Result<ManifestRoot> {
         let io_error = |e| LocalRoot::io_error(self.path, e);
-        let file = self.root.entry(self.path).and_then(|entry| entry.open()).map_err(io_error)?;
+        let file = self
+            .root
+            .entry(self.path)
+            .and_then(|entry| entry.open())
+            .map_err(io_error)?;
         let check_unchanged = || match EntryStat::read(&file) {
             Ok(found) if found.change_token == self.change_token => Ok(()),
             _ => Err(Error::conflict("it changed while it was being read")),
@@ -67,7 +76,12 @@ impl ComparedFile<'_> {
 /// Returns the chunks of the server's version of a file. The result is empty if the item is not a file, or if
 /// the server no longer has its manifest.
 pub(super) fn known_chunks(origin: &dyn Origin, remote: Option<&Item>) -> Result<KnownChunks> {
-    let Some(Item { id, content: ItemContent::File(manifest_root), .. }) = remote else {
+    let Some(Item {
+        id,
+        content: ItemContent::File(manifest_root),
+        ..
+    }) = remote
+    else {
         return Ok(KnownChunks::default());
     };
     match fetch_manifest(origin, NodeId(id.number), manifest_root) {
@@ -155,13 +169,20 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
 
     /// Checks that a large file fits the quota before reading and uploading it.
     fn check_quota(&self, file: &ComparedFile<'_>, remote: Option<&Item>) -> Result<()> {
-        let growth_bytes = min_growth_bytes(file.stored_bytes()?, remote.map(|remote| &remote.content));
-        if growth_bytes > MAX_UPLOAD_BYTES as u64 { self.origin.check_quota(growth_bytes) } else { Ok(()) }
+        let growth_bytes =
+            min_growth_bytes(file.stored_bytes()?, remote.map(|remote| &remote.content));
+        if growth_bytes > MAX_UPLOAD_BYTES as u64 {
+            self.origin.check_quota(growth_bytes)
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds a chunk, sending the batch first if it is full.
     fn add(&mut self, id: ChunkId, body: Bytes) -> Result<()> {
-        if self.pending_bytes + body.len() > MAX_UPLOAD_BYTES || self.pending.len() == MAX_MISSING_QUERY_IDS {
+        if self.pending_bytes + body.len() > MAX_UPLOAD_BYTES
+            || self.pending.len() == MAX_MISSING_QUERY_IDS
+        {
             self.send_in_background()?;
         }
         self.pending_bytes += body.len();
@@ -177,16 +198,24 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
         let Self { origin, report, .. } = *self;
         let span = Span::current();
         let thread = std::thread::Builder::new().name("larder-upload".into());
-        let thread = thread.spawn_scoped(self.scope, move || span.in_scope(|| send(origin, pending, report)));
-        self.in_flight.push_back(thread.map_err(|e| Error::io("cannot start a thread", e))?);
+        let thread = thread.spawn_scoped(self.scope, move || {
+            span.in_scope(|| send(origin, pending, report))
+        });
+        self.in_flight
+            .push_back(thread.map_err(|e| Error::io("cannot start a thread", e))?);
         Ok(())
     }
 
     /// Waits until at most `count` batches are in flight, and returns the first error.
     fn wait_for_all_but(&mut self, count: usize) -> Result<()> {
         let mut outcome = Ok(());
-        for thread in self.in_flight.drain(..self.in_flight.len().saturating_sub(count)) {
-            let sent = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        for thread in self
+            .in_flight
+            .drain(..self.in_flight.len().saturating_sub(count))
+        {
+            let sent = thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             outcome = outcome.and(sent.map(|bytes| self.sent_bytes += bytes));
         }
         outcome
@@ -232,7 +261,11 @@ fn send(origin: &dyn Origin, chunks: Vec<(ChunkId, Bytes)>, report: &dyn Fn(u64)
 pub(super) fn missing(origin: &dyn Origin, mut ids: Vec<ChunkId>) -> Result<HashSet<ChunkId>> {
     ids.sort_unstable();
     ids.dedup();
-    let missing = if ids.is_empty() { Vec::new() } else { origin.missing(&ids)? };
+    let missing = if ids.is_empty() {
+        Vec::new()
+    } else {
+        origin.missing(&ids)?
+    };
     Ok(missing.into_iter().collect())
 }
 
@@ -248,7 +281,11 @@ mod tests {
 
     #[test]
     fn holes_on_the_server_need_no_space() {
-        let remote = ManifestRoot { size_bytes: 100, allocated_bytes: 10, ..ManifestRoot::default() };
+        let remote = ManifestRoot {
+            size_bytes: 100,
+            allocated_bytes: 10,
+            ..ManifestRoot::default()
+        };
         let remote = ItemContent::File(remote);
         assert_eq!(min_growth_bytes(100, Some(&remote)), 0);
         assert_eq!(min_growth_bytes(130, Some(&remote)), 30);

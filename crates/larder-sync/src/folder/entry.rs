@@ -5,7 +5,8 @@ use larder_core::Timestamp;
 use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent, ItemId};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{
-    self, AtFlags, FileType, Mode, OFlags, RenameFlags, Statx, StatxFlags, StatxTimestamp, Timestamps,
+    self, AtFlags, FileType, Mode, OFlags, RenameFlags, Statx, StatxFlags, StatxTimestamp,
+    Timestamps,
 };
 use rustix::io::Errno;
 use std::ffi::OsStr;
@@ -15,7 +16,9 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 
 /// The `statx` fields to request.
-const STATX_MASK: StatxFlags = StatxFlags::BASIC_STATS.union(StatxFlags::BTIME).union(StatxFlags::MNT_ID);
+const STATX_MASK: StatxFlags = StatxFlags::BASIC_STATS
+    .union(StatxFlags::BTIME)
+    .union(StatxFlags::MNT_ID);
 /// The fcntl(2) command that selects the signal that the kernel sends for events on an open file. From
 /// `fcntl.h`.
 const F_SETSIG: libc::c_int = 10;
@@ -52,9 +55,15 @@ impl EntryStat {
     fn new(stat: &Statx) -> Self {
         let kind = FileType::from_raw_mode(u32::from(stat.stx_mode));
         let time = |time: StatxTimestamp| Timestamp::new(time.tv_sec, time.tv_nsec);
-        let mut change_token = ChangeToken { mode: stat.stx_mode & 0o777, ..ChangeToken::default() };
+        let mut change_token = ChangeToken {
+            mode: stat.stx_mode & 0o777,
+            ..ChangeToken::default()
+        };
         if stat.stx_mask & StatxFlags::BTIME.bits() != 0 {
-            change_token.id = ItemId { number: stat.stx_ino, birth_time: time(stat.stx_btime) };
+            change_token.id = ItemId {
+                number: stat.stx_ino,
+                birth_time: time(stat.stx_btime),
+            };
         }
         let mtime = time(stat.stx_mtime);
         if kind != FileType::Directory {
@@ -64,18 +73,40 @@ impl EntryStat {
         }
         let is_linked = kind == FileType::RegularFile && stat.stx_nlink > 1;
         let device = [stat.stx_dev_major, stat.stx_dev_minor];
-        let mount_id = if stat.stx_mask & StatxFlags::MNT_ID.bits() == 0 { 0 } else { stat.stx_mnt_id };
-        Self { kind, change_token, mtime, is_linked, device, inode: stat.stx_ino, mount_id }
+        let mount_id = if stat.stx_mask & StatxFlags::MNT_ID.bits() == 0 {
+            0
+        } else {
+            stat.stx_mnt_id
+        };
+        Self {
+            kind,
+            change_token,
+            mtime,
+            is_linked,
+            device,
+            inode: stat.stx_ino,
+            mount_id,
+        }
     }
 
     /// Returns the metadata of an open file or folder.
     pub(super) fn read(file: impl AsFd) -> Result<Self> {
-        Ok(Self::new(&fs::statx(file, c"", AtFlags::EMPTY_PATH, STATX_MASK)?))
+        Ok(Self::new(&fs::statx(
+            file,
+            c"",
+            AtFlags::EMPTY_PATH,
+            STATX_MASK,
+        )?))
     }
 
     /// Returns the metadata of the entry `name` in `folder`.
     pub(super) fn read_at(folder: impl AsFd, name: &[u8]) -> Result<Self> {
-        Ok(Self::new(&fs::statx(folder, name, AtFlags::SYMLINK_NOFOLLOW, STATX_MASK)?))
+        Ok(Self::new(&fs::statx(
+            folder,
+            name,
+            AtFlags::SYMLINK_NOFOLLOW,
+            STATX_MASK,
+        )?))
     }
 }
 
@@ -88,20 +119,40 @@ impl LocalEntry {
     /// Builds an item from the entry's metadata, without reading file content. Returns `None` for special
     /// files.
     pub(super) fn item(&self, stat: &EntryStat, with_xattrs: bool) -> Result<Option<Item>> {
-        let EntryStat { kind, change_token, is_linked: has_hard_links, .. } = *stat;
+        let EntryStat {
+            kind,
+            change_token,
+            is_linked: has_hard_links,
+            ..
+        } = *stat;
         let content = match kind {
             FileType::Directory => ItemContent::Folder,
-            FileType::RegularFile if change_token.size_bytes == 0 => ItemContent::File(Default::default()),
-            FileType::RegularFile => ItemContent::Unread(change_token.size_bytes),
-            FileType::Symlink => {
-                ItemContent::Symlink(fs::readlinkat(&self.folder, &self.name[..], Vec::new())?.into_bytes())
+            FileType::RegularFile if change_token.size_bytes == 0 => {
+                ItemContent::File(Default::default())
             }
+            FileType::RegularFile => ItemContent::Unread(change_token.size_bytes),
+            FileType::Symlink => ItemContent::Symlink(
+                fs::readlinkat(&self.folder, &self.name[..], Vec::new())?.into_bytes(),
+            ),
             _ => return Ok(None),
         };
         let is_file = kind == FileType::RegularFile;
-        let xattrs = if is_file && with_xattrs { xattrs(&self.open()?)? } else { Vec::new() };
-        let attributes = Attributes { mode: change_token.mode, mtime: change_token.mtime, xattrs };
-        Ok(Some(Item { id: change_token.id, content, attributes, has_hard_links }))
+        let xattrs = if is_file && with_xattrs {
+            xattrs(&self.open()?)?
+        } else {
+            Vec::new()
+        };
+        let attributes = Attributes {
+            mode: change_token.mode,
+            mtime: change_token.mtime,
+            xattrs,
+        };
+        Ok(Some(Item {
+            id: change_token.id,
+            content,
+            attributes,
+            has_hard_links,
+        }))
     }
 
     /// Opens the file for reading.
@@ -130,13 +181,18 @@ impl LocalEntry {
 
     /// Opens a file for writing, and creates it if it does not exist.
     pub(super) fn create(&self) -> Result<File> {
-        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let flags =
+            OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         Ok(fs::openat(&self.folder, &self.name[..], flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
     /// Creates a folder with at most the permissions in `mode`, plus full access for the owner.
     pub(super) fn make_folder(&self, mode: u16) -> Result<()> {
-        Ok(fs::mkdirat(&self.folder, &self.name[..], Mode::from_raw_mode(mode.into()) | Mode::RWXU)?)
+        Ok(fs::mkdirat(
+            &self.folder,
+            &self.name[..],
+            Mode::from_raw_mode(mode.into()) | Mode::RWXU,
+        )?)
     }
 
     /// Creates a symlink.
@@ -146,22 +202,41 @@ impl LocalEntry {
 
     /// Creates a hard link at `to`, which must not exist.
     pub(super) fn link(&self, to: &LocalEntry) -> Result<()> {
-        Ok(fs::linkat(&self.folder, &self.name[..], &to.folder, &to.name[..], AtFlags::empty())?)
+        Ok(fs::linkat(
+            &self.folder,
+            &self.name[..],
+            &to.folder,
+            &to.name[..],
+            AtFlags::empty(),
+        )?)
     }
 
     /// Removes an empty folder.
     pub(super) fn remove_folder(&self) -> Result<()> {
-        Ok(fs::unlinkat(&self.folder, &self.name[..], AtFlags::REMOVEDIR)?)
+        Ok(fs::unlinkat(
+            &self.folder,
+            &self.name[..],
+            AtFlags::REMOVEDIR,
+        )?)
     }
 
     /// Removes anything but a folder.
     pub(super) fn remove(&self) -> Result<()> {
-        Ok(fs::unlinkat(&self.folder, &self.name[..], AtFlags::empty())?)
+        Ok(fs::unlinkat(
+            &self.folder,
+            &self.name[..],
+            AtFlags::empty(),
+        )?)
     }
 
     /// Renames the item to `to`. Fails with `AlreadyExists` if the name is taken.
     pub(super) fn rename(&self, to: &LocalEntry) -> Result<()> {
-        rename_new(&self.folder, OsStr::from_bytes(&self.name), &to.folder, OsStr::from_bytes(&to.name))
+        rename_new(
+            &self.folder,
+            OsStr::from_bytes(&self.name),
+            &to.folder,
+            OsStr::from_bytes(&to.name),
+        )
     }
 
     /// Renames the item to `to`, a spelling that the file system considers equal to its current name, such as
@@ -169,15 +244,24 @@ impl LocalEntry {
     /// next run finds the item under that name.
     pub(super) fn respell(&self, to: &LocalEntry) -> Result<()> {
         let name = [&to.name[..], b" (renamed)"].concat();
-        let temporary = LocalEntry { folder: to.folder.try_clone()?, name };
+        let temporary = LocalEntry {
+            folder: to.folder.try_clone()?,
+            name,
+        };
         self.rename(&temporary)?;
-        temporary.rename(to).or_else(|error| temporary.rename(self).and(Err(error)))
+        temporary
+            .rename(to)
+            .or_else(|error| temporary.rename(self).and(Err(error)))
     }
 
     /// Renames the item to `to` if it matches `expected`. Otherwise the rename is undone and this fails with
     /// `NotFound`. The check happens after the rename, because an application may save a different file here
     /// at any moment.
-    pub(super) fn rename_if_unchanged(&self, to: &LocalEntry, expected: &ChangeToken) -> Result<()> {
+    pub(super) fn rename_if_unchanged(
+        &self,
+        to: &LocalEntry,
+        expected: &ChangeToken,
+    ) -> Result<()> {
         self.rename(to)?;
         if to.matches_after_move(expected) {
             return Ok(());
@@ -189,7 +273,12 @@ impl LocalEntry {
     /// Atomically replaces `to` with this item, provided that `to` matches `expected`. The replaced item
     /// moves to the unused name `old`. On a mismatch, this fails like [`LocalEntry::rename_if_unchanged`] and
     /// leaves the new item at `old`.
-    pub(super) fn replace(&self, to: &LocalEntry, old: &LocalEntry, expected: &ChangeToken) -> Result<()> {
+    pub(super) fn replace(
+        &self,
+        to: &LocalEntry,
+        old: &LocalEntry,
+        expected: &ChangeToken,
+    ) -> Result<()> {
         self.rename(old)?;
         match old.rename_with(to, RenameFlags::EXCHANGE) {
             Ok(()) if old.matches_after_move(expected) => Ok(()),
@@ -214,11 +303,19 @@ impl LocalEntry {
     /// mtime are compared, because on some file systems a rename changes all other attributes.
     fn matches_after_move(&self, expected: &ChangeToken) -> bool {
         let expected = (expected.size_bytes, expected.mtime);
-        self.stat().is_ok_and(|found| (found.change_token.size_bytes, found.change_token.mtime) == expected)
+        self.stat().is_ok_and(|found| {
+            (found.change_token.size_bytes, found.change_token.mtime) == expected
+        })
     }
 
     fn rename_with(&self, to: &LocalEntry, flags: RenameFlags) -> rustix::io::Result<()> {
-        fs::renameat_with(&self.folder, &self.name[..], &to.folder, &to.name[..], flags)
+        fs::renameat_with(
+            &self.folder,
+            &self.name[..],
+            &to.folder,
+            &to.name[..],
+            flags,
+        )
     }
 
     /// Sets the mtime of a symlink, or the permissions of a folder. A folder's owner always keeps full
@@ -235,12 +332,21 @@ impl LocalEntry {
 
     /// Sets the modification time.
     pub(super) fn set_mtime(&self, mtime: Timestamp) -> Result<()> {
-        Ok(fs::utimensat(&self.folder, &self.name[..], &times(mtime), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(fs::utimensat(
+            &self.folder,
+            &self.name[..],
+            &times(mtime),
+            AtFlags::SYMLINK_NOFOLLOW,
+        )?)
     }
 }
 
 /// Sets the attributes of an open file.
-pub(super) fn set_file_attributes(file: &File, attributes: &Attributes, with_xattrs: bool) -> Result<()> {
+pub(super) fn set_file_attributes(
+    file: &File,
+    attributes: &Attributes,
+    with_xattrs: bool,
+) -> Result<()> {
     if with_xattrs {
         for (name, _) in xattrs(file)? {
             if !attributes.xattrs.iter().any(|(kept, _)| *kept == name) {
@@ -264,8 +370,10 @@ pub(super) fn xattrs(file: &File) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         listed => listed?,
     };
     let names = buffer[..length].split(|byte| *byte == 0);
-    let mut names: Vec<Vec<u8>> =
-        names.filter(|name| name.starts_with(USER_XATTRS)).map(<[u8]>::to_vec).collect();
+    let mut names: Vec<Vec<u8>> = names
+        .filter(|name| name.starts_with(USER_XATTRS))
+        .map(<[u8]>::to_vec)
+        .collect();
     names.sort_unstable();
     let value = |name: Vec<u8>| {
         let length = fs::fgetxattr(file, &name, &mut buffer[..])?;
@@ -279,9 +387,18 @@ fn mode(attributes: &Attributes) -> Mode {
 }
 
 fn times(mtime: Timestamp) -> Timestamps {
-    let last_access = fs::Timespec { tv_sec: 0, tv_nsec: fs::UTIME_OMIT };
-    let last_modification = fs::Timespec { tv_sec: mtime.secs(), tv_nsec: i64::from(mtime.nanos()) };
-    Timestamps { last_access, last_modification }
+    let last_access = fs::Timespec {
+        tv_sec: 0,
+        tv_nsec: fs::UTIME_OMIT,
+    };
+    let last_modification = fs::Timespec {
+        tv_sec: mtime.secs(),
+        tv_nsec: i64::from(mtime.nanos()),
+    };
+    Timestamps {
+        last_access,
+        last_modification,
+    }
 }
 
 #[cfg(test)]
@@ -291,7 +408,10 @@ mod tests {
 
     fn entry_in(folder: &Path, name: &str) -> LocalEntry {
         let folder = fs::open(folder, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-        LocalEntry { folder: folder.expect("the folder is readable"), name: name.into() }
+        LocalEntry {
+            folder: folder.expect("the folder is readable"),
+            name: name.into(),
+        }
     }
 
     #[test]
@@ -302,18 +422,25 @@ mod tests {
             std::fs::write(dir.path().join(name), text).expect("the file is written");
             entry(name).stat().expect("the file exists").change_token
         };
-        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("the file is read");
+        let read =
+            |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("the file is read");
         write("received", "new");
         let compared = write("file", "old");
         let saved = write("file", "just saved");
-        entry("file").rename_if_unchanged(&entry("trash"), &compared).expect_err("the file has changed");
+        entry("file")
+            .rename_if_unchanged(&entry("trash"), &compared)
+            .expect_err("the file has changed");
         entry("received")
             .replace(&entry("file"), &entry("trash"), &compared)
             .expect_err("the file has changed");
         assert_eq!(["file", "trash"].map(read), ["just saved", "new"]);
 
-        entry("trash").replace(&entry("file"), &entry("old"), &saved).expect("the file is replaced");
-        entry("old").rename_if_unchanged(&entry("older"), &saved).expect("the file is renamed");
+        entry("trash")
+            .replace(&entry("file"), &entry("old"), &saved)
+            .expect("the file is replaced");
+        entry("old")
+            .rename_if_unchanged(&entry("older"), &saved)
+            .expect("the file is renamed");
         assert_eq!(["file", "older"].map(read), ["new", "just saved"]);
     }
 
@@ -325,7 +452,8 @@ mod tests {
             std::fs::write(dir.path().join("a"), text).expect("the file is written");
             assert_eq!(entry("a").respell(&entry("A")).is_ok(), text == "1");
         }
-        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("the file is read");
+        let read =
+            |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("the file is read");
         assert_eq!(["A", "a"].map(read), ["1", "2"]);
     }
 }

@@ -46,7 +46,11 @@ impl Filter {
     /// Same as [`check_patterns`]; `Invalid` if the rules hide the whole folder; errors from the server.
     pub(super) fn load(deps: &FolderDeps, settings: &FolderSettings) -> Result<Self> {
         let mut filter = Self::read(&deps.local, &settings.excluded)?;
-        let text = if settings.is_selective { deps.origin.rules(None)?.text } else { String::new() };
+        let text = if settings.is_selective {
+            deps.origin.rules(None)?.text
+        } else {
+            String::new()
+        };
         if !text.is_empty() {
             let rules = Rules::parse_stored(&text)?;
             if !rules.placement(&deps.remote, NodeKind::Folder).is_shown() {
@@ -66,28 +70,44 @@ impl Filter {
     /// Same as [`check_patterns`].
     pub(super) fn read(folder: &Path, excluded: &str) -> Result<Self> {
         let ignore_file_text = read_ignore_file(&folder.join(IGNORE_FILE))?;
-        let hash = ChunkId::from_body(format!("{ignore_file_text}\0{excluded}").as_bytes()).prefix();
-        Ok(Self { patterns: compile(&ignore_file_text, excluded)?, selection: None, hash })
+        let hash =
+            ChunkId::from_body(format!("{ignore_file_text}\0{excluded}").as_bytes()).prefix();
+        Ok(Self {
+            patterns: compile(&ignore_file_text, excluded)?,
+            selection: None,
+            hash,
+        })
     }
 
     /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
     pub(super) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
         LocalRoot::is_reserved(name(path))
             || (is_folder && is_trash_name(path))
-            || self.patterns.matched(Path::new(OsStr::from_bytes(path)), is_folder).is_ignore()
+            || self
+                .patterns
+                .matched(Path::new(OsStr::from_bytes(path)), is_folder)
+                .is_ignore()
             || self.is_deselected(path, is_folder)
     }
 
     /// Returns true if the device's rules hide `path`. They never hide the ignore file, which also applies to
     /// the selected folders.
     fn is_deselected(&self, path: &[u8], is_folder: bool) -> bool {
-        let Some((rules, folder)) = &self.selection else { return false };
+        let Some((rules, folder)) = &self.selection else {
+            return false;
+        };
         let mut in_project = folder.clone();
         for component in path.split(|byte| *byte == b'/') {
-            let Ok(component) = Name::new(component) else { return false };
+            let Ok(component) = Name::new(component) else {
+                return false;
+            };
             in_project = in_project.join(component);
         }
-        let kind = if is_folder { NodeKind::Folder } else { NodeKind::File };
+        let kind = if is_folder {
+            NodeKind::Folder
+        } else {
+            NodeKind::File
+        };
         !is_ignore_file(path) && !rules.placement(&in_project, kind).is_shown()
     }
 
@@ -106,7 +126,9 @@ impl Filter {
         let excluded = all_paths.filter(|(path, common_state)| {
             self.excludes_with_ancestors(path, common_state.remote.content.is_folder())
         });
-        let records: Vec<_> = excluded.map(|(path, _)| JournalRecord::Forgotten(path.clone())).collect();
+        let records: Vec<_> = excluded
+            .map(|(path, _)| JournalRecord::Forgotten(path.clone()))
+            .collect();
         let count = records.len();
         journal.commit(records).map(|()| count)
     }
@@ -136,36 +158,54 @@ fn read_ignore_file(path: &Path) -> Result<String> {
         Ok(file) => {
             let file = File::from(file);
             let is_file = file.metadata().is_ok_and(|found| found.is_file());
-            if is_file { read_text(file) } else { Ok(String::new()) }
+            if is_file {
+                read_text(file)
+            } else {
+                Ok(String::new())
+            }
         }
         // Opening a socket fails with `NXIO`. Treat it like a missing file.
         Err(Errno::NOENT | Errno::NXIO) => Ok(String::new()),
-        Err(Errno::LOOP) => Err(Error::invalid(format!("{IGNORE_FILE} is a symlink: it has to be a file"))),
+        Err(Errno::LOOP) => Err(Error::invalid(format!(
+            "{IGNORE_FILE} is a symlink: it has to be a file"
+        ))),
         Err(e) => Err(Error::io(IGNORE_FILE, e.into())),
     }
 }
 
 fn read_text(file: File) -> Result<String> {
     let mut text = Vec::new();
-    let length =
-        file.take(MAX_IGNORE_FILE_BYTES + 1).read_to_end(&mut text).map_err(|e| Error::io(IGNORE_FILE, e))?;
+    let length = file
+        .take(MAX_IGNORE_FILE_BYTES + 1)
+        .read_to_end(&mut text)
+        .map_err(|e| Error::io(IGNORE_FILE, e))?;
     if length as u64 > MAX_IGNORE_FILE_BYTES {
-        return Err(Error::new(ErrorKind::TooLarge, format!("{IGNORE_FILE} is larger than 1 MiB")));
+        return Err(Error::new(
+            ErrorKind::TooLarge,
+            format!("{IGNORE_FILE} is larger than 1 MiB"),
+        ));
     }
     String::from_utf8(text).map_err(|_| Error::invalid(format!("{IGNORE_FILE} is not valid UTF-8")))
 }
 
 fn compile(ignore_file_text: &str, excluded: &str) -> Result<Gitignore> {
     let mut builder = GitignoreBuilder::new("");
-    for (file, text) in [(IGNORE_FILE, ignore_file_text), ("--exclude-from", excluded)] {
+    for (file, text) in [
+        (IGNORE_FILE, ignore_file_text),
+        ("--exclude-from", excluded),
+    ] {
         for (line, number) in text.lines().zip(1..) {
             // Do not quote the line. It may be private, and errors from scheduled runs are sent to the
             // server.
             let added = builder.add_line(None, line);
-            added.map_err(|_| Error::invalid(format!("{file} has an invalid pattern in line {number}")))?;
+            added.map_err(|_| {
+                Error::invalid(format!("{file} has an invalid pattern in line {number}"))
+            })?;
         }
     }
-    builder.build().map_err(|_| Error::invalid("too many patterns"))
+    builder
+        .build()
+        .map_err(|_| Error::invalid("too many patterns"))
 }
 
 /// Makes sure that the ignore file is updated before anything else, since it affects all other paths.
@@ -173,15 +213,20 @@ fn compile(ignore_file_text: &str, excluded: &str) -> Result<Gitignore> {
 /// If the plan changes the local ignore file, this drops all other actions and returns true. If that change
 /// already failed in this run, the plan is left as it is. The exception is a device with no ignore file of
 /// its own, which then does nothing else, because it would upload files that the server's patterns exclude.
-pub(super) fn sync_ignore_file_first(plan: &mut SyncPlan, rows: &Rows, tally: &RunTracker<'_>) -> bool {
+pub(super) fn sync_ignore_file_first(
+    plan: &mut SyncPlan,
+    rows: &Rows,
+    tally: &RunTracker<'_>,
+) -> bool {
     let changes_patterns = |action: &SyncAction| match action {
         SyncAction::Copy(Side::Local, path)
         | SyncAction::Delete(Side::Local, path)
         | SyncAction::SetAside { path, .. } => is_ignore_file(path),
         _ => false,
     };
-    let is_missing =
-        |row: &Row| row.base.is_none() && !row.exists_on(Side::Local) && row.exists_on(Side::Remote);
+    let is_missing = |row: &Row| {
+        row.base.is_none() && !row.exists_on(Side::Local) && row.exists_on(Side::Remote)
+    };
     let has_failed = tally.failed_paths().iter().any(|path| is_ignore_file(path));
     let goes_first = if has_failed {
         rows.get(IGNORE_FILE.as_bytes()).is_some_and(is_missing)
@@ -189,9 +234,9 @@ pub(super) fn sync_ignore_file_first(plan: &mut SyncPlan, rows: &Rows, tally: &R
         plan.actions.iter().any(changes_patterns)
     };
     if goes_first {
-        let forgets =
-            |action: &SyncAction| matches!(action, SyncAction::Forget(path) if is_ignore_file(path));
-        plan.actions.retain(|action| changes_patterns(action) || forgets(action));
+        let forgets = |action: &SyncAction| matches!(action, SyncAction::Forget(path) if is_ignore_file(path));
+        plan.actions
+            .retain(|action| changes_patterns(action) || forgets(action));
     }
     goes_first && !has_failed
 }
@@ -204,7 +249,11 @@ mod tests {
     #[test]
     fn folder_named_like_the_ignore_file_adds_no_patterns() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
-        let hash = || Filter::read(dir.path(), "").expect("the patterns are valid").hash;
+        let hash = || {
+            Filter::read(dir.path(), "")
+                .expect("the patterns are valid")
+                .hash
+        };
         let hash_without_folder = hash();
         std::fs::create_dir(dir.path().join(IGNORE_FILE)).expect("the folder is created");
         assert_eq!(hash(), hash_without_folder);
@@ -214,19 +263,26 @@ mod tests {
     fn latin_1_ignore_file_is_invalid_not_corrupt() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         std::fs::write(dir.path().join(IGNORE_FILE), b"caf\xe9\n").expect("the file is written");
-        let error = Filter::read(dir.path(), "").map(|_| ()).expect_err("the text is in Latin-1");
+        let error = Filter::read(dir.path(), "")
+            .map(|_| ())
+            .expect_err("the text is in Latin-1");
         assert_eq!((error.kind(), error.hint()), (ErrorKind::Invalid, None));
     }
 
     #[test]
     fn patterns_never_panic() {
-        fuzz_text(&["*.log\n!a.log\n/b/\n", "# c\n**/a[!b-d]?\\ \n"], |patterns| {
-            // Compiling a long pattern takes a millisecond.
-            if patterns.len() > 50 {
-                return;
-            }
-            let Ok(filter) = Filter::read(Path::new("/there/is/none"), patterns) else { return };
-            filter.excludes_with_ancestors(b"b/a \xff.log", false);
-        });
+        fuzz_text(
+            &["*.log\n!a.log\n/b/\n", "# c\n**/a[!b-d]?\\ \n"],
+            |patterns| {
+                // Compiling a long pattern takes a millisecond.
+                if patterns.len() > 50 {
+                    return;
+                }
+                let Ok(filter) = Filter::read(Path::new("/there/is/none"), patterns) else {
+                    return;
+                };
+                filter.excludes_with_ancestors(b"b/a \xff.log", false);
+            },
+        );
     }
 }

@@ -18,14 +18,25 @@ impl Round<'_> {
     /// `Exists` if the name is taken.
     pub(super) fn check_name_free(&self, path: &[u8]) -> Result<()> {
         let is_new = self.rows[path].local_change_token().is_none();
-        if !is_new || self.root.entry(path).and_then(|entry| entry.stat()).is_err() {
+        if !is_new
+            || self
+                .root
+                .entry(path)
+                .and_then(|entry| entry.stat())
+                .is_err()
+        {
             return Ok(());
         }
         // On a case-insensitive file system, this may be a differently spelled item. The new item then gets
         // an alias.
         let listing = self.root.names(parent(path));
-        let is_taken = listing.is_ok_and(|(_, names)| names.iter().any(|other| other == name(path)));
-        if is_taken { Err(name_taken_error()) } else { Ok(()) }
+        let is_taken =
+            listing.is_ok_and(|(_, names)| names.iter().any(|other| other == name(path)));
+        if is_taken {
+            Err(name_taken_error())
+        } else {
+            Ok(())
+        }
     }
 
     /// Creates a local item at `path` by calling `create`, which must fail with `AlreadyExists` if the name
@@ -69,9 +80,10 @@ impl Round<'_> {
                 Err(e) if e.kind() == AlreadyExists => {}
                 Err(e) => return Err(io_error(e)),
                 Ok(()) => {
-                    let [path, alias] =
-                        [path, &entry.name[..]].map(|text| String::from_utf8_lossy(text).into_owned());
-                    self.tracker.update(|summary| _ = summary.aliases.insert(path, alias));
+                    let [path, alias] = [path, &entry.name[..]]
+                        .map(|text| String::from_utf8_lossy(text).into_owned());
+                    self.tracker
+                        .update(|summary| _ = summary.aliases.insert(path, alias));
                     return Ok(entry);
                 }
             }
@@ -81,7 +93,11 @@ impl Round<'_> {
 
     fn set_alias(&self, path: &[u8], alias: Option<Vec<u8>>) -> Result<()> {
         let is_unchanged = self.root.aliases.read().get(path) == alias.as_ref();
-        if is_unchanged { Ok(()) } else { self.record(vec![JournalRecord::Alias(path.to_vec(), alias)]) }
+        if is_unchanged {
+            Ok(())
+        } else {
+            self.record(vec![JournalRecord::Alias(path.to_vec(), alias)])
+        }
     }
 }
 

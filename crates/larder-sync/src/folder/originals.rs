@@ -51,7 +51,11 @@ pub(super) fn read_back(
         return Ok(vec![false; originals.len()]);
     }
     let (first, second) = originals.split_at(originals.len() / 2);
-    Ok([read_back(origin, root, first, &|_| {})?, read_back(origin, root, second, &|_| {})?].concat())
+    Ok([
+        read_back(origin, root, first, &|_| {})?,
+        read_back(origin, root, second, &|_| {})?,
+    ]
+    .concat())
 }
 
 /// Like [`read_back`], but fails if any request fails.
@@ -64,7 +68,9 @@ fn compare(
     let mut is_equal = vec![true; originals.len()];
     let mut extents: Vec<(usize, LocatedExtent)> = Vec::new();
     for (file, original) in originals.iter().enumerate() {
-        let ItemContent::File(content) = &original.content else { continue };
+        let ItemContent::File(content) = &original.content else {
+            continue;
+        };
         let manifest = fetch_manifest(origin, original.node, content)?;
         let chunks = manifest.locate(0).filter(|entry| entry.chunk().is_some());
         extents.extend(chunks.map(|entry| (file, entry.located())));
@@ -73,7 +79,10 @@ fn compare(
     for batch in extents.chunks(MAX_FETCH_CHUNKS) {
         let wanted: Vec<FileChunk> = batch
             .iter()
-            .map(|(file, at)| FileChunk { node: originals[*file].node, id: at.extent.id })
+            .map(|(file, at)| FileChunk {
+                node: originals[*file].node,
+                id: at.extent.id,
+            })
             .collect();
         let mut matches = vec![false; batch.len()];
         origin.file_chunks(&wanted, &Cancel::new(), &mut |index, body| {
@@ -100,8 +109,10 @@ pub(super) fn check_deletable(entry: &LocalEntry) -> Result<()> {
     if let Err(error) = fs::accessat(&entry.folder, c".", Access::WRITE_OK, AtFlags::empty()) {
         return Err(Error::denied(format!("it cannot be deleted: {error}")));
     }
-    let is_on_network =
-        || fs::fstatfs(&entry.folder).is_ok_and(|disk| NETWORK_FILE_SYSTEMS.contains(&(disk.f_type as u32)));
+    let is_on_network = || {
+        fs::fstatfs(&entry.folder)
+            .is_ok_and(|disk| NETWORK_FILE_SYSTEMS.contains(&(disk.f_type as u32)))
+    };
     if entry.has_writer() && !is_on_network() {
         return Err(Error::new(ErrorKind::Locked, "it is open for writing"));
     }
@@ -114,9 +125,15 @@ pub(super) fn check_deletable(entry: &LocalEntry) -> Result<()> {
 /// `Conflict` if it has changed, `Locked` if it is open for writing, and `Denied` if it cannot be deleted.
 pub(super) fn delete(root: &LocalRoot, originals: &mut [Original<'_>], index: usize) -> Result<()> {
     let Original { absolute, stat, .. } = originals[index];
-    let failed = |error: io::Error| Error::denied(format!("it was uploaded, but cannot be deleted: {error}"));
+    let failed = |error: io::Error| {
+        Error::denied(format!("it was uploaded, but cannot be deleted: {error}"))
+    };
     let entry = root.entry(absolute).map_err(failed)?;
-    let linked = if stat.is_linked { entry.open().ok() } else { None };
+    let linked = if stat.is_linked {
+        entry.open().ok()
+    } else {
+        None
+    };
     check_deletable(&entry)?;
     // A change between this check and the deletion would be lost, so do nothing in between.
     if entry.stat().map_err(failed)?.change_token != stat.change_token {
@@ -125,8 +142,14 @@ pub(super) fn delete(root: &LocalRoot, originals: &mut [Original<'_>], index: us
     entry.remove().map_err(failed)?;
     // The file's other hard links now have a new ctime, which must not count as a change.
     if let Some(after) = linked.and_then(|file| EntryStat::read(file).ok()) {
-        for link in originals.iter_mut().filter(|other| other.stat.change_token == stat.change_token) {
-            link.stat.change_token = ChangeToken { ctime: after.change_token.ctime, ..stat.change_token };
+        for link in originals
+            .iter_mut()
+            .filter(|other| other.stat.change_token == stat.change_token)
+        {
+            link.stat.change_token = ChangeToken {
+                ctime: after.change_token.ctime,
+                ..stat.change_token
+            };
         }
     }
     Ok(())

@@ -86,16 +86,28 @@ impl FolderDeps {
 
     /// Returns the error for a server folder that has disappeared since the last run.
     pub(super) fn remote_missing_error(&self) -> Error {
-        Error::not_found(format!("the server no longer has the folder {}", self.remote))
-            .with_hint(START_OVER_HINT)
+        Error::not_found(format!(
+            "the server no longer has the folder {}",
+            self.remote
+        ))
+        .with_hint(START_OVER_HINT)
     }
 
     /// Builds the pair identity for the given server folder, leaving the marker empty. `patterns_hash` is the
     /// hash of the exclude patterns.
     pub(super) fn pair(&self, folder: &Node, patterns_hash: u64, with_xattrs: bool) -> Pair {
         let project = self.project.clone();
-        let folder = ItemId { number: folder.id.0, birth_time: folder.btime };
-        Pair { marker: String::new(), project, folder, with_xattrs, patterns_hash }
+        let folder = ItemId {
+            number: folder.id.0,
+            birth_time: folder.btime,
+        };
+        Pair {
+            marker: String::new(),
+            project,
+            folder,
+            with_xattrs,
+            patterns_hash,
+        }
     }
 
     /// Checks that the local folder is the same as in the last run. Returns true if this is the first run.
@@ -137,14 +149,18 @@ impl FolderDeps {
             return Ok(true);
         }
         let recorded_pair = journal.pair();
-        if recorded_pair.project != current_pair.project || recorded_pair.folder != current_pair.folder {
+        if recorded_pair.project != current_pair.project
+            || recorded_pair.folder != current_pair.folder
+        {
             return mismatch_error(format!(
                 "the server's folder {} is not the same folder as before",
                 self.remote
             ));
         }
         if recorded_pair.with_xattrs != current_pair.with_xattrs {
-            return mismatch_error("the last run treated extended attributes differently".to_owned());
+            return mismatch_error(
+                "the last run treated extended attributes differently".to_owned(),
+            );
         }
         Ok(false)
     }
@@ -160,7 +176,10 @@ impl FolderDeps {
         (self.random)(&mut random);
         let marker = format!("{:032x}\n", u128::from_be_bytes(random));
         // If writing the marker fails, the next run starts over.
-        journal.reset(Pair { marker: marker.clone(), ..current_pair })?;
+        journal.reset(Pair {
+            marker: marker.clone(),
+            ..current_pair
+        })?;
         root.write_marker(&marker)
     }
 }

@@ -22,7 +22,9 @@ impl FolderSync {
         let mut is_first_sync = self.cursor().is_none();
         is_first_sync |= match &folder {
             Some(folder) => {
-                let pair = self.deps.pair(folder, filter.hash, self.settings.with_xattrs);
+                let pair = self
+                    .deps
+                    .pair(folder, filter.hash, self.settings.with_xattrs);
                 self.deps.check_pair(&self.journal.lock(), &root, &pair)?
             }
             None if is_first_sync => self.deps.check_local(&self.journal.lock(), &root)?,
@@ -32,14 +34,25 @@ impl FolderSync {
         rows.retain(|path, _| !filter.excludes_with_ancestors(path, false));
         let renamed = detect_renames(&rows);
         for action in &renamed {
-            if let SyncAction::Rename { base_path, from, to, .. } = action {
+            if let SyncAction::Rename {
+                base_path,
+                from,
+                to,
+                ..
+            } = action
+            {
                 let is_unaffected = |path: &TreePath| {
-                    [base_path, from, to].iter().all(|renamed| path != *renamed && !is_below(path, renamed))
+                    [base_path, from, to]
+                        .iter()
+                        .all(|renamed| path != *renamed && !is_below(path, renamed))
                 };
                 rows.retain(|path, _| is_unaffected(path));
             }
         }
-        let options = Options { is_first_sync, ..self.settings.options.clone() };
+        let options = Options {
+            is_first_sync,
+            ..self.settings.options.clone()
+        };
         let mut plan = plan(&rows, &options);
         plan.actions.splice(0..0, renamed);
         Ok(plan)

@@ -16,7 +16,9 @@ use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use larder_device_proto::Cancel;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::join;
-use larder_policy::folder_sync::{Attributes, ChangeToken, CommonState, Item, ItemContent, TreePath};
+use larder_policy::folder_sync::{
+    Attributes, ChangeToken, CommonState, Item, ItemContent, TreePath,
+};
 use rustix::io::Errno;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -56,7 +58,10 @@ impl Round<'_> {
     /// folders.
     pub(super) fn receive(&self, planned: Vec<TreePath>) -> Result<()> {
         let mut paths = Vec::new();
-        for path in planned.into_iter().filter(|path| self.has_local_parent(path)) {
+        for path in planned
+            .into_iter()
+            .filter(|path| self.has_local_parent(path))
+        {
             match self.check_name_free(&path) {
                 Ok(()) => paths.push(path),
                 Err(error) => self.tracker.record_failure(&path, error)?,
@@ -66,13 +71,21 @@ impl Round<'_> {
         let mut linked = HashSet::new();
         let has_local_link = |path: &TreePath, item: &Item| {
             let mut journal = self.journal.lock();
-            journal.find_hard_link(item.id, path, |link| link.remote.content == item.content).is_some()
+            journal
+                .find_hard_link(item.id, path, |link| link.remote.content == item.content)
+                .is_some()
         };
         paths.retain(|path| match self.rows[path].remote_item() {
-            Some(item) if item.has_hard_links => has_local_link(path, item) || linked.insert(item.id),
+            Some(item) if item.has_hard_links => {
+                has_local_link(path, item) || linked.insert(item.id)
+            }
             _ => true,
         });
-        let size = |path: &TreePath| self.rows[path].content(Side::Remote).map_or(0, ItemContent::size_bytes);
+        let size = |path: &TreePath| {
+            self.rows[path]
+                .content(Side::Remote)
+                .map_or(0, ItemContent::size_bytes)
+        };
         let groups = group_by_size(paths, size, MAX_BATCH_FILES);
         // A single large file may use all connections.
         let connections = (MAX_THREADS / groups.len().max(1)).max(1);
@@ -81,23 +94,37 @@ impl Round<'_> {
 
     fn receive_group(&self, paths: Vec<TreePath>, connections: usize) -> Result<()> {
         let sync_together = self.root.should_syncfs(paths.len());
-        let flush = |file: &File| if sync_together { Ok(()) } else { file.sync_all() };
-        let sources = ChunkSources { chunks: self.prefetch_small_files(&paths), connections };
+        let flush = |file: &File| {
+            if sync_together {
+                Ok(())
+            } else {
+                file.sync_all()
+            }
+        };
+        let sources = ChunkSources {
+            chunks: self.prefetch_small_files(&paths),
+            connections,
+        };
         let mut staged_items = Vec::new();
         let mut records = Vec::new();
         for path in paths {
             let done = if self.has_content(&path) {
-                self.set_attributes(&path, &flush).map(|record| records.push(record))
+                self.set_attributes(&path, &flush)
+                    .map(|record| records.push(record))
             } else {
-                self.fetch(&path, &sources, &flush).map(|staged| staged_items.push(staged))
+                self.fetch(&path, &sources, &flush)
+                    .map(|staged| staged_items.push(staged))
             };
             if let Err(error) = done {
-                self.tracker.record_failure(&path, self.as_file_error(error))?;
+                self.tracker
+                    .record_failure(&path, self.as_file_error(error))?;
             }
         }
         drop(sources);
         if sync_together {
-            self.root.sync_all().map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+            self.root
+                .sync_all()
+                .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         }
         self.record_move_intents(&staged_items)?;
         let mut placed = Vec::new();
@@ -107,7 +134,11 @@ impl Round<'_> {
                 Ok(local) => {
                     self.tracker.record_copy(Side::Local);
                     placed.push(staged.path.clone());
-                    let synced = self.rows[&staged.path].synced_after_copy(Side::Local, local, staged.remote);
+                    let synced = self.rows[&staged.path].synced_after_copy(
+                        Side::Local,
+                        local,
+                        staged.remote,
+                    );
                     records.push(JournalRecord::Synced(staged.path, synced));
                 }
                 Err(error) => {
@@ -119,7 +150,9 @@ impl Round<'_> {
                 }
             }
         }
-        self.root.sync_names(placed.iter()).map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        self.root
+            .sync_names(placed.iter())
+            .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         self.record(records)
     }
 
@@ -133,21 +166,34 @@ impl Round<'_> {
             .root
             .folder_id(INCOMING_DIR.as_bytes())
             .map_err(|e| LocalRoot::io_error(INCOMING_DIR.as_bytes(), e))?;
-        let intents = staged_items.iter().map(|ReceivedItem { path, remote, name, change_token }| {
-            let row = &self.rows[path];
-            let from = join(INCOMING_DIR.as_bytes(), name);
-            let boot_id = self.boot_id.to_owned();
-            let kind = StepKind::Place {
-                id: change_token.id,
-                from,
-                folder,
-                replaces: row.local_change_token(),
-                boot_id,
-            };
-            let synced = row.synced_after_copy(Side::Local, *change_token, remote.clone());
-            let on_completion = vec![JournalRecord::Synced(path.clone(), synced)];
-            JournalRecord::Begun(path.clone(), PendingStep { kind, on_completion })
-        });
+        let intents = staged_items.iter().map(
+            |ReceivedItem {
+                 path,
+                 remote,
+                 name,
+                 change_token,
+             }| {
+                let row = &self.rows[path];
+                let from = join(INCOMING_DIR.as_bytes(), name);
+                let boot_id = self.boot_id.to_owned();
+                let kind = StepKind::Place {
+                    id: change_token.id,
+                    from,
+                    folder,
+                    replaces: row.local_change_token(),
+                    boot_id,
+                };
+                let synced = row.synced_after_copy(Side::Local, *change_token, remote.clone());
+                let on_completion = vec![JournalRecord::Synced(path.clone(), synced)];
+                JournalRecord::Begun(
+                    path.clone(),
+                    PendingStep {
+                        kind,
+                        on_completion,
+                    },
+                )
+            },
+        );
         self.record(intents.collect())
     }
 
@@ -164,14 +210,18 @@ impl Round<'_> {
     fn has_content(&self, path: &TreePath) -> bool {
         let row = &self.rows[path];
         let content = row.content(Side::Local);
-        content.is_some() && content == row.content(Side::Remote) && !self.is_linked_only_locally(path)
+        content.is_some()
+            && content == row.content(Side::Remote)
+            && !self.is_linked_only_locally(path)
     }
 
     /// Returns true if the file is hard-linked locally but not on the server, so that changing its attributes
     /// would also affect paths that should stay unchanged.
     fn is_linked_only_locally(&self, path: &TreePath) -> bool {
         let is_linked = || self.root.entry(path)?.stat().map(|found| found.is_linked);
-        !self.rows[path].remote_item().is_some_and(|remote| remote.has_hard_links)
+        !self.rows[path]
+            .remote_item()
+            .is_some_and(|remote| remote.has_hard_links)
             && is_linked().unwrap_or(false)
     }
 
@@ -188,12 +238,16 @@ impl Round<'_> {
         let row = &self.rows[path];
         let io_error = |e| LocalRoot::io_error(path, e);
         let entry = self.root.entry(path).map_err(io_error)?;
-        let (Some(change_token), Some(remote)) = (row.local_change_token(), row.remote_item()) else {
+        let (Some(change_token), Some(remote)) = (row.local_change_token(), row.remote_item())
+        else {
             return Err(Error::conflict("it changed during the sync"));
         };
         let wanted = self.local_attributes(path);
         let is_file = matches!(remote.content, ItemContent::File(_));
-        let file = is_file.then(|| entry.open()).transpose().map_err(io_error)?;
+        let file = is_file
+            .then(|| entry.open())
+            .transpose()
+            .map_err(io_error)?;
         // If the file changed between this check and the `stat` below, that change would be recorded as
         // synced, so do nothing slow in between.
         self.root.check_unchanged(&entry, &change_token)?;
@@ -207,22 +261,39 @@ impl Round<'_> {
             Err(e) if e.raw_os_error() == Some(Errno::PERM.raw_os_error()) => Ok(()),
             outcome => outcome,
         };
-        let local = outcome.and_then(|()| entry.stat()).map_err(io_error)?.change_token;
+        let local = outcome
+            .and_then(|()| entry.stat())
+            .map_err(io_error)?
+            .change_token;
         file.iter().try_for_each(flush).map_err(io_error)?;
         self.tracker.record_copy(Side::Local);
-        Ok(JournalRecord::Synced(path.clone(), row.synced_after_copy(Side::Local, local, remote.clone())))
+        Ok(JournalRecord::Synced(
+            path.clone(),
+            row.synced_after_copy(Side::Local, local, remote.clone()),
+        ))
     }
 
     /// Downloads an item under a temporary name.
-    fn fetch(&self, path: &TreePath, sources: &ChunkSources, flush: FlushFn<'_>) -> Result<ReceivedItem> {
+    fn fetch(
+        &self,
+        path: &TreePath,
+        sources: &ChunkSources,
+        flush: FlushFn<'_>,
+    ) -> Result<ReceivedItem> {
         let row = &self.rows[path];
         let io_error = |e| LocalRoot::io_error(path, e);
-        let remote = row.remote_item().ok_or_else(|| Error::conflict("it changed during the sync"))?.clone();
+        let remote = row
+            .remote_item()
+            .ok_or_else(|| Error::conflict("it changed during the sync"))?
+            .clone();
         let node = NodeId(remote.id.number);
         let wanted = self.local_attributes(path);
         let path_hash = ChunkId::from_body(path).prefix();
         let link_name = format!("{path_hash:016x}-link");
-        let mut staged = self.root.staging_entry(link_name.as_bytes()).map_err(io_error)?;
+        let mut staged = self
+            .root
+            .staging_entry(link_name.as_bytes())
+            .map_err(io_error)?;
         let is_linked = self.link_to_existing(path, &remote, &staged);
         match &remote.content {
             ItemContent::File(_) if is_linked => {}
@@ -230,7 +301,9 @@ impl Round<'_> {
                 staged.name = format!("{path_hash:016x}-{}", &manifest_root.etag()[..16]).into();
                 // An interrupted run may have completed the file and made it read-only.
                 let open = || PartFile::open_in(&staged.folder, &staged.name);
-                let partial = open().or_else(|_| staged.remove().and_then(|()| open())).map_err(io_error)?;
+                let partial = open()
+                    .or_else(|_| staged.remove().and_then(|()| open()))
+                    .map_err(io_error)?;
                 let file = partial.file();
                 self.complete_download(
                     path,
@@ -256,7 +329,12 @@ impl Round<'_> {
             }
         }
         let change_token = staged.stat().map_err(io_error)?.change_token;
-        Ok(ReceivedItem { path: path.clone(), remote, name: staged.name, change_token })
+        Ok(ReceivedItem {
+            path: path.clone(),
+            remote,
+            name: staged.name,
+            change_token,
+        })
     }
 
     /// Moves a staged item into place, unless the local item has changed since the comparison. Returns the
@@ -267,7 +345,10 @@ impl Round<'_> {
         let received = self.root.staging_entry(&staged.name).map_err(io_error)?;
         if is_ignore_file(path) {
             check_patterns(
-                &self.root.absolute(INCOMING_DIR.as_bytes()).join(OsStr::from_bytes(&staged.name)),
+                &self
+                    .root
+                    .absolute(INCOMING_DIR.as_bytes())
+                    .join(OsStr::from_bytes(&staged.name)),
             )?;
         }
         let move_into_place = if let Some(expected) = self.rows[path].local_change_token() {
@@ -275,7 +356,9 @@ impl Round<'_> {
             self.root.check_unchanged(&move_into_place, &expected)?;
             let old = self.root.trash_entry(path).map_err(io_error)?;
             self.root
-                .preserving_times([path], || received.replace(&move_into_place, &old, &expected))
+                .preserving_times([path], || {
+                    received.replace(&move_into_place, &old, &expected)
+                })
                 .map_err(io_error)?;
             self.root.record_rename(&expected, &old);
             move_into_place
@@ -287,7 +370,11 @@ impl Round<'_> {
         let found = move_into_place.stat().map_err(io_error)?.change_token;
         // The rename should have changed only the ctime. If anything else differs, the next run must detect
         // it.
-        let is_same = found == ChangeToken { ctime: found.ctime, ..staged.change_token };
+        let is_same = found
+            == ChangeToken {
+                ctime: found.ctime,
+                ..staged.change_token
+            };
         Ok(if is_same { found } else { staged.change_token })
     }
 
@@ -299,13 +386,21 @@ impl Round<'_> {
         }
         let mut journal = self.journal.lock();
         let has_content = |link: &CommonState| link.remote.content == remote.content;
-        let Some((link, synced)) = journal.find_hard_link(remote.id, path, has_content) else { return false };
+        let Some((link, synced)) = journal.find_hard_link(remote.id, path, has_content) else {
+            return false;
+        };
         let _ = staged.remove();
         let linked = self.root.entry(link).and_then(|link| {
             // Ignore the ctime, which changes with every new link.
-            let is_same =
-                ChangeToken { ctime: synced.local.ctime, ..link.stat()?.change_token } == synced.local;
-            if is_same { link.link(staged) } else { Err(std::io::ErrorKind::NotFound.into()) }
+            let is_same = ChangeToken {
+                ctime: synced.local.ctime,
+                ..link.stat()?.change_token
+            } == synced.local;
+            if is_same {
+                link.link(staged)
+            } else {
+                Err(std::io::ErrorKind::NotFound.into())
+            }
         });
         linked.is_ok()
     }
@@ -328,7 +423,8 @@ impl Round<'_> {
             return Ok(());
         }
         if download.size_bytes() >= SMALL_FILE_BYTES {
-            self.root.check_space(path, download.size_bytes() - download.done_bytes())?;
+            self.root
+                .check_space(path, download.size_bytes() - download.done_bytes())?;
             if let Ok(old) = self.root.entry(path).and_then(|entry| entry.open()) {
                 // The old and new files usually share most chunks. Any chunk that cannot be read is
                 // downloaded instead.
@@ -338,15 +434,17 @@ impl Round<'_> {
         let reported = AtomicU64::new(0);
         let advance = || {
             let done_bytes = download.done_bytes();
-            self.tracker
-                .advance(done_bytes.saturating_sub(reported.fetch_max(done_bytes, Ordering::Relaxed)));
+            self.tracker.advance(
+                done_bytes.saturating_sub(reported.fetch_max(done_bytes, Ordering::Relaxed)),
+            );
         };
         let fetched = download.fetch(file, sources.connections, &|| {
             advance();
             Ok(Cancel::new())
         });
         advance();
-        self.tracker.update(|summary| summary.received_bytes += download.received_bytes());
+        self.tracker
+            .update(|summary| summary.received_bytes += download.received_bytes());
         fetched.and_then(|()| download.check_complete())
     }
 
@@ -355,8 +453,12 @@ impl Round<'_> {
     fn prefetch_small_files(&self, paths: &[TreePath]) -> HashMap<ChunkId, Bytes> {
         let mut files = Vec::new();
         for path in paths.iter().filter(|path| !self.has_content(path)) {
-            if let Some(Item { id, content: ItemContent::File(manifest_root), has_hard_links: false, .. }) =
-                self.rows[path].remote_item()
+            if let Some(Item {
+                id,
+                content: ItemContent::File(manifest_root),
+                has_hard_links: false,
+                ..
+            }) = self.rows[path].remote_item()
                 && manifest_root.size_bytes < SMALL_FILE_BYTES
             {
                 files.push((NodeId(id.number), manifest_root));
@@ -367,7 +469,8 @@ impl Round<'_> {
             tracing::debug!(%error, "batched fetch failed; requesting small files individually");
         }
         let received_bytes: usize = chunks.values().map(Bytes::len).sum();
-        self.tracker.update(|summary| summary.received_bytes += received_bytes as u64);
+        self.tracker
+            .update(|summary| summary.received_bytes += received_bytes as u64);
         chunks
     }
 }

@@ -60,13 +60,20 @@ struct NodePaths<'a>(Vec<(u64, &'a [u8])>);
 impl<'a> NodePaths<'a> {
     fn new(journal: &'a Journal, folder: NodeId) -> Self {
         let pending = &journal.position().unsynced_changes;
-        let synced = journal.all().filter(|(path, _)| !pending.contains_key(*path));
-        let mut node_paths: Vec<(u64, &[u8])> =
-            synced.map(|(path, synced)| (synced.remote.id.number, &path[..])).collect();
-        node_paths.extend(pending.iter().filter_map(|(path, side_state)| match side_state {
-            SideState::Present(item) => Some((item.id.number, &path[..])),
-            _ => None,
-        }));
+        let synced = journal
+            .all()
+            .filter(|(path, _)| !pending.contains_key(*path));
+        let mut node_paths: Vec<(u64, &[u8])> = synced
+            .map(|(path, synced)| (synced.remote.id.number, &path[..]))
+            .collect();
+        node_paths.extend(
+            pending
+                .iter()
+                .filter_map(|(path, side_state)| match side_state {
+                    SideState::Present(item) => Some((item.id.number, &path[..])),
+                    _ => None,
+                }),
+        );
         node_paths.push((folder.0, &b""[..]));
         node_paths.sort_unstable();
         Self(node_paths)
@@ -74,7 +81,10 @@ impl<'a> NodePaths<'a> {
 
     fn get(&self, node: NodeId) -> impl Iterator<Item = &'a [u8]> {
         let from = self.0.partition_point(|(id, _)| *id < node.0);
-        self.0[from..].iter().take_while(move |(id, _)| *id == node.0).map(|(_, path)| *path)
+        self.0[from..]
+            .iter()
+            .take_while(move |(id, _)| *id == node.0)
+            .map(|(_, path)| *path)
     }
 
     fn contains(&self, node: NodeId) -> bool {
@@ -85,7 +95,13 @@ impl<'a> NodePaths<'a> {
 impl RemoteState {
     fn record_times(&mut self, node: &Node) {
         if node.is_folder() {
-            self.folders.insert(node.id, RemoteTimes { mtime: node.mtime, ctime: node.ctime });
+            self.folders.insert(
+                node.id,
+                RemoteTimes {
+                    mtime: node.mtime,
+                    ctime: node.ctime,
+                },
+            );
         }
     }
 }
@@ -96,11 +112,23 @@ impl RemoteTree<'_> {
     /// # Errors
     /// `Conflict` if the feed no longer reaches back to the position of the journal; errors from the server.
     pub(super) fn compare(&self) -> Result<RemoteState> {
-        let FeedPosition { cursor, unsynced_changes: pending } = self.journal.position();
-        let Some(cursor) = cursor else { return self.list_all() };
-        let mut state = RemoteState { cursor: cursor.clone(), ..RemoteState::default() };
+        let FeedPosition {
+            cursor,
+            unsynced_changes: pending,
+        } = self.journal.position();
+        let Some(cursor) = cursor else {
+            return self.list_all();
+        };
+        let mut state = RemoteState {
+            cursor: cursor.clone(),
+            ..RemoteState::default()
+        };
         for (path, side_state) in pending {
-            let item = if let SideState::Present(item) = side_state { Some(item.clone()) } else { None };
+            let item = if let SideState::Present(item) = side_state {
+                Some(item.clone())
+            } else {
+                None
+            };
             self.record_item(path, item, &mut state.changes);
         }
         let feed = self.origin.changes(cursor, PAGE_SIZE)?;
@@ -123,7 +151,11 @@ impl RemoteTree<'_> {
         match self.compare() {
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 let state = self.list_all()?;
-                if state.changes.keys().any(|path| self.journal.synced(path).is_some()) {
+                if state
+                    .changes
+                    .keys()
+                    .any(|path| self.journal.synced(path).is_some())
+                {
                     let description = "the server has lost changes since the last run: it may have been restored from \
                          an older backup";
                     return Err(Error::conflict(description).with_hint(START_OVER_HINT));
@@ -138,7 +170,10 @@ impl RemoteTree<'_> {
     /// Lists all folders.
     pub(super) fn list_all(&self) -> Result<RemoteState> {
         let cursor = self.origin.project()?.cursor;
-        let mut state = RemoteState { cursor, ..RemoteState::default() };
+        let mut state = RemoteState {
+            cursor,
+            ..RemoteState::default()
+        };
         self.record_gone_below(&[], &mut state.changes);
         self.list(vec![(TreePath::new(), self.folder)], &mut state)?;
         Ok(state)
@@ -163,7 +198,8 @@ impl RemoteTree<'_> {
                         // The node may also exist under another path that is already known. The feed does not
                         // report the node a second time for that path, so record its state here.
                         if let Some(node) = node {
-                            let is_known = node_paths.contains(parent) || node_paths.contains(node.node.id);
+                            let is_known =
+                                node_paths.contains(parent) || node_paths.contains(node.node.id);
                             if is_known || nodes.contains_key(&node.node.id) {
                                 state.record_times(&node.node);
                                 nodes.insert(node.node.id, self.item(&node));
@@ -191,10 +227,15 @@ impl RemoteTree<'_> {
             feed = self.origin.changes(&state.cursor, PAGE_SIZE)?;
         }
         let item = |id: Option<NodeId>| id.and_then(|id| nodes.get(&id).cloned().flatten());
-        let mut reported: ReportedItems = names.into_iter().map(|(path, id)| (path, item(id))).collect();
+        let mut reported: ReportedItems = names
+            .into_iter()
+            .map(|(path, id)| (path, item(id)))
+            .collect();
         for (id, item) in &nodes {
             for path in node_paths.get(*id).filter(|path| !path.is_empty()) {
-                reported.entry(path.to_vec()).or_insert_with(|| item.clone());
+                reported
+                    .entry(path.to_vec())
+                    .or_insert_with(|| item.clone());
             }
         }
         for (path, item) in &reported {
@@ -237,7 +278,10 @@ impl RemoteTree<'_> {
         match self.journal.position().unsynced_changes.get(path) {
             Some(SideState::Present(item)) => Some(item.id),
             Some(_) => None,
-            None => self.journal.synced(path).map(|common_state| common_state.remote.id),
+            None => self
+                .journal
+                .synced(path)
+                .map(|common_state| common_state.remote.id),
         }
     }
 
@@ -263,11 +307,18 @@ impl RemoteTree<'_> {
     }
 
     /// Records the current item at `path` if it differs from the common state.
-    fn record_item(&self, path: &[u8], item: Option<Item>, changes: &mut BTreeMap<TreePath, SideState>) {
+    fn record_item(
+        &self,
+        path: &[u8],
+        item: Option<Item>,
+        changes: &mut BTreeMap<TreePath, SideState>,
+    ) {
         let base = self.journal.synced(path).map(|base| &base.remote);
         let side_state = match (item, base) {
             (Some(item), Some(base)) if item == *base => SideState::Same,
-            (Some(item), None) if self.filter.excludes(path, item.content.is_folder()) => SideState::Same,
+            (Some(item), None) if self.filter.excludes(path, item.content.is_folder()) => {
+                SideState::Same
+            }
             (Some(item), _) => SideState::Present(item),
             (None, Some(_)) => SideState::Gone,
             (None, None) => SideState::Same,
@@ -281,10 +332,18 @@ impl RemoteTree<'_> {
 
     /// Records that all descendants of `folder` are gone.
     fn record_gone_below(&self, folder: &[u8], changes: &mut BTreeMap<TreePath, SideState>) {
-        let changed_descendants: Vec<TreePath> =
-            changes.range(below(folder)).map(|(path, _)| path.clone()).collect();
-        changed_descendants.iter().for_each(|path| drop(changes.remove(path)));
-        changes.extend(self.journal.below(folder).map(|path| (path.clone(), SideState::Gone)));
+        let changed_descendants: Vec<TreePath> = changes
+            .range(below(folder))
+            .map(|(path, _)| path.clone())
+            .collect();
+        changed_descendants
+            .iter()
+            .for_each(|path| drop(changes.remove(path)));
+        changes.extend(
+            self.journal
+                .below(folder)
+                .map(|path| (path.clone(), SideState::Gone)),
+        );
     }
 
     fn item(&self, node_with_xattrs: &NodeWithXattrs) -> Option<Item> {
@@ -292,8 +351,14 @@ impl RemoteTree<'_> {
         if self.with_xattrs && !node_with_xattrs.damaged.is_empty() {
             // Keep the last known values of attributes that are corrupt on the server. Otherwise the local
             // file would lose them too.
-            let base = self.journal.all().find(|(_, synced)| synced.remote.id == item.id);
-            let kept = base.map(|(_, synced)| &synced.remote.attributes.xattrs).into_iter().flatten();
+            let base = self
+                .journal
+                .all()
+                .find(|(_, synced)| synced.remote.id == item.id);
+            let kept = base
+                .map(|(_, synced)| &synced.remote.attributes.xattrs)
+                .into_iter()
+                .flatten();
             let kept = kept.filter(|(name, _)| node_with_xattrs.damaged.contains(name));
             item.attributes.xattrs.extend(kept.cloned());
             item.attributes.xattrs.sort_unstable();
@@ -342,16 +407,26 @@ pub fn list_tree(
                     continue;
                 }
                 if is_folder {
-                    let queue = if pages.contains_key(&node.node.id) { &mut folders } else { &mut remaining };
+                    let queue = if pages.contains_key(&node.node.id) {
+                        &mut folders
+                    } else {
+                        &mut remaining
+                    };
                     queue.push((path.clone(), node.node.id));
                 }
                 found.push((path, node));
             }
         }
-        let batch_len = remaining.len().div_ceil(MAX_THREADS).clamp(1, MAX_TREE_FOLDERS);
+        let batch_len = remaining
+            .len()
+            .div_ceil(MAX_THREADS)
+            .clamp(1, MAX_TREE_FOLDERS);
         Ok((batches(&remaining, batch_len), found))
     };
-    Ok(walk_levels(batches(&folders, MAX_TREE_FOLDERS), visit)?.into_iter().flatten().collect())
+    Ok(walk_levels(batches(&folders, MAX_TREE_FOLDERS), visit)?
+        .into_iter()
+        .flatten()
+        .collect())
 }
 
 fn batches(folders: &[Subfolder], len: usize) -> Vec<Vec<Subfolder>> {
@@ -359,7 +434,10 @@ fn batches(folders: &[Subfolder], len: usize) -> Vec<Vec<Subfolder>> {
 }
 
 /// Returns all entries of one folder.
-pub(super) fn list_folder(origin: &dyn Origin, folder: NodeId) -> Result<Vec<(Name, NodeWithXattrs)>> {
+pub(super) fn list_folder(
+    origin: &dyn Origin,
+    folder: NodeId,
+) -> Result<Vec<(Name, NodeWithXattrs)>> {
     finish_listing(origin, folder, origin.entries(folder, None, PAGE_SIZE)?)
 }
 
@@ -369,7 +447,10 @@ fn finish_listing(
     folder: NodeId,
     page: FolderPage,
 ) -> Result<Vec<(Name, NodeWithXattrs)>> {
-    let FolderPage { mut entries, mut next } = page;
+    let FolderPage {
+        mut entries,
+        mut next,
+    } = page;
     while let Some(after) = next {
         let page = origin.entries(folder, Some(&after), PAGE_SIZE)?;
         entries.extend(page.entries);
@@ -387,16 +468,42 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
         NodeContent::None if node.is_folder() => ItemContent::Folder,
         NodeContent::None | NodeContent::Device(_) => return None,
     };
-    let mtime = if node.is_folder() { Timestamp::default() } else { node.mtime };
+    let mtime = if node.is_folder() {
+        Timestamp::default()
+    } else {
+        node.mtime
+    };
     let mut xattrs = Vec::new();
     if with_xattrs && node.is_file() {
-        xattrs.extend(node_with_xattrs.xattrs.iter().filter(|(name, _)| name.starts_with(b"user.")).cloned());
+        xattrs.extend(
+            node_with_xattrs
+                .xattrs
+                .iter()
+                .filter(|(name, _)| name.starts_with(b"user."))
+                .cloned(),
+        );
         xattrs.sort_unstable();
     }
-    let attributes = Attributes { mode: node.mode & 0o777, mtime, xattrs };
+    let attributes = Attributes {
+        mode: node.mode & 0o777,
+        mtime,
+        xattrs,
+    };
     // A folder's id includes its creation time. The server advances that time when a folder reappears after a
     // purge, so such a folder counts as a different one.
-    let birth_time = if node.is_folder() { node.btime } else { Timestamp::default() };
-    let id = ItemId { number: node.id.0, birth_time };
-    Some(Item { id, content, attributes, has_hard_links: node.is_file() && node.nlink > 1 })
+    let birth_time = if node.is_folder() {
+        node.btime
+    } else {
+        Timestamp::default()
+    };
+    let id = ItemId {
+        number: node.id.0,
+        birth_time,
+    };
+    Some(Item {
+        id,
+        content,
+        attributes,
+        has_hard_links: node.is_file() && node.nlink > 1,
+    })
 }

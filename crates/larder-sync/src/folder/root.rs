@@ -43,7 +43,8 @@ const MAX_TRASH_ATTEMPTS: u32 = 100;
 const MAX_INDIVIDUAL_SYNCS: usize = 16;
 /// Magic numbers of the file systems that store names verbatim: ext4, XFS, Btrfs, F2FS and tmpfs. See
 /// statfs(2).
-const VERBATIM_FILE_SYSTEMS: [u32; 5] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994];
+const VERBATIM_FILE_SYSTEMS: [u32; 5] =
+    [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994];
 
 /// A change in one folder that may also affect other folders.
 #[derive(PartialEq, Eq, Hash)]
@@ -82,15 +83,23 @@ impl LocalRoot {
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`, or any other local I/O error.
-    pub(super) fn open(path: &Path, trash_name: String, aliases: Arc<RwLock<LocalAliases>>) -> Result<Self> {
+    pub(super) fn open(
+        path: &Path,
+        trash_name: String,
+        aliases: Arc<RwLock<LocalAliases>>,
+    ) -> Result<Self> {
         let open = || -> io::Result<(OwnedFd, EntryStat)> {
-            let dir = fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+            let dir = fs::open(
+                path,
+                OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
+                Mode::empty(),
+            )?;
             let stat = EntryStat::read(&dir)?;
             Ok((dir, stat))
         };
         let (dir, stat) = open().map_err(|e| Error::io(path.display().to_string(), e))?;
-        let stores_names_verbatim =
-            fs::fstatfs(&dir).is_ok_and(|disk| VERBATIM_FILE_SYSTEMS.contains(&(disk.f_type as u32)));
+        let stores_names_verbatim = fs::fstatfs(&dir)
+            .is_ok_and(|disk| VERBATIM_FILE_SYSTEMS.contains(&(disk.f_type as u32)));
         Ok(Self {
             path: path.to_owned(),
             dir,
@@ -142,17 +151,30 @@ impl LocalRoot {
     /// Returns the absolute path of the folder `path`.
     pub(super) fn absolute(&self, path: &[u8]) -> PathBuf {
         let disk_path = self.disk_path(path);
-        if disk_path.is_empty() { self.path.clone() } else { self.path.join(OsStr::from_bytes(&disk_path)) }
+        if disk_path.is_empty() {
+            self.path.clone()
+        } else {
+            self.path.join(OsStr::from_bytes(&disk_path))
+        }
     }
 
     /// Translates an absolute local path to a server path. Returns `None` if it is outside the synced folder.
     pub(super) fn to_tree_path(&self, absolute: &Path) -> Option<TreePath> {
-        let disk_path = absolute.strip_prefix(&self.path).ok()?.as_os_str().as_bytes();
+        let disk_path = absolute
+            .strip_prefix(&self.path)
+            .ok()?
+            .as_os_str()
+            .as_bytes();
         let aliases = self.aliases.read();
-        let names = disk_path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        let names = disk_path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty());
         Some(names.fold(TreePath::new(), |folder, name| {
             let listed = aliases.resolve_listing(&folder, &[name.to_vec()]);
-            join(&folder, listed.by_alias.get(name).map_or(name, Vec::as_slice))
+            join(
+                &folder,
+                listed.by_alias.get(name).map_or(name, Vec::as_slice),
+            )
         }))
     }
 
@@ -163,20 +185,34 @@ impl LocalRoot {
 
     /// Returns the id of the folder `path`.
     pub(super) fn folder_id(&self, path: &[u8]) -> io::Result<ItemId> {
-        self.folder(path).and_then(EntryStat::read).map(|stat| stat.change_token.id)
+        self.folder(path)
+            .and_then(EntryStat::read)
+            .map(|stat| stat.change_token.id)
     }
 
     /// Returns the entry `path`, which need not exist.
     pub(super) fn entry(&self, path: &[u8]) -> io::Result<LocalEntry> {
         let disk_path = self.disk_path(path);
-        Ok(LocalEntry { folder: self.open_folder(parent(&disk_path))?, name: name(&disk_path).to_vec() })
+        Ok(LocalEntry {
+            folder: self.open_folder(parent(&disk_path))?,
+            name: name(&disk_path).to_vec(),
+        })
     }
 
     fn open_folder(&self, disk_path: &[u8]) -> io::Result<OwnedFd> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut names = disk_path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-        let first = fs::openat(&self.dir, names.next().unwrap_or(b"."), flags, Mode::empty())?;
-        names.try_fold(first, |folder, name| Ok(fs::openat(&folder, name, flags, Mode::empty())?))
+        let mut names = disk_path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty());
+        let first = fs::openat(
+            &self.dir,
+            names.next().unwrap_or(b"."),
+            flags,
+            Mode::empty(),
+        )?;
+        names.try_fold(first, |folder, name| {
+            Ok(fs::openat(&folder, name, flags, Mode::empty())?)
+        })
     }
 
     /// Opens the folder `path` and lists its names. Fails rather than returning a partial listing.
@@ -209,7 +245,11 @@ impl LocalRoot {
                 ctime == expected.ctime || renamed_ctimes == Some([expected.ctime, ctime]);
             is_ctime_expected && stat.change_token == ChangeToken { ctime, ..*expected }
         });
-        if is_same { Ok(()) } else { Err(Error::conflict("it changed during the sync")) }
+        if is_same {
+            Ok(())
+        } else {
+            Err(Error::conflict("it changed during the sync"))
+        }
     }
 
     /// Records that this run renamed an item whose change token was `expected`. Its other hard links now show
@@ -219,7 +259,9 @@ impl LocalRoot {
             && let Ok(stat) = renamed_ctimes.stat()
             && stat.is_linked
         {
-            self.renamed_ctimes.lock().insert(expected.id, [expected.ctime, stat.change_token.ctime]);
+            self.renamed_ctimes
+                .lock()
+                .insert(expected.id, [expected.ctime, stat.change_token.ctime]);
         }
     }
 
@@ -232,12 +274,18 @@ impl LocalRoot {
     ) -> T {
         let _guard = self.times_lock.lock();
         let open_with_mtime = |folder: &[u8]| {
-            let folder = LocalEntry { folder: self.folder(folder).ok()?, name: b".".to_vec() };
+            let folder = LocalEntry {
+                folder: self.folder(folder).ok()?,
+                name: b".".to_vec(),
+            };
             let mtime = folder.stat().ok()?.mtime;
             Some((folder, mtime))
         };
         // The root's mtime is not synced.
-        let folders = paths.into_iter().map(parent).filter(|folder| !folder.is_empty());
+        let folders = paths
+            .into_iter()
+            .map(parent)
+            .filter(|folder| !folder.is_empty());
         let times: Vec<(LocalEntry, Timestamp)> = folders.filter_map(open_with_mtime).collect();
         let result = change();
         for (folder, mtime) in times {
@@ -252,7 +300,10 @@ impl LocalRoot {
 
     /// Returns the staging entry for a download. Reusing a `name` resumes an interrupted download.
     pub(super) fn staging_entry(&self, name: &[u8]) -> io::Result<LocalEntry> {
-        Ok(LocalEntry { folder: self.make_folders(INCOMING_DIR.as_bytes())?, name: name.to_vec() })
+        Ok(LocalEntry {
+            folder: self.make_folders(INCOMING_DIR.as_bytes())?,
+            name: name.to_vec(),
+        })
     }
 
     /// Moves a local item into the trash.
@@ -264,16 +315,21 @@ impl LocalRoot {
     /// candidates are taken.
     pub(super) fn trash_path(&self, path: &[u8]) -> Option<TreePath> {
         let mut candidates = (1..=MAX_TRASH_ATTEMPTS).map(|number| {
-            let trash_name =
-                if number == 1 { self.trash_name.clone() } else { format!("{} {number}", self.trash_name) };
+            let trash_name = if number == 1 {
+                self.trash_name.clone()
+            } else {
+                format!("{} {number}", self.trash_name)
+            };
             join(&join(TRASH.as_bytes(), trash_name.as_bytes()), path)
         });
-        candidates.find(|disk_path| match self.entry(disk_path).and_then(|entry| entry.stat()) {
-            Ok(_) => false,
-            // `NotADirectory` means that this run already trashed a file with the name of one of the path's
-            // folders.
-            Err(e) => e.kind() != io::ErrorKind::NotADirectory,
-        })
+        candidates.find(
+            |disk_path| match self.entry(disk_path).and_then(|entry| entry.stat()) {
+                Ok(_) => false,
+                // `NotADirectory` means that this run already trashed a file with the name of one of the path's
+                // folders.
+                Err(e) => e.kind() != io::ErrorKind::NotADirectory,
+            },
+        )
     }
 
     /// Returns the total size of the items that this run has moved to the trash.
@@ -284,9 +340,15 @@ impl LocalRoot {
     /// Returns an unused trash entry for the item at `path`.
     pub(super) fn trash_entry(&self, path: &[u8]) -> io::Result<LocalEntry> {
         let stat = self.entry(path).and_then(|entry| entry.stat());
-        self.trashed_bytes.fetch_add(stat.map_or(0, |stat| stat.change_token.size_bytes), Ordering::Relaxed);
+        self.trashed_bytes.fetch_add(
+            stat.map_or(0, |stat| stat.change_token.size_bytes),
+            Ordering::Relaxed,
+        );
         let disk_path = self.trash_path(path).ok_or(io::ErrorKind::AlreadyExists)?;
-        Ok(LocalEntry { folder: self.make_folders(parent(&disk_path))?, name: name(&disk_path).to_vec() })
+        Ok(LocalEntry {
+            folder: self.make_folders(parent(&disk_path))?,
+            name: name(&disk_path).to_vec(),
+        })
     }
 
     /// Creates folders in the trash, accessible only to the owner, because a trashed file may come from a
@@ -296,8 +358,14 @@ impl LocalRoot {
             return Ok(folder);
         }
         let mut folder = self.folder(b"")?;
-        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-            let entry = LocalEntry { folder, name: name.to_vec() };
+        for name in path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty())
+        {
+            let entry = LocalEntry {
+                folder,
+                name: name.to_vec(),
+            };
             match entry.make_folder(0o700) {
                 Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
                 _ => {}
@@ -311,18 +379,25 @@ impl LocalRoot {
     /// Returns the name under which the file system would list a file created as `name`. Some file systems
     /// drop trailing dots or normalize Unicode.
     pub(super) fn listed_name(&self, name: &[u8]) -> io::Result<Vec<u8>> {
-        let is_plain = name.iter().all(|byte| byte.is_ascii_graphic() || *byte == b' ');
-        if self.stores_names_verbatim || is_plain && !name.ends_with(b".") && !name.ends_with(b" ") {
+        let is_plain = name
+            .iter()
+            .all(|byte| byte.is_ascii_graphic() || *byte == b' ');
+        if self.stores_names_verbatim || is_plain && !name.ends_with(b".") && !name.ends_with(b" ")
+        {
             return Ok(name.to_vec());
         }
         let _guard = self.probe_lock.lock();
-        let probe = LocalEntry { folder: self.make_folders(PROBE_DIR.as_bytes())?, name: name.to_vec() };
+        let probe = LocalEntry {
+            folder: self.make_folders(PROBE_DIR.as_bytes())?,
+            name: name.to_vec(),
+        };
         probe.create()?;
         let created = probe.stat()?;
         let (folder, names) = self.names(PROBE_DIR.as_bytes())?;
         // An interrupted run may have left other probe files.
-        let is_probe =
-            |listed: &Vec<u8>| EntryStat::read_at(&folder, listed).is_ok_and(|stat| stat == created);
+        let is_probe = |listed: &Vec<u8>| {
+            EntryStat::read_at(&folder, listed).is_ok_and(|stat| stat == created)
+        };
         let listed = names.into_iter().find(is_probe);
         probe.remove()?;
         Ok(listed.unwrap_or_else(|| name.to_vec()))
@@ -335,7 +410,10 @@ impl LocalRoot {
     pub(super) fn check_space(&self, path: &[u8], size_bytes: u64) -> Result<()> {
         let disk = fs::fstatvfs(&self.dir).map_err(|e| Self::io_error(path, e.into()))?;
         if size_bytes > disk.f_bavail.saturating_mul(disk.f_frsize) {
-            return Err(Error::new(ErrorKind::NoSpace, "the local disk has no space for it"));
+            return Err(Error::new(
+                ErrorKind::NoSpace,
+                "the local disk has no space for it",
+            ));
         }
         Ok(())
     }
@@ -352,7 +430,10 @@ impl LocalRoot {
     }
 
     /// Flushes the parent folders of `paths`, so that changes to the names in them are durable.
-    pub(super) fn sync_names<'a>(&self, paths: impl Iterator<Item = &'a TreePath>) -> io::Result<()> {
+    pub(super) fn sync_names<'a>(
+        &self,
+        paths: impl Iterator<Item = &'a TreePath>,
+    ) -> io::Result<()> {
         let mut folders: Vec<&[u8]> = paths.map(|path| parent(path)).collect();
         folders.sort_unstable();
         folders.dedup();
@@ -364,7 +445,12 @@ impl LocalRoot {
             let folder = self.folder(path);
             match folder.and_then(|folder| Ok(fs::openat(folder, c".", flags, Mode::empty())?)) {
                 // The folder has been removed or replaced since the name was changed.
-                Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Err(e)
+                    if matches!(
+                        e.kind(),
+                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                    ) =>
+                {
                     Ok(())
                 }
                 // The folder is writable but not readable, so it cannot be opened for `fsync`.
@@ -379,7 +465,9 @@ impl LocalRoot {
     pub(super) fn io_error(path: &[u8], e: io::Error) -> Error {
         let description = String::from_utf8_lossy(path);
         match Errno::from_io_error(&e) {
-            Some(Errno::NOTDIR | Errno::LOOP) => Error::new(ErrorKind::NotFound, description).with_source(e),
+            Some(Errno::NOTDIR | Errno::LOOP) => {
+                Error::new(ErrorKind::NotFound, description).with_source(e)
+            }
             _ => disk_error(description, e),
         }
     }
@@ -394,10 +482,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         std::fs::write(dir.path().join("file"), "").expect("the file is written");
         std::os::unix::fs::symlink("file", dir.path().join("link")).expect("the symlink is made");
-        let root = LocalRoot::open(dir.path(), String::new(), Arc::default()).expect("the folder opens");
+        let root =
+            LocalRoot::open(dir.path(), String::new(), Arc::default()).expect("the folder opens");
         for path in ["file/in", "link"].map(str::as_bytes) {
             let opened = root.entry(path).and_then(|entry| entry.open());
-            let error = opened.map_err(|e| LocalRoot::io_error(path, e)).expect_err("it is something else");
+            let error = opened
+                .map_err(|e| LocalRoot::io_error(path, e))
+                .expect_err("it is something else");
             assert_eq!(error.kind(), ErrorKind::NotFound);
         }
     }
@@ -405,9 +496,12 @@ mod tests {
     #[test]
     fn file_that_does_not_fit_is_rejected_before_download() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
-        let root = LocalRoot::open(dir.path(), String::new(), Arc::default()).expect("the folder opens");
+        let root =
+            LocalRoot::open(dir.path(), String::new(), Arc::default()).expect("the folder opens");
         root.check_space(b"a", 0).expect("an empty file has room");
-        let full = root.check_space(b"a", u64::MAX).expect_err("no disk is so large");
+        let full = root
+            .check_space(b"a", u64::MAX)
+            .expect_err("no disk is so large");
         assert_eq!(full.kind(), ErrorKind::NoSpace);
     }
 }

@@ -37,7 +37,11 @@ pub(super) struct Round<'a> {
 impl Round<'_> {
     /// Returns the node id of the server's folder at `path`, or `None` if there is no such folder yet.
     /// `created` contains the folders that this round creates.
-    pub(super) fn remote_folder(&self, path: &[u8], created: &HashMap<TreePath, NodeId>) -> Option<NodeId> {
+    pub(super) fn remote_folder(
+        &self,
+        path: &[u8],
+        created: &HashMap<TreePath, NodeId>,
+    ) -> Option<NodeId> {
         if path.is_empty() {
             return Some(self.writer.folder.id);
         }
@@ -46,7 +50,11 @@ impl Round<'_> {
         }
         let journal = self.journal.lock();
         let base_item = journal.synced(path).map(|base_item| &base_item.remote);
-        let found = match self.rows.get(path).filter(|row| row.remote != SideState::Same) {
+        let found = match self
+            .rows
+            .get(path)
+            .filter(|row| row.remote != SideState::Same)
+        {
             // The server may have a different folder here by now, and the folder from the common state may
             // have moved.
             Some(row)
@@ -58,14 +66,20 @@ impl Round<'_> {
             // The path is unchanged on the server, or this round has already recorded a new folder.
             _ => base_item,
         };
-        found.filter(|found| found.content.is_folder()).map(|found| NodeId(found.id.number))
+        found
+            .filter(|found| found.content.is_folder())
+            .map(|found| NodeId(found.id.number))
     }
 
     /// Returns true if the parent folder of `path` exists locally under exactly that name. On a
     /// case-insensitive file system, the name could otherwise resolve to a different folder.
     pub(super) fn has_local_parent(&self, path: &[u8]) -> bool {
         let folder = parent(path);
-        match self.rows.get(folder).and_then(|row| row.content(Side::Local)) {
+        match self
+            .rows
+            .get(folder)
+            .and_then(|row| row.content(Side::Local))
+        {
             Some(found) => found.is_folder(),
             None => {
                 let journal = self.journal.lock();

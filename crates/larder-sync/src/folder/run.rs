@@ -87,7 +87,8 @@ impl FolderSync {
     /// Returns the watcher for the local folder, starting it if necessary. It reports changes in the folders
     /// that subsequent runs have scanned.
     pub fn watcher(&self) -> &FolderWatcher {
-        self.watcher.get_or_init(|| FolderWatcher::start(&Arc::default()))
+        self.watcher
+            .get_or_init(|| FolderWatcher::start(&Arc::default()))
     }
 
     /// Returns the position reached in the server's change feed, or `None` if no run has recorded one yet.
@@ -135,19 +136,31 @@ impl FolderSync {
         }
         let filter = Filter::load(&self.deps, &self.settings)?;
         let create_folder = |parent: &Node, name: &Name| {
-            if is_first { self.writer(parent).make_folder(name).map(Some) } else { Ok(None) }
+            if is_first {
+                self.writer(parent).make_folder(name).map(Some)
+            } else {
+                Ok(None)
+            }
         };
-        let folder =
-            self.deps.remote_folder(create_folder)?.ok_or_else(|| self.deps.remote_missing_error())?;
-        let pair = self.deps.pair(&folder, filter.hash, self.settings.with_xattrs);
+        let folder = self
+            .deps
+            .remote_folder(create_folder)?
+            .ok_or_else(|| self.deps.remote_missing_error())?;
+        let pair = self
+            .deps
+            .pair(&folder, filter.hash, self.settings.with_xattrs);
         let is_new_pair = start_over || self.deps.check_pair(&self.journal.lock(), &root, &pair)?;
         if is_new_pair {
-            self.deps.initialize(&mut self.journal.lock(), &root, pair)?;
+            self.deps
+                .initialize(&mut self.journal.lock(), &root, pair)?;
             self.start_over.store(false, Ordering::Relaxed);
             *self.changed.lock() = ChangedFolders::All;
         }
         let tracker = RunTracker::new(report);
-        let options = Options { is_first_sync: is_first || is_new_pair, ..self.settings.options.clone() };
+        let options = Options {
+            is_first_sync: is_first || is_new_pair,
+            ..self.settings.options.clone()
+        };
         let round = Round {
             root: &root,
             origin: &*self.deps.origin,
@@ -168,7 +181,9 @@ impl FolderSync {
             return Err(error);
         }
         if summary.received + summary.deleted > 0 {
-            self.trash.lock().clean(&root, &self.deps.data_dir, &self.deps.clock);
+            self.trash
+                .lock()
+                .clean(&root, &self.deps.data_dir, &self.deps.clock);
         }
         Ok(summary)
     }
@@ -184,15 +199,22 @@ impl FolderSync {
             let filter = &Filter::load(&self.deps, &self.settings)?;
             let excluded = filter.forget_excluded(&mut self.journal.lock())?;
             if patterns_received && excluded > 0 {
-                let warning = format!("new patterns from the server exclude {excluded} items from now on");
-                round.tracker.update(|summary| summary.warnings.push(warning));
+                let warning =
+                    format!("new patterns from the server exclude {excluded} items from now on");
+                round
+                    .tracker
+                    .update(|summary| summary.warnings.push(warning));
             }
             let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
             let commits_before = loop {
                 let times = std::mem::take(&mut comparison.times);
                 let folders = std::mem::take(&mut comparison.remote.folders);
                 // Do this first, because the run itself changes these mtimes.
-                Round { rows: &comparison.rows, ..round }.record_times(times, folders)?;
+                Round {
+                    rows: &comparison.rows,
+                    ..round
+                }
+                .record_times(times, folders)?;
                 let is_fully_compared = comparison.remote.moved.is_empty();
                 if is_fully_compared {
                     // From now on, the feed reports all changes.
@@ -202,10 +224,18 @@ impl FolderSync {
                 let actions = detect_renames(&comparison.rows);
                 // Other actions have to wait, because a folder counts as compared once it is created.
                 if is_fully_compared
-                    || actions.iter().all(|action| matches!(action, SyncAction::Rename { .. }))
+                    || actions
+                        .iter()
+                        .all(|action| matches!(action, SyncAction::Rename { .. }))
                 {
-                    Round { rows: &comparison.rows, ..round }
-                        .execute(SyncPlan { actions, ..SyncPlan::default() })?;
+                    Round {
+                        rows: &comparison.rows,
+                        ..round
+                    }
+                    .execute(SyncPlan {
+                        actions,
+                        ..SyncPlan::default()
+                    })?;
                     if self.journal.lock().commit_count() > commits_before {
                         continue 'rounds;
                     }
@@ -215,7 +245,8 @@ impl FolderSync {
                 }
                 // The moved folders cannot be renamed here, so their contents are compared.
                 let journal = self.journal.lock();
-                self.remote_tree(&journal, filter, round.writer.folder).list_moved(&mut comparison.remote)?;
+                self.remote_tree(&journal, filter, round.writer.folder)
+                    .list_moved(&mut comparison.remote)?;
                 self.add_remote(&journal, &mut comparison, round.tracker);
                 drop(journal);
                 self.read_files(round.root, &mut comparison.rows, round.tracker)?;
@@ -224,12 +255,21 @@ impl FolderSync {
             let mut held_back = Vec::new();
             if !comparison.rows.is_empty() {
                 let base_counts = self.journal.lock().counts();
-                held_back = self.settings.max_delete.hold_back(&comparison.rows, &mut plan, &base_counts)?;
+                held_back = self.settings.max_delete.hold_back(
+                    &comparison.rows,
+                    &mut plan,
+                    &base_counts,
+                )?;
             }
             patterns_received = sync_ignore_file_first(&mut plan, &comparison.rows, round.tracker);
             let kept = plan.kept_files;
-            Round { rows: &comparison.rows, ..round }.execute(plan)?;
-            let has_changed = patterns_received || self.journal.lock().commit_count() > commits_before;
+            Round {
+                rows: &comparison.rows,
+                ..round
+            }
+            .execute(plan)?;
+            let has_changed =
+                patterns_received || self.journal.lock().commit_count() > commits_before;
             if !has_changed && !round.tracker.take_round_request() {
                 round.tracker.update(|summary| {
                     summary.kept = kept;
@@ -239,7 +279,9 @@ impl FolderSync {
             }
         }
         let reason = || "files keep changing".to_owned();
-        round.tracker.update(|summary| drop(summary.waiting.insert(".".to_owned(), reason())));
+        round
+            .tracker
+            .update(|summary| drop(summary.waiting.insert(".".to_owned(), reason())));
         Ok(())
     }
 
@@ -260,7 +302,9 @@ impl FolderSync {
         // Query the server while scanning the local folder.
         parallel_map(Side::BOTH.to_vec(), |side| {
             match (side, folder) {
-                (Side::Local, _) => *local.lock() = self.scan(root, locked_journal, filter, tracker)?,
+                (Side::Local, _) => {
+                    *local.lock() = self.scan(root, locked_journal, filter, tracker)?
+                }
                 (Side::Remote, Some(folder)) => {
                     *remote.lock() = self
                         .remote_tree(locked_journal, filter, folder)
@@ -272,16 +316,32 @@ impl FolderSync {
         })?;
         let scan = local.into_inner();
         scan.await_tick(self.now());
-        journal
-            .commit(scan.freed_aliases.into_iter().map(|path| JournalRecord::Alias(path, None)).collect())?;
+        journal.commit(
+            scan.freed_aliases
+                .into_iter()
+                .map(|path| JournalRecord::Alias(path, None))
+                .collect(),
+        )?;
         tracker.set_busy(scan.busy_files);
         for (path, error) in scan.unreadable {
             tracker.record_failure(&path, error)?;
         }
-        let mut comparison = Comparison { rows: Rows::new(), remote: remote.into_inner(), times: scan.times };
+        let mut comparison = Comparison {
+            rows: Rows::new(),
+            remote: remote.into_inner(),
+            times: scan.times,
+        };
         for (path, local, change_token) in scan.changes {
             let base = journal.synced(&path).cloned();
-            comparison.rows.insert(path, Row { base, local, change_token, ..Row::default() });
+            comparison.rows.insert(
+                path,
+                Row {
+                    base,
+                    local,
+                    change_token,
+                    ..Row::default()
+                },
+            );
         }
         self.add_remote(&journal, &mut comparison, tracker);
         drop(journal);
@@ -302,8 +362,16 @@ impl FolderSync {
         let with_xattrs = self.settings.with_xattrs;
         let watcher = self.watcher.get();
         let sync_deletions = self.settings.options.sync_deletions;
-        let scanner =
-            Scanner { root, journal, filter, with_xattrs, now, quiet_period, watcher, sync_deletions };
+        let scanner = Scanner {
+            root,
+            journal,
+            filter,
+            with_xattrs,
+            now,
+            quiet_period,
+            watcher,
+            sync_deletions,
+        };
         let mut changed = self.changed.lock().clone();
         // New patterns may reveal files that have not changed.
         if journal.pair().patterns_hash != filter.hash {
@@ -311,13 +379,21 @@ impl FolderSync {
         }
         // Also rescan the folders of the items that failed in this run, because those items may have changed
         // since the watcher last reported.
-        let failed_folders = tracker.failed_paths().iter().map(|path| root.absolute(parent(path))).collect();
+        let failed_folders = tracker
+            .failed_paths()
+            .iter()
+            .map(|path| root.absolute(parent(path)))
+            .collect();
         changed.extend(ChangedFolders::Some(failed_folders));
         let mut scan = scanner.run(&changed)?;
         if changed == ChangedFolders::All {
             tracker.update(|summary| {
                 summary.excluded = scan.excluded_count;
-                summary.mounted = scan.mount_points.iter().map(|path| display_path(path)).collect();
+                summary.mounted = scan
+                    .mount_points
+                    .iter()
+                    .map(|path| display_path(path))
+                    .collect();
             });
         }
         if watcher.is_some() {
@@ -328,33 +404,53 @@ impl FolderSync {
 
     /// Adds the server's differences to the rows of a comparison.
     fn add_remote(&self, journal: &Journal, comparison: &mut Comparison, tracker: &RunTracker<'_>) {
-        comparison.rows.values_mut().for_each(|row| row.remote = SideState::Same);
+        comparison
+            .rows
+            .values_mut()
+            .for_each(|row| row.remote = SideState::Same);
         for (path, side_state) in &comparison.remote.changes {
-            let row = comparison
-                .rows
-                .entry(path.clone())
-                .or_insert_with(|| Row { base: journal.synced(path).cloned(), ..Row::default() });
+            let row = comparison.rows.entry(path.clone()).or_insert_with(|| Row {
+                base: journal.synced(path).cloned(),
+                ..Row::default()
+            });
             row.remote = side_state.clone();
         }
-        comparison.rows.retain(|_, row| row.local != SideState::Same || row.remote != SideState::Same);
-        for (path, row) in comparison.rows.iter_mut().filter(|(path, _)| tracker.should_skip(path)) {
+        comparison
+            .rows
+            .retain(|_, row| row.local != SideState::Same || row.remote != SideState::Same);
+        for (path, row) in comparison
+            .rows
+            .iter_mut()
+            .filter(|(path, _)| tracker.should_skip(path))
+        {
             tracing::debug!(path = %String::from_utf8_lossy(path), "skipping item");
             row.skip();
         }
     }
 
     /// Reads the local files whose content is needed for planning.
-    fn read_files(&self, root: &LocalRoot, rows: &mut Rows, tracker: &RunTracker<'_>) -> Result<()> {
+    fn read_files(
+        &self,
+        root: &LocalRoot,
+        rows: &mut Rows,
+        tracker: &RunTracker<'_>,
+    ) -> Result<()> {
         let read = |path: TreePath| {
             let row = &rows[&path];
-            let file = ComparedFile { root, path: &path, change_token: row.change_token };
+            let file = ComparedFile {
+                root,
+                path: &path,
+                change_token: row.change_token,
+            };
             let server_chunks = known_chunks(&*self.deps.origin, row.remote_item());
             let manifest_root =
                 server_chunks.and_then(|server_chunks| file.read(&server_chunks, |_, _| Ok(())));
             Ok((path, manifest_root))
         };
         for (path, manifest_root) in parallel_map(files_to_read(rows), read)? {
-            let Some(row) = rows.get_mut(&path) else { continue };
+            let Some(row) = rows.get_mut(&path) else {
+                continue;
+            };
             match (manifest_root, &mut row.local) {
                 (Ok(manifest_root), SideState::Present(item)) => {
                     item.content = ItemContent::File(manifest_root)
@@ -375,10 +471,15 @@ impl FolderSync {
         let mut journal = self.journal.lock();
         let mut records = Vec::new();
         if journal.pair().patterns_hash != filter.hash {
-            records.push(JournalRecord::Pair(Pair { patterns_hash: filter.hash, ..journal.pair().clone() }));
+            records.push(JournalRecord::Pair(Pair {
+                patterns_hash: filter.hash,
+                ..journal.pair().clone()
+            }));
         }
-        let position =
-            FeedPosition { cursor: Some(remote.cursor.clone()), unsynced_changes: remote.changes.clone() };
+        let position = FeedPosition {
+            cursor: Some(remote.cursor.clone()),
+            unsynced_changes: remote.changes.clone(),
+        };
         if position != *journal.position() {
             records.push(JournalRecord::FeedPosition(position));
         }
@@ -386,19 +487,42 @@ impl FolderSync {
     }
 
     fn writer<'a>(&'a self, folder: &'a Node) -> ServerWriter<'a> {
-        let FolderDeps { origin, random, ids, .. } = &self.deps;
+        let FolderDeps {
+            origin,
+            random,
+            ids,
+            ..
+        } = &self.deps;
         let writer = ServerWriter::new(&**origin, folder, self.now(), *random, ids, &self.ids);
-        ServerWriter { journal: Some(&self.journal), ..writer }
+        ServerWriter {
+            journal: Some(&self.journal),
+            ..writer
+        }
     }
 
     /// Opens the local folder. `trash_name` is the name of the trash subfolder for this run.
     pub(super) fn open_root(&self, trash_name: String) -> Result<LocalRoot> {
-        LocalRoot::open(&self.deps.local, trash_name, self.journal.lock().aliases().clone())
+        LocalRoot::open(
+            &self.deps.local,
+            trash_name,
+            self.journal.lock().aliases().clone(),
+        )
     }
 
-    fn remote_tree<'a>(&'a self, journal: &'a Journal, filter: &'a Filter, folder: &Node) -> RemoteTree<'a> {
+    fn remote_tree<'a>(
+        &'a self,
+        journal: &'a Journal,
+        filter: &'a Filter,
+        folder: &Node,
+    ) -> RemoteTree<'a> {
         let origin = &*self.deps.origin;
-        RemoteTree { origin, journal, filter, folder: folder.id, with_xattrs: self.settings.with_xattrs }
+        RemoteTree {
+            origin,
+            journal,
+            filter,
+            folder: folder.id,
+            with_xattrs: self.settings.with_xattrs,
+        }
     }
 
     fn now(&self) -> Timestamp {

@@ -12,7 +12,9 @@ use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{Error, NodeId, Result, Timestamp};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{join, name, parent};
-use larder_policy::folder_sync::{ChangeToken, CommonState, ItemId, RealNames, SideState, TreePath};
+use larder_policy::folder_sync::{
+    ChangeToken, CommonState, ItemId, RealNames, SideState, TreePath,
+};
 use rustix::fs::FileType;
 use std::collections::{BTreeSet, HashSet};
 use std::io::ErrorKind;
@@ -75,8 +77,8 @@ impl Scanner<'_> {
     pub(super) fn run(&self, changed: &ChangedFolders) -> Result<Scan> {
         let mut scan = self.visit_all(changed)?;
         let mut cross_folder = self.cross_folder_changes(&scan);
-        let is_complete =
-            *changed == ChangedFolders::All || cross_folder.is_subset(&self.root.cross_folder_changes.lock());
+        let is_complete = *changed == ChangedFolders::All
+            || cross_folder.is_subset(&self.root.cross_folder_changes.lock());
         if !is_complete {
             let freed = std::mem::take(&mut scan.freed_aliases);
             scan = self.visit_all(&ChangedFolders::All)?;
@@ -89,25 +91,39 @@ impl Scanner<'_> {
 
     /// Returns the changes that may also affect folders for which no change was reported.
     fn cross_folder_changes(&self, scan: &Scan) -> HashSet<CrossFolderChange> {
-        let cross_folder = scan.changes.iter().filter_map(|(path, state, _)| match state {
-            // The item may have moved to a folder whose change has not been reported yet, and must not be
-            // deleted in that case.
-            SideState::Gone if self.sync_deletions => Some(CrossFolderChange::Gone(path.clone())),
-            // The file has also changed in the folders of its other hard links.
-            SideState::Present(item) if item.has_hard_links => Some(CrossFolderChange::Linked(path.clone())),
-            _ => None,
-        });
+        let cross_folder = scan
+            .changes
+            .iter()
+            .filter_map(|(path, state, _)| match state {
+                // The item may have moved to a folder whose change has not been reported yet, and must not be
+                // deleted in that case.
+                SideState::Gone if self.sync_deletions => {
+                    Some(CrossFolderChange::Gone(path.clone()))
+                }
+                // The file has also changed in the folders of its other hard links.
+                SideState::Present(item) if item.has_hard_links => {
+                    Some(CrossFolderChange::Linked(path.clone()))
+                }
+                _ => None,
+            });
         cross_folder.collect()
     }
 
     fn visit_all(&self, changed: &ChangedFolders) -> Result<Scan> {
-        self.root.folder(b"").map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        self.root
+            .folder(b"")
+            .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         let start_folders = match changed {
             ChangedFolders::All => vec![(TreePath::new(), true)],
             ChangedFolders::Some(folders) => {
-                let paths = folders.iter().filter_map(|folder| self.root.to_tree_path(folder));
+                let paths = folders
+                    .iter()
+                    .filter_map(|folder| self.root.to_tree_path(folder));
                 // New folders are found through their parent, which has also changed.
-                paths.filter(|path| self.is_known_folder(path)).map(|path| (path, false)).collect()
+                paths
+                    .filter(|path| self.is_known_folder(path))
+                    .map(|path| (path, false))
+                    .collect()
             }
         };
         let visit = |(folder, recursive): (TreePath, bool)| {
@@ -134,12 +150,17 @@ impl Scanner<'_> {
         }
         // A busy file may have been moved. Its old path must not count as deleted.
         let is_busy = |path: &TreePath| {
-            self.journal.synced(path).is_some_and(|base| scan.busy_ids.contains(&base.local.id))
+            self.journal
+                .synced(path)
+                .is_some_and(|base| scan.busy_ids.contains(&base.local.id))
         };
-        scan.changes.retain(|(path, state, _)| *state != SideState::Gone || !is_busy(path));
+        scan.changes
+            .retain(|(path, state, _)| *state != SideState::Gone || !is_busy(path));
         // The mtime of a busy file's folder is sent later, along with the file.
-        let busy_folders: HashSet<&[u8]> = scan.busy_files.iter().map(|path| parent(path)).collect();
-        scan.times.retain(|(path, _)| !busy_folders.contains(&path[..]));
+        let busy_folders: HashSet<&[u8]> =
+            scan.busy_files.iter().map(|path| parent(path)).collect();
+        scan.times
+            .retain(|(path, _)| !busy_folders.contains(&path[..]));
         Ok(scan)
     }
 
@@ -152,7 +173,8 @@ impl Scanner<'_> {
     /// Watches a folder. Returns true if it was not already watched, in which case changes below it may have
     /// been missed.
     fn watch(&self, folder: &[u8]) -> bool {
-        self.watcher.is_some_and(|watcher| watcher.watch(&self.root.absolute(folder)))
+        self.watcher
+            .is_some_and(|watcher| watcher.watch(&self.root.absolute(folder)))
     }
 
     /// Compares the entries of a folder, and returns the subfolders to visit next: all of them if `recursive`
@@ -168,35 +190,56 @@ impl Scanner<'_> {
                 return (Vec::new(), scan);
             }
         };
-        let Some(stat) = EntryStat::read(&dir).ok().filter(|stat| self.root.is_same_file_system(stat)) else {
+        let Some(stat) = EntryStat::read(&dir)
+            .ok()
+            .filter(|stat| self.root.is_same_file_system(stat))
+        else {
             // Another file system is mounted here. The items that it hides must not count as deleted.
             return (Vec::new(), scan);
         };
-        self.compare_time(&|| folder.to_vec(), self.journal.synced(folder), &stat, &mut scan);
+        self.compare_time(
+            &|| folder.to_vec(),
+            self.journal.synced(folder),
+            &stat,
+            &mut scan,
+        );
         let RealNames { by_alias, freed } = self.real_names(folder, &names);
         scan.freed_aliases = freed;
         let base_entries = self.journal.entries(folder);
-        let mut base_entries: Vec<_> =
-            base_entries.into_iter().map(|(name, base)| (name, Some(base))).collect();
+        let mut base_entries: Vec<_> = base_entries
+            .into_iter()
+            .map(|(name, base)| (name, Some(base)))
+            .collect();
         let mut folders = Vec::new();
-        let mut entry = LocalEntry { folder: dir, name: Vec::new() };
+        let mut entry = LocalEntry {
+            folder: dir,
+            name: Vec::new(),
+        };
         for listed in names {
             entry.name = listed;
             let real_name = by_alias.get(&entry.name).unwrap_or(&entry.name);
             let index = base_entries.binary_search_by(|(name, _)| (*name).cmp(&real_name[..]));
             let base = index.ok().and_then(|index| base_entries[index].1.take());
             let path = || join(folder, real_name);
-            let Some(is_same) = self.compare(&entry, &path, base, &mut scan) else { continue };
+            let Some(is_same) = self.compare(&entry, &path, base, &mut scan) else {
+                continue;
+            };
             if recursive || !is_same || self.watch(&path()) {
                 folders.push((path(), true));
             }
         }
         // A file that is replaced during the listing may be missing from that listing. Such a file must not
         // count as deleted, and is compared by a later scan.
-        let listed_as = |real_name: &[u8]| name(&self.root.disk_path(&join(folder, real_name))).to_vec();
-        let mut gone: Vec<&[u8]> =
-            base_entries.into_iter().filter(|(_, base)| base.is_some()).map(|(name, _)| name).collect();
-        if gone.iter().any(|real_name| EntryStat::read_at(&entry.folder, &listed_as(real_name)).is_ok())
+        let listed_as =
+            |real_name: &[u8]| name(&self.root.disk_path(&join(folder, real_name))).to_vec();
+        let mut gone: Vec<&[u8]> = base_entries
+            .into_iter()
+            .filter(|(_, base)| base.is_some())
+            .map(|(name, _)| name)
+            .collect();
+        if gone
+            .iter()
+            .any(|real_name| EntryStat::read_at(&entry.folder, &listed_as(real_name)).is_ok())
             && let Ok((_, names)) = self.root.names(folder)
         {
             let names: HashSet<Vec<u8>> = names.into_iter().collect();
@@ -205,14 +248,18 @@ impl Scanner<'_> {
         for name in gone {
             let path = join(folder, name);
             self.record_gone_below(&path, &mut scan);
-            scan.changes.push((path, SideState::Gone, ChangeToken::default()));
+            scan.changes
+                .push((path, SideState::Gone, ChangeToken::default()));
         }
         (folders, scan)
     }
 
     /// Maps `names`, the on-disk listing of `folder`, to server names.
     fn real_names(&self, folder: &[u8], names: &[Vec<u8>]) -> RealNames {
-        let RealNames { mut by_alias, mut freed } = self.root.aliases.read().resolve_listing(folder, names);
+        let RealNames {
+            mut by_alias,
+            mut freed,
+        } = self.root.aliases.read().resolve_listing(folder, names);
         by_alias.retain(|alias, real_name| {
             let path = join(folder, real_name);
             let is_needed = self.journal.synced(&path).is_some() || names.contains(alias);
@@ -242,7 +289,10 @@ impl Scanner<'_> {
         let stat = match entry.stat() {
             Ok(stat) if self.root.is_same_file_system(&stat) => stat,
             Ok(stat) => {
-                if self.filter.excludes(&path(), stat.kind == FileType::Directory) {
+                if self
+                    .filter
+                    .excludes(&path(), stat.kind == FileType::Directory)
+                {
                     scan.excluded_count += 1;
                 } else {
                     scan.mount_points.insert(path());
@@ -268,7 +318,8 @@ impl Scanner<'_> {
         }
         if !is_folder && self.is_busy(entry, &stat) {
             scan.busy_files.insert(path());
-            scan.busy_ids.extend(Some(stat.change_token.id).filter(|id| id.number != 0));
+            scan.busy_ids
+                .extend(Some(stat.change_token.id).filter(|id| id.number != 0));
             return None;
         }
         match entry.item(&stat, self.with_xattrs) {
@@ -276,7 +327,8 @@ impl Scanner<'_> {
                 if was_folder && !is_folder {
                     self.record_gone_below(&path(), scan);
                 }
-                scan.changes.push((path(), SideState::Present(item), stat.change_token));
+                scan.changes
+                    .push((path(), SideState::Present(item), stat.change_token));
             }
             // Sockets, devices and FIFOs are not synced.
             Ok(None) => {}
@@ -288,15 +340,21 @@ impl Scanner<'_> {
     /// Returns true if a file may still be being written.
     fn is_busy(&self, entry: &LocalEntry, stat: &EntryStat) -> bool {
         let change_token = &stat.change_token;
-        let is_recent = u128::from(change_token.ctime.0.abs_diff(self.now.0)) < MAX_OPEN_AGE.as_nanos();
+        let is_recent =
+            u128::from(change_token.ctime.0.abs_diff(self.now.0)) < MAX_OPEN_AGE.as_nanos();
         if stat.kind == FileType::RegularFile && is_recent && entry.has_writer() {
             return true;
         }
         // Use the older of the two timestamps, because neither alone shows that the content has changed: a
         // rename updates the ctime, and a program may set any mtime.
         let changed_at = change_token.ctime.min(change_token.mtime);
-        let limit = if changed_at > self.now { MAX_SCAN_DURATION } else { self.quiet_period };
-        !self.quiet_period.is_zero() && u128::from(changed_at.0.abs_diff(self.now.0)) < limit.as_nanos()
+        let limit = if changed_at > self.now {
+            MAX_SCAN_DURATION
+        } else {
+            self.quiet_period
+        };
+        !self.quiet_period.is_zero()
+            && u128::from(changed_at.0.abs_diff(self.now.0)) < limit.as_nanos()
     }
 
     /// Compares a folder's mtime with the last recorded value.
@@ -319,8 +377,10 @@ impl Scanner<'_> {
     }
 
     fn record_gone_below(&self, folder: &[u8], scan: &mut Scan) {
-        let gone =
-            self.journal.below(folder).map(|path| (path.clone(), SideState::Gone, ChangeToken::default()));
+        let gone = self
+            .journal
+            .below(folder)
+            .map(|path| (path.clone(), SideState::Gone, ChangeToken::default()));
         scan.changes.extend(gone);
     }
 }
@@ -328,10 +388,17 @@ impl Scanner<'_> {
 impl Scan {
     /// Waits until any further change to these files is guaranteed to change their timestamps. Changes within
     /// one kernel clock tick get the same timestamp.
-    #[expect(clippy::disallowed_methods, reason = "the kernel sends no event when its clock ticks")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the kernel sends no event when its clock ticks"
+    )]
     pub(super) fn await_tick(&self, now: Timestamp) {
-        let last =
-            self.changes.iter().map(|(_, _, change_token)| change_token.ctime).max().unwrap_or_default();
+        let last = self
+            .changes
+            .iter()
+            .map(|(_, _, change_token)| change_token.ctime)
+            .max()
+            .unwrap_or_default();
         if u128::from(last.0.abs_diff(now.0)) < CLOCK_TICK.as_nanos() {
             std::thread::sleep(CLOCK_TICK);
         }
@@ -352,15 +419,19 @@ mod tests {
 
     #[test]
     fn deleted_item_frees_its_alias() {
-        let [local, data] = [(); 2].map(|()| tempfile::tempdir().expect("the temporary folder is created"));
+        let [local, data] =
+            [(); 2].map(|()| tempfile::tempdir().expect("the temporary folder is created"));
         let alias = |name: &str| format!("{name} (name conflict)");
         std::fs::write(local.path().join(alias("there")), "").expect("the file is written");
         let journal = Journal::open(data.path()).expect("the journal opens");
         let aliases = journal.aliases();
         for name in ["gone", "there"] {
-            aliases.write().set(name.into(), Some(alias(name).into_bytes()));
+            aliases
+                .write()
+                .set(name.into(), Some(alias(name).into_bytes()));
         }
-        let root = LocalRoot::open(local.path(), String::new(), aliases.clone()).expect("the folder opens");
+        let root = LocalRoot::open(local.path(), String::new(), aliases.clone())
+            .expect("the folder opens");
         let filter = Filter::read(local.path(), "").expect("no patterns");
         let scanner = Scanner {
             root: &root,
@@ -372,7 +443,9 @@ mod tests {
             watcher: None,
             sync_deletions: true,
         };
-        let scan = scanner.run(&ChangedFolders::All).expect("the folder is readable");
+        let scan = scanner
+            .run(&ChangedFolders::All)
+            .expect("the folder is readable");
         let found: Vec<TreePath> = scan.changes.into_iter().map(|(path, ..)| path).collect();
         assert_eq!(found, [b"there"]);
         assert_eq!(scan.freed_aliases, [b"gone"]);

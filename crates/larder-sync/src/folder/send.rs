@@ -11,7 +11,9 @@ use larder_core::{Error, NodeId, OutboxStep, Removal, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
-use larder_policy::folder_sync::{CommonState, Item, ItemContent, ItemId, Row, SideState, TreePath};
+use larder_policy::folder_sync::{
+    CommonState, Item, ItemContent, ItemId, Row, SideState, TreePath,
+};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::AtomicUsize;
 
@@ -31,17 +33,25 @@ impl Round<'_> {
             }
             _ => true,
         });
-        let size = |path: &TreePath| self.rows[path].content(Side::Local).map_or(0, ItemContent::size_bytes);
+        let size = |path: &TreePath| {
+            self.rows[path]
+                .content(Side::Local)
+                .map_or(0, ItemContent::size_bytes)
+        };
         // If a hard link now refers to a different file, unlink it on the server before modifying the old
         // file.
-        let (replaced, others): (Vec<_>, Vec<_>) =
-            paths.into_iter().partition(|path| Self::would_affect_other_links(&self.rows[path]));
+        let (replaced, others): (Vec<_>, Vec<_>) = paths
+            .into_iter()
+            .partition(|path| Self::would_affect_other_links(&self.rows[path]));
         let advance = |bytes| self.tracker.advance(bytes);
         let active = AtomicUsize::new(0);
         for paths in [replaced, others] {
             parallel_map(group_by_size(paths, size, MAX_PUSH_ENTRIES), |group| {
                 std::thread::scope(|scope| {
-                    self.send_group(group, ChunkBatch::new(scope, self.origin, &active, &advance))
+                    self.send_group(
+                        group,
+                        ChunkBatch::new(scope, self.origin, &active, &advance),
+                    )
                 })
             })?;
         }
@@ -70,7 +80,8 @@ impl Round<'_> {
             }
         }
         let stored = chunks.flush();
-        self.tracker.update(|summary| summary.sent_bytes += chunks.sent_bytes);
+        self.tracker
+            .update(|summary| summary.sent_bytes += chunks.sent_bytes);
         match stored.and_then(|()| self.commit(&changes)) {
             Ok(outcomes) => {
                 changes
@@ -80,7 +91,8 @@ impl Round<'_> {
             }
             // The error applies to the whole batch, for example an exceeded quota.
             Err(error) => changes.iter().try_for_each(|file| {
-                self.tracker.record_failure(&file.path, Error::new(error.kind(), error.to_string()))
+                self.tracker
+                    .record_failure(&file.path, Error::new(error.kind(), error.to_string()))
             })?,
         }
         self.record(already_synced)
@@ -109,10 +121,17 @@ impl Round<'_> {
         chunks: &mut ChunkBatch<'_, '_>,
     ) -> Result<Option<(Vec<OutboxStep>, CommonState)>> {
         let row = &self.rows[path];
-        let SideState::Present(local) = &row.local else { return Ok(None) };
-        let Some(folder) = self.remote_folder(parent(path), &HashMap::new()) else { return Ok(None) };
+        let SideState::Present(local) = &row.local else {
+            return Ok(None);
+        };
+        let Some(folder) = self.remote_folder(parent(path), &HashMap::new()) else {
+            return Ok(None);
+        };
         let at = (folder, node_name(path)?);
-        let mut local = Item { attributes: row.wanted_attributes(Side::Remote), ..local.clone() };
+        let mut local = Item {
+            attributes: row.wanted_attributes(Side::Remote),
+            ..local.clone()
+        };
         let change_token = row.change_token;
         let remote = row.remote_item();
         if remote.is_none() {
@@ -127,11 +146,12 @@ impl Round<'_> {
                     let node = NodeId(link.id.number);
                     // The new link may replace another file on the server, which must be unlinked first.
                     let unlink = remote.map(|old| {
-                        let expected_content = if let ItemContent::File(manifest_root) = &old.content {
-                            Some(manifest_root.clone())
-                        } else {
-                            None
-                        };
+                        let expected_content =
+                            if let ItemContent::File(manifest_root) = &old.content {
+                                Some(manifest_root.clone())
+                            } else {
+                                None
+                            };
                         let node = NodeId(old.id.number);
                         OutboxStep::Unlink {
                             at: at.clone(),
@@ -140,30 +160,61 @@ impl Round<'_> {
                             what: Removal::File,
                         }
                     });
-                    let steps = unlink.into_iter().chain([OutboxStep::Link { node, at }]).collect();
-                    return Ok(Some((steps, synced(Item { has_hard_links: true, ..link }))));
+                    let steps = unlink
+                        .into_iter()
+                        .chain([OutboxStep::Link { node, at }])
+                        .collect();
+                    return Ok(Some((
+                        steps,
+                        synced(Item {
+                            has_hard_links: true,
+                            ..link
+                        }),
+                    )));
                 }
                 (None, _) => {
-                    let file = ComparedFile { root: self.root, path, change_token };
+                    let file = ComparedFile {
+                        root: self.root,
+                        path,
+                        change_token,
+                    };
                     local.content = ItemContent::File(chunks.add_file(&file, remote)?);
                 }
             }
         }
-        let (node, steps) = self.writer.replace(at, remote, &local, Self::would_affect_other_links(row))?;
-        let new_id = ItemId { number: node.0, ..ItemId::default() };
+        let (node, steps) =
+            self.writer
+                .replace(at, remote, &local, Self::would_affect_other_links(row))?;
+        let new_id = ItemId {
+            number: node.0,
+            ..ItemId::default()
+        };
         let (id, has_hard_links) = match remote {
             Some(remote) if remote.id.number == node.0 => (remote.id, remote.has_hard_links),
             _ => (new_id, false),
         };
-        Ok(Some((steps, synced(Item { id, has_hard_links, ..local }))))
+        Ok(Some((
+            steps,
+            synced(Item {
+                id,
+                has_hard_links,
+                ..local
+            }),
+        )))
     }
 
     /// Returns true if modifying the server's item would also affect hard links that are unchanged locally.
     /// This happens when an application has replaced one link of a hard-linked file.
     fn would_affect_other_links(row: &Row) -> bool {
-        let is_linked = row.remote_item().is_some_and(|remote| remote.has_hard_links);
+        let is_linked = row
+            .remote_item()
+            .is_some_and(|remote| remote.has_hard_links);
         let is_same_linked_file = |item: &Item| {
-            item.has_hard_links && row.base.as_ref().is_some_and(|base| base.local.id == item.id)
+            item.has_hard_links
+                && row
+                    .base
+                    .as_ref()
+                    .is_some_and(|base| base.local.id == item.id)
         };
         is_linked && !matches!(&row.local, SideState::Present(item) if is_same_linked_file(item))
     }
@@ -172,7 +223,14 @@ impl Round<'_> {
     /// sync.
     fn synced_hard_link(&self, path: &[u8]) -> Option<Item> {
         let row = &self.rows[path];
-        let SideState::Present(Item { id, has_hard_links: true, .. }) = &row.local else { return None };
+        let SideState::Present(Item {
+            id,
+            has_hard_links: true,
+            ..
+        }) = &row.local
+        else {
+            return None;
+        };
         let mut journal = self.journal.lock();
         let (_, link) = journal.find_hard_link(*id, path, |link| link.local == row.change_token)?;
         Some(link.remote.clone())

@@ -86,8 +86,16 @@ struct TrackerState {
 impl<'a> RunTracker<'a> {
     /// Creates a tracker with an empty summary. `report` receives progress updates.
     pub(super) fn new(report: &'a (dyn Fn(&TaskProgress) + Sync)) -> Self {
-        report(&TaskProgress { step: "Comparing".to_owned(), done: 0, total: 0, bytes: false });
-        Self { state: Mutex::default(), report }
+        report(&TaskProgress {
+            step: "Comparing".to_owned(),
+            done: 0,
+            total: 0,
+            bytes: false,
+        });
+        Self {
+            state: Mutex::default(),
+            report,
+        }
     }
 
     /// Counts an item that was created or changed on the given side.
@@ -142,13 +150,17 @@ impl<'a> RunTracker<'a> {
         *attempts += 1;
         // Do not retry content that is hosted on another device, because that device may be offline for days.
         let is_last_attempt = *attempts >= MAX_ATTEMPTS || error.is_hosted_elsewhere();
-        let is_changing = matches!(error.kind(), Conflict | Locked | NotFound) || error.is_hosted_elsewhere();
-        if !is_last_attempt && (is_changing || matches!(error.kind(), Exists | Invalid | NotEmpty)) {
+        let is_changing =
+            matches!(error.kind(), Conflict | Locked | NotFound) || error.is_hosted_elsewhere();
+        if !is_last_attempt && (is_changing || matches!(error.kind(), Exists | Invalid | NotEmpty))
+        {
             state.needs_another_round = true;
             return Ok(());
         }
         state.given_up.insert(path.to_vec());
-        let SyncSummary { waiting, failed, .. } = &mut state.summary;
+        let SyncSummary {
+            waiting, failed, ..
+        } = &mut state.summary;
         let reasons = if is_changing { waiting } else { failed };
         reasons.insert(display_path(path), reason(&error));
         Ok(())
@@ -179,9 +191,17 @@ impl<'a> RunTracker<'a> {
 
     /// Returns the summary.
     pub(super) fn into_summary(self) -> SyncSummary {
-        let TrackerState { mut summary, busy_files, .. } = self.state.into_inner();
-        let busy =
-            busy_files.iter().map(|path| (display_path(path), "an application is writing to it".to_owned()));
+        let TrackerState {
+            mut summary,
+            busy_files,
+            ..
+        } = self.state.into_inner();
+        let busy = busy_files.iter().map(|path| {
+            (
+                display_path(path),
+                "an application is writing to it".to_owned(),
+            )
+        });
         summary.waiting.extend(busy);
         summary
     }
@@ -212,9 +232,14 @@ mod tests {
         let silent = |_: &TaskProgress| {};
         let tracker = RunTracker::new(&silent);
         let offline = || Error::unavailable("the device is offline");
-        tracker.record_failure(b"a", offline().hosted_elsewhere()).expect("it concerns a single file");
+        tracker
+            .record_failure(b"a", offline().hosted_elsewhere())
+            .expect("it concerns a single file");
         assert!(tracker.should_skip(b"a") && !tracker.take_round_request());
-        assert!(tracker.record_failure(b"b", offline()).is_err(), "it concerns the server");
+        assert!(
+            tracker.record_failure(b"b", offline()).is_err(),
+            "it concerns the server"
+        );
         let summary = tracker.into_summary();
         assert_eq!((summary.waiting.len(), summary.failed.len()), (1, 0));
     }

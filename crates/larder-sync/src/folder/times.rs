@@ -34,7 +34,10 @@ pub(super) struct TimesDelay {
 
 impl TimesDelay {
     pub(super) fn new(clock: Clock) -> Self {
-        Self { clock, held_back_since: Mutex::default() }
+        Self {
+            clock,
+            held_back_since: Mutex::default(),
+        }
     }
 
     /// Returns true if times are held back.
@@ -58,9 +61,10 @@ impl TimesDelay {
 /// different item at this path, since the old item may have moved.
 fn counterpart(row: &Row) -> Option<&Item> {
     let remote = row.remote_item()?;
-    let Some(base) = &row.base else { return Some(remote) };
-    let has_different_item =
-        |side: Side| matches!(row.state(side), SideState::Present(item) if item.id != base.id(side));
+    let Some(base) = &row.base else {
+        return Some(remote);
+    };
+    let has_different_item = |side: Side| matches!(row.state(side), SideState::Present(item) if item.id != base.id(side));
     (!Side::BOTH.into_iter().any(has_different_item)).then_some(remote)
 }
 
@@ -78,11 +82,14 @@ impl Round<'_> {
         for (path, time) in local {
             let item = match self.rows.get(&path) {
                 Some(row) => counterpart(row),
-                None => journal.synced(&path).map(|common_state| &common_state.remote),
+                None => journal
+                    .synced(&path)
+                    .map(|common_state| &common_state.remote),
             };
             // A folder that is not on the server yet is compared again once it is.
             if let Some(item) = item.filter(|item| item.content.is_folder()) {
-                observed.entry(NodeId(item.id.number)).or_default()[Side::Local as usize] = Some(time);
+                observed.entry(NodeId(item.id.number)).or_default()[Side::Local as usize] =
+                    Some(time);
             }
         }
         for (node, times) in &remote {
@@ -108,17 +115,26 @@ impl Round<'_> {
 
     /// Records the mtime that a new folder on the server will get.
     pub(super) fn record_new_folder_time(&self, node: NodeId, time: Timestamp) {
-        let record = FolderTimeRecord { times: FolderTimes::equal(time), ctime: self.writer.now };
+        let record = FolderTimeRecord {
+            times: FolderTimes::equal(time),
+            ctime: self.writer.now,
+        };
         self.journal.lock().set_times(node, record);
     }
 
     /// Applies the wanted mtime to a local folder. Returns the journal record, or `None` if the mtime is
     /// unknown.
-    pub(super) fn apply_local_time(&self, entry: &LocalEntry, node: NodeId) -> Option<JournalRecord> {
+    pub(super) fn apply_local_time(
+        &self,
+        entry: &LocalEntry,
+        node: NodeId,
+    ) -> Option<JournalRecord> {
         let mut record = self.journal.lock().times(node)?;
         // Only the owner can set a folder's mtime, so another user's folder keeps its current mtime.
         let _ = entry.set_mtime(record.times.wanted());
-        record.times.record_applied(Side::Local, entry.stat().ok()?.mtime);
+        record
+            .times
+            .record_applied(Side::Local, entry.stat().ok()?.mtime);
         Some(JournalRecord::Times(node, record))
     }
 
@@ -126,12 +142,15 @@ impl Round<'_> {
     /// the journal until a later run.
     pub(super) fn sync_times(&self, delay: Option<&TimesDelay>) -> Result<()> {
         let pending = self.journal.lock().pending_folder_times();
-        let (local, remote): (Vec<_>, Vec<_>) =
-            pending.into_iter().partition(|folder| folder.record.times.needs_update(Side::Local));
+        let (local, remote): (Vec<_>, Vec<_>) = pending
+            .into_iter()
+            .partition(|folder| folder.record.times.needs_update(Side::Local));
         let mut records = Vec::new();
         let mut paths_to_flush = Vec::new();
         for PendingFolderTime { path, node, record } in local {
-            let Ok(entry) = self.root.entry(&path) else { continue };
+            let Ok(entry) = self.root.entry(&path) else {
+                continue;
+            };
             // The user may have changed the folder since the comparison. If so, leave it to the next run.
             let is_same = entry.stat().is_ok_and(|found| {
                 found.kind == FileType::Directory && found.mtime == record.times.seen(Side::Local)
@@ -159,16 +178,30 @@ impl Round<'_> {
         }
         // The step is a no-op. The entry carries the mtime, which the server applies only if no other client
         // has changed the folder.
-        let step = |node: NodeId| OutboxStep::Attrs { node, attrs: Attrs::default() };
-        let entries: Vec<OutboxEntry> =
-            folders.iter().map(|folder| self.writer.entry(vec![step(folder.node)])).collect();
+        let step = |node: NodeId| OutboxStep::Attrs {
+            node,
+            attrs: Attrs::default(),
+        };
+        let entries: Vec<OutboxEntry> = folders
+            .iter()
+            .map(|folder| self.writer.entry(vec![step(folder.node)]))
+            .collect();
         let outcomes = match self.writer.commit(&entries) {
             Ok(outcomes) => outcomes,
             Err(error) if is_server_failure(&error) => return Err(error),
-            Err(error) => folders.iter().map(|_| Err(Error::new(error.kind(), error.to_string()))).collect(),
+            Err(error) => folders
+                .iter()
+                .map(|_| Err(Error::new(error.kind(), error.to_string())))
+                .collect(),
         };
         let mut records = Vec::new();
-        for (PendingFolderTime { node, mut record, .. }, outcome) in folders.into_iter().zip(outcomes) {
+        for (
+            PendingFolderTime {
+                node, mut record, ..
+            },
+            outcome,
+        ) in folders.into_iter().zip(outcomes)
+        {
             let time = match outcome {
                 Ok(()) => record.times.wanted(),
                 // This device may not modify the folder. Both sides keep their mtimes until the next change.

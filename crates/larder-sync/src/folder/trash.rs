@@ -48,7 +48,9 @@ impl Trash {
         let added_bytes = root.trashed_bytes();
         self.bytes = self.bytes.map(|bytes| bytes + added_bytes);
         let uptime_ns = clock.uptime_ns();
-        let is_recent = self.cleaned_ns.is_some_and(|at_ns| uptime_ns - at_ns < DAY_NS);
+        let is_recent = self
+            .cleaned_ns
+            .is_some_and(|at_ns| uptime_ns - at_ns < DAY_NS);
         let is_small = added_bytes == 0 || self.bytes.is_some_and(|bytes| bytes <= MAX_BYTES);
         if is_recent && is_small {
             return;
@@ -101,11 +103,20 @@ impl TrashAges {
         let uptime_ns = clock.uptime_ns();
         let boot_id = clock.boot_id();
         let allowed_jump_ns = max_jump_ns(RETENTION_NS);
-        let last = self.clocks.iter().copied().min_by_key(|last| last.0.abs_diff(now.0)).unwrap_or(now);
+        let last = self
+            .clocks
+            .iter()
+            .copied()
+            .min_by_key(|last| last.0.abs_diff(now.0))
+            .unwrap_or(now);
         let mut known_time = KnownTime::new(last);
         if boot_id.is_some() && boot_id == self.boot_id {
             // A clock jump is accepted only in the first cleanup after a boot.
-            known_time = KnownTime { at: last, uptime_ns: Some(self.uptime_ns), jumped_ns: allowed_jump_ns };
+            known_time = KnownTime {
+                at: last,
+                uptime_ns: Some(self.uptime_ns),
+                jumped_ns: allowed_jump_ns,
+            };
         }
         known_time.advance(
             now.min(Timestamp(last.0.saturating_add(allowed_jump_ns))),
@@ -113,7 +124,9 @@ impl TrashAges {
             allowed_jump_ns,
         );
         let elapsed_ns = known_time.at.0.saturating_sub(last.0);
-        self.ages_ns.values_mut().for_each(|age_ns| *age_ns = age_ns.saturating_add(elapsed_ns));
+        self.ages_ns
+            .values_mut()
+            .for_each(|age_ns| *age_ns = age_ns.saturating_add(elapsed_ns));
         // If the clock is set back and forth, the same period counts only once. After a jump far ahead, the
         // correct clock is recognized again.
         let mut is_known_clock = false;
@@ -135,7 +148,9 @@ impl TrashAges {
 
 /// Removes the expired trash subfolders of earlier runs. Returns the remaining subfolders, newest first.
 fn remove_expired(root: &LocalRoot, ages: &mut TrashAges) -> Vec<PathBuf> {
-    let Ok((_, names)) = root.names(TRASH.as_bytes()) else { return Vec::new() };
+    let Ok((_, names)) = root.names(TRASH.as_bytes()) else {
+        return Vec::new();
+    };
     let trash = root.absolute(TRASH.as_bytes());
     let mut previous_ages = std::mem::take(&mut ages.ages_ns);
     remove_stale_downloads(root, &mut previous_ages, ages);
@@ -147,12 +162,16 @@ fn remove_expired(root: &LocalRoot, ages: &mut TrashAges) -> Vec<PathBuf> {
         if path.ends_with(INCOMING_DIR) || (age_ns > RETENTION_NS && remove(root, &path)) {
             continue;
         }
-        let modified = std::fs::metadata(&path).and_then(|found| found.modified()).ok();
+        let modified = std::fs::metadata(&path)
+            .and_then(|found| found.modified())
+            .ok();
         runs.push((age_ns, Reverse((modified, path))));
         ages.ages_ns.insert(name, age_ns);
     }
     runs.sort_unstable();
-    runs.into_iter().map(|(_, Reverse((_, path)))| path).collect()
+    runs.into_iter()
+        .map(|(_, Reverse((_, path)))| path)
+        .collect()
 }
 
 /// Removes the oldest of `runs` until the rest fit the size limit. Returns their total size.
@@ -172,11 +191,16 @@ fn remove_oldest(root: &LocalRoot, runs: Vec<PathBuf>) -> u64 {
 
 /// Removes a run's subfolder, unless it belongs to the current run. Returns true if it was removed.
 fn remove(root: &LocalRoot, path: &Path) -> bool {
-    if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&root.trash_name)) {
+    if path
+        .file_name()
+        .is_some_and(|name| name.to_string_lossy().starts_with(&root.trash_name))
+    {
         return false;
     }
     let removed = std::fs::remove_dir_all(path);
-    removed.inspect_err(|error| tracing::debug!(%error, "cannot clean the trash")).is_ok()
+    removed
+        .inspect_err(|error| tracing::debug!(%error, "cannot clean the trash"))
+        .is_ok()
 }
 
 /// Removes partial downloads that have not been resumed within the retention period. `previous_ages` holds
@@ -186,14 +210,25 @@ fn remove_stale_downloads(
     previous_ages: &mut BTreeMap<Vec<u8>, i64>,
     ages: &mut TrashAges,
 ) {
-    let Ok((folder, names)) = root.names(INCOMING_DIR.as_bytes()) else { return };
-    let mut download = LocalEntry { folder, name: Vec::new() };
+    let Ok((folder, names)) = root.names(INCOMING_DIR.as_bytes()) else {
+        return;
+    };
+    let mut download = LocalEntry {
+        folder,
+        name: Vec::new(),
+    };
     for name in names {
         download.name = name;
         let Ok(found) = download.stat() else { continue };
         // Resuming a download changes its ctime, which resets its age.
         let ctime_suffix = format!("/{}", found.change_token.ctime.0);
-        let key = [INCOMING_DIR.as_bytes(), b"/", &download.name[..], ctime_suffix.as_bytes()].concat();
+        let key = [
+            INCOMING_DIR.as_bytes(),
+            b"/",
+            &download.name[..],
+            ctime_suffix.as_bytes(),
+        ]
+        .concat();
         let age_ns = previous_ages.remove(&key).unwrap_or_default();
         // If removing it fails, the next run tries again.
         if age_ns <= RETENTION_NS || download.remove().is_err() {
@@ -226,7 +261,10 @@ mod tests {
     /// Returns the age in days of an item trashed on day 0, after booting once with the wall clock set to
     /// each of `days`.
     fn age(days: &[i64]) -> i64 {
-        let mut ages = TrashAges { ages_ns: BTreeMap::from([(b"run".to_vec(), 0)]), ..TrashAges::default() };
+        let mut ages = TrashAges {
+            ages_ns: BTreeMap::from([(b"run".to_vec(), 0)]),
+            ..TrashAges::default()
+        };
         for day in days {
             ages.advance(&Clock::manual(Timestamp(day * DAY_NS)));
         }
@@ -238,29 +276,42 @@ mod tests {
         // At first, a clock that is far ahead ages the trash by half of the retention period.
         assert_eq!([age(&[0, 4000]), age(&[0, 4000, 4000, 1, 4000])], [15; 2]);
         // Once the clock is correct again, so is the age.
-        assert_eq!([age(&[0, 4000, 1, 10, 20]), age(&[0, 4000, 1, 4001, 2, 4002, 31])], [20, 31]);
+        assert_eq!(
+            [
+                age(&[0, 4000, 1, 10, 20]),
+                age(&[0, 4000, 1, 4001, 2, 4002, 31])
+            ],
+            [20, 31]
+        );
         // A clock that was far behind changes nothing.
         assert_eq!(age(&[0, -4000, 1, 2, 3]), 3);
     }
 
     #[test]
     fn trash_is_measured_only_when_it_may_be_too_large() {
-        let [dir, data_dir] = [(); 2].map(|()| tempfile::tempdir().expect("the temporary folder is created"));
+        let [dir, data_dir] =
+            [(); 2].map(|()| tempfile::tempdir().expect("the temporary folder is created"));
         let clock = Clock::manual(Clock::system().now());
         let has = |run: &str| dir.path().join(TRASH).join(run).exists();
         // Adds a file that this process does not know about. The file is sparse, so it takes no space.
         let fill = |run: &str| {
             let folder = dir.path().join(TRASH).join(run);
             std::fs::create_dir_all(&folder).expect("the folder is created");
-            File::create(folder.join("a")).and_then(|file| file.set_len(MAX_BYTES)).expect("it is created");
+            File::create(folder.join("a"))
+                .and_then(|file| file.set_len(MAX_BYTES))
+                .expect("it is created");
         };
         let mut trash = Trash::default();
         let mut clean = |run: &str, discarded_bytes: u64| {
-            let root = LocalRoot::open(dir.path(), run.to_owned(), Arc::default()).expect("the folder opens");
+            let root = LocalRoot::open(dir.path(), run.to_owned(), Arc::default())
+                .expect("the folder opens");
             if discarded_bytes > 0 {
                 let file = File::create(dir.path().join("a"));
-                file.and_then(|file| file.set_len(discarded_bytes)).expect("the file is created");
-                root.entry(b"a").and_then(|entry| root.discard(b"a", &entry)).expect("the file is discarded");
+                file.and_then(|file| file.set_len(discarded_bytes))
+                    .expect("the file is created");
+                root.entry(b"a")
+                    .and_then(|entry| root.discard(b"a", &entry))
+                    .expect("the file is discarded");
             }
             trash.clean(&root, data_dir.path(), &clock);
         };

@@ -45,7 +45,10 @@ pub(crate) struct FolderListing {
 impl FolderListing {
     /// Returns all names.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.entries.iter().map(|entry| &entry.name).chain(&self.unknown)
+        self.entries
+            .iter()
+            .map(|entry| &entry.name)
+            .chain(&self.unknown)
     }
 }
 
@@ -80,11 +83,17 @@ pub(crate) struct Inode {
 impl Inode {
     /// Returns the inode at `path` without following a final symlink, or `None` if it is not accessible.
     pub(crate) fn at(path: &Path) -> Option<Self> {
-        Some(Self::new(&EntryStat::read_at(rustix::fs::CWD, path.as_os_str().as_bytes()).ok()?))
+        Some(Self::new(
+            &EntryStat::read_at(rustix::fs::CWD, path.as_os_str().as_bytes()).ok()?,
+        ))
     }
 
     fn new(stat: &EntryStat) -> Self {
-        Self { device: stat.device, number: stat.inode, item: stat.change_token.id }
+        Self {
+            device: stat.device,
+            number: stat.inode,
+            item: stat.change_token.id,
+        }
     }
 }
 
@@ -102,7 +111,11 @@ impl LocalTree {
     /// `NotFound`, `NotADirectory`, or any other local I/O error.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let root = LocalRoot::open(path, String::new(), Arc::default())?;
-        Ok(Self { root, excluded: Vec::new(), excluded_inodes: HashSet::new() })
+        Ok(Self {
+            root,
+            excluded: Vec::new(),
+            excluded_inodes: HashSet::new(),
+        })
     }
 
     /// Like [`LocalTree::open`], but follows only those symlinks in `path` that belong to root or to this
@@ -113,7 +126,11 @@ impl LocalTree {
     pub(crate) fn open_trusted(path: &Path) -> Result<Self> {
         let tree = Self::open(path)?;
         let io_error = |e| Error::io(path.display().to_string(), e);
-        let opened = tree.root.folder(b"").and_then(|top| File::from(top).metadata()).map_err(io_error)?;
+        let opened = tree
+            .root
+            .folder(b"")
+            .and_then(|top| File::from(top).metadata())
+            .map_err(io_error)?;
         for ancestor in path.ancestors() {
             let found = ancestor.symlink_metadata().map_err(io_error)?;
             let is_trusted = if found.is_symlink() {
@@ -123,7 +140,10 @@ impl LocalTree {
                 ancestor != path || (found.dev(), found.ino()) == (opened.dev(), opened.ino())
             };
             if !is_trusted {
-                return Err(Error::denied(format!("{} is another user's symlink", ancestor.display())));
+                return Err(Error::denied(format!(
+                    "{} is another user's symlink",
+                    ancestor.display()
+                )));
             }
         }
         Ok(tree)
@@ -131,28 +151,45 @@ impl LocalTree {
 
     /// Also excludes the items at `paths`.
     pub(crate) fn excluding(self, paths: &[PathBuf]) -> Self {
-        Self { excluded: paths.to_vec(), ..self }
+        Self {
+            excluded: paths.to_vec(),
+            ..self
+        }
     }
 
     /// Also excludes these inodes, wherever they appear.
     pub(crate) fn excluding_inodes(self, excluded_inodes: HashSet<Inode>) -> Self {
-        Self { excluded_inodes, ..self }
+        Self {
+            excluded_inodes,
+            ..self
+        }
     }
 
     /// Returns true if the item `name` at `path` is not published. This includes the trash of a synced
     /// folder, which holds files that the user deleted.
     fn is_excluded(&self, name: &[u8], path: &[u8]) -> bool {
         LocalRoot::is_reserved(name)
-            || self.excluded.iter().any(|excluded| excluded.as_os_str().as_bytes() == path)
+            || self
+                .excluded
+                .iter()
+                .any(|excluded| excluded.as_os_str().as_bytes() == path)
     }
 
     /// Returns the folder's id.
     pub(crate) fn id(&self) -> Result<FolderId> {
         let found = self.root.folder(b"").and_then(|top| EntryStat::read(&top));
-        let EntryStat { change_token, device, .. } = found.map_err(|e| LocalRoot::io_error(b".", e))?;
+        let EntryStat {
+            change_token,
+            device,
+            ..
+        } = found.map_err(|e| LocalRoot::io_error(b".", e))?;
         Ok(FolderId {
             item: change_token.id,
-            device: if change_token.id.number == 0 { device } else { [0; 2] },
+            device: if change_token.id.number == 0 {
+                device
+            } else {
+                [0; 2]
+            },
         })
     }
 
@@ -162,17 +199,27 @@ impl LocalTree {
     /// # Errors
     /// `Unsupported` if something is mounted over the folder, or any error from reading it.
     pub(crate) fn entries(&self, folder: &[u8]) -> Result<FolderListing> {
-        let (dir, names) = self.root.names(folder).map_err(|e| LocalRoot::io_error(folder, e))?;
-        let Some(dir_stat) = EntryStat::read(&dir).ok().filter(|found| self.root.is_same_file_system(found))
+        let (dir, names) = self
+            .root
+            .names(folder)
+            .map_err(|e| LocalRoot::io_error(folder, e))?;
+        let Some(dir_stat) = EntryStat::read(&dir)
+            .ok()
+            .filter(|found| self.root.is_same_file_system(found))
         else {
             let folder = String::from_utf8_lossy(folder);
-            return Err(Error::unsupported(format!("{folder}: something is mounted there")));
+            return Err(Error::unsupported(format!(
+                "{folder}: something is mounted there"
+            )));
         };
         // An excluded folder may have been moved here since the parent was listed.
         if self.excluded_inodes.contains(&Inode::new(&dir_stat)) {
             return Ok(FolderListing::default());
         }
-        let mut entry = entry::LocalEntry { folder: dir, name: Vec::new() };
+        let mut entry = entry::LocalEntry {
+            folder: dir,
+            name: Vec::new(),
+        };
         let mut listing = FolderListing::default();
         for raw_name in names {
             let path = join(folder, &raw_name);
@@ -185,7 +232,10 @@ impl LocalTree {
                 continue;
             };
             entry.name = raw_name;
-            let (stat, item) = match entry.stat().and_then(|found| Ok((found, entry.item(&found, false)?))) {
+            let (stat, item) = match entry
+                .stat()
+                .and_then(|found| Ok((found, entry.item(&found, false)?)))
+            {
                 Ok((stat, _)) if self.excluded_inodes.contains(&Inode::new(&stat)) => continue,
                 Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,
@@ -204,7 +254,11 @@ impl LocalTree {
                 Some(ItemContent::Symlink(target)) => LocalKind::Symlink(target),
                 Some(ItemContent::File(_) | ItemContent::Unread(_)) => LocalKind::File,
             };
-            listing.entries.push(PublishedEntry { name, kind, change_token: stat.change_token });
+            listing.entries.push(PublishedEntry {
+                name,
+                kind,
+                change_token: stat.change_token,
+            });
         }
         Ok(listing)
     }
@@ -217,7 +271,10 @@ impl LocalTree {
 
     /// Opens a file for reading.
     pub(crate) fn open_file(&self, path: &[u8]) -> Result<File> {
-        self.root.entry(path).and_then(|entry| entry.open()).map_err(|e| LocalRoot::io_error(path, e))
+        self.root
+            .entry(path)
+            .and_then(|entry| entry.open())
+            .map_err(|e| LocalRoot::io_error(path, e))
     }
 
     /// Chunks a file that probably contains most of the `known` chunks, and passes its manifest pages to
@@ -237,14 +294,21 @@ impl LocalTree {
             hasher.update(body);
             builder.push(id, body.len() as u64, &mut keep)
         });
-        if chunked.as_ref().is_err_and(|error| error.kind() == larder_core::ErrorKind::Conflict) {
+        if chunked
+            .as_ref()
+            .is_err_and(|error| error.kind() == larder_core::ErrorKind::Conflict)
+        {
             return Ok(None);
         }
         chunked?;
         let manifest_root = builder.finish(keep)?;
         let hash = ChunkId(*hasher.finalize().as_bytes());
         let is_same = EntryStat::read(&file).map_err(io_error)?.change_token == change_token;
-        Ok(is_same.then_some(ChunkedFile { manifest_root, hash, change_token }))
+        Ok(is_same.then_some(ChunkedFile {
+            manifest_root,
+            hash,
+            change_token,
+        }))
     }
 }
 
@@ -269,22 +333,39 @@ mod tests {
         drop(socket);
         found.sort_by(|a, b| a.name.cmp(&b.name));
         let kinds: Vec<LocalKind> = found.iter().map(|entry| entry.kind.clone()).collect();
-        assert_eq!(kinds, [LocalKind::File, LocalKind::Folder, LocalKind::Symlink(b"folder".to_vec())]);
+        assert_eq!(
+            kinds,
+            [
+                LocalKind::File,
+                LocalKind::Folder,
+                LocalKind::Symlink(b"folder".to_vec())
+            ]
+        );
         assert_eq!(found[0].change_token.size_bytes, 3);
         assert!(tree.entries(b"link").is_err(), "symlinks are not followed");
-        assert_eq!([&b"link"[..], b"socket", b"gone"].map(|path| tree.exists(path)), [true, true, false]);
+        assert_eq!(
+            [&b"link"[..], b"socket", b"gone"].map(|path| tree.exists(path)),
+            [true, true, false]
+        );
     }
 
     #[test]
     fn listing_skips_excluded_and_internal_files() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
-        for folder in ["in/private", "in/shown", "in/.larder-trash/today", "private"] {
+        for folder in [
+            "in/private",
+            "in/shown",
+            "in/.larder-trash/today",
+            "private",
+        ] {
             std::fs::create_dir_all(dir.path().join(folder)).expect("the folder is created");
         }
         for file in ["in/.larder-sync", "in/.film.mkv.larder-part"] {
             std::fs::write(dir.path().join(file), "").expect("the file is written");
         }
-        let tree = LocalTree::open(dir.path()).expect("the folder opens").excluding(&["in/private".into()]);
+        let tree = LocalTree::open(dir.path())
+            .expect("the folder opens")
+            .excluding(&["in/private".into()]);
         let names = |folder: &[u8]| {
             let listing = tree.entries(folder).expect("the folder is listed");
             let mut names: Vec<String> = listing.names().map(ToString::to_string).collect();
@@ -302,7 +383,10 @@ mod tests {
         let is_proc = |name: &Name| name.as_bytes() == b"proc";
         assert!(listing.unknown.iter().any(is_proc));
         assert!(!listing.entries.iter().any(|entry| is_proc(&entry.name)));
-        assert!(tree.entries(b"proc").is_err(), "its entries are on another file system");
+        assert!(
+            tree.entries(b"proc").is_err(),
+            "its entries are on another file system"
+        );
     }
 
     #[test]
@@ -313,13 +397,21 @@ mod tests {
         std::fs::write(&path, &video).expect("the file is written");
         let tree = LocalTree::open(dir.path()).expect("the folder opens");
         let no_known_chunks = KnownChunks::default();
-        let read = tree.read(b"film", &no_known_chunks, |_, _| Ok(())).expect("the file is read");
+        let read = tree
+            .read(b"film", &no_known_chunks, |_, _| Ok(()))
+            .expect("the file is read");
         let read = read.expect("it did not change");
         assert_eq!(
             (read.manifest_root.size_bytes, read.hash),
             (VIDEO_BYTES as u64, ChunkId::from_body(&video))
         );
-        let edit = |_: ChunkId, _: &[u8]| std::fs::write(&path, "edited").map_err(|e| Error::io("film", e));
-        assert!(tree.read(b"film", &no_known_chunks, edit).expect("the file is read").is_none());
+        let edit = |_: ChunkId, _: &[u8]| {
+            std::fs::write(&path, "edited").map_err(|e| Error::io("film", e))
+        };
+        assert!(
+            tree.read(b"film", &no_known_chunks, edit)
+                .expect("the file is read")
+                .is_none()
+        );
     }
 }

@@ -12,8 +12,12 @@ use super::summary::is_server_failure;
 use super::writer::{FOLDER_MODE, ServerWriter, node_name};
 use crate::parallel::{group_by_size, parallel_map};
 use crate::shared_ids::SharedIds;
-use larder_core::{Attrs, DrivePath, Error, ErrorKind, Node, NodeId, NodeWithXattrs, OutboxStep, Result};
-use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, Origin, RemoteChange};
+use larder_core::{
+    Attrs, DrivePath, Error, ErrorKind, Node, NodeId, NodeWithXattrs, OutboxStep, Result,
+};
+use larder_device_proto::{
+    MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, Origin, RemoteChange,
+};
 use larder_drive::Clock;
 use larder_policy::folder_sync::path::{join, name, parent};
 use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent, ItemId, TreePath};
@@ -153,18 +157,32 @@ impl<'a> Upload<'a> {
         let mut pending: BTreeMap<TreePath, Source> = BTreeMap::new();
         let mut moved_folders = Vec::new();
         while let Some((path, shown, absolute, parent_mount)) = found.pop() {
-            let checked = check.map_or(Ok(()), |check| check(Path::new(OsStr::from_bytes(&absolute))));
+            let checked = check.map_or(Ok(()), |check| {
+                check(Path::new(OsStr::from_bytes(&absolute)))
+            });
             match checked.and_then(|()| inspect(&root, &absolute, pending.get(&path), is_move)) {
-                Ok((stat, _)) if is_move && parent_mount.is_some_and(|id: u64| id != stat.mount_id) => {
+                Ok((stat, _))
+                    if is_move && parent_mount.is_some_and(|id: u64| id != stat.mount_id) =>
+                {
                     let error = Error::unsupported("another file system is mounted here");
                     (deps.on_event)(UploadEvent::Skipped(&shown, error));
                 }
                 Ok((stat, names)) => {
                     for name in names {
                         let shown = shown.join(OsStr::from_bytes(&name));
-                        found.push((join(&path, &name), shown, join(&absolute, &name), Some(stat.mount_id)));
+                        found.push((
+                            join(&path, &name),
+                            shown,
+                            join(&absolute, &name),
+                            Some(stat.mount_id),
+                        ));
                     }
-                    let source = Source { shown, absolute, stat, committed: None };
+                    let source = Source {
+                        shown,
+                        absolute,
+                        stat,
+                        committed: None,
+                    };
                     if is_move && source.is_folder() {
                         moved_folders.push((path.clone(), source.clone()));
                     }
@@ -176,7 +194,17 @@ impl<'a> Upload<'a> {
         let total_bytes = size_bytes(&pending);
         let pending = Mutex::new(pending);
         let ids = Mutex::new(0..0);
-        Ok(Self { deps, root, to, pending, is_move, moved_folders, ids, total_bytes, sent_bytes: 0.into() })
+        Ok(Self {
+            deps,
+            root,
+            to,
+            pending,
+            is_move,
+            moved_folders,
+            ids,
+            total_bytes,
+            sent_bytes: 0.into(),
+        })
     }
 
     /// Returns true if the originals are deleted.
@@ -207,11 +235,22 @@ impl<'a> Upload<'a> {
                 break;
             }
             let done_bytes = AtomicU64::new(self.total_bytes - size_bytes(&sources));
-            let advance =
-                |bytes| report(done_bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes));
+            let advance = |bytes| {
+                report(
+                    done_bytes
+                        .fetch_add(bytes, Ordering::Relaxed)
+                        .saturating_add(bytes),
+                )
+            };
             advance(0);
             let (folder, remote) = self.list_remote(&sources)?;
-            let UploadDeps { origin, ids, ref clock, random, .. } = self.deps;
+            let UploadDeps {
+                origin,
+                ids,
+                ref clock,
+                random,
+                ..
+            } = self.deps;
             let mut round = UploadRound {
                 upload: self,
                 writer: ServerWriter::new(origin, &folder, clock.now(), random, ids, &self.ids),
@@ -241,7 +280,9 @@ impl<'a> Upload<'a> {
         let mut path = TreePath::new();
         let mut nodes = HashMap::from([(path.clone(), root)]);
         for name in self.to.names() {
-            let Some(found) = origin.lookup(folder.id, name)? else { return Ok((folder, nodes)) };
+            let Some(found) = origin.lookup(folder.id, name)? else {
+                return Ok((folder, nodes));
+            };
             if !found.node.is_folder() {
                 let message = format!("{} is not a folder on the server", self.to);
                 return Err(Error::new(ErrorKind::NotADirectory, message));
@@ -250,7 +291,10 @@ impl<'a> Upload<'a> {
             folder = found.node.clone();
             nodes.insert(path.clone(), found);
         }
-        let named: Vec<&TreePath> = sources.keys().filter(|source| parent(source) == path).collect();
+        let named: Vec<&TreePath> = sources
+            .keys()
+            .filter(|source| parent(source) == path)
+            .collect();
         let entries = if let [only] = named[..] {
             let name = node_name(only)?;
             Vec::from_iter(origin.lookup(folder.id, &name)?.map(|node| (name, node)))
@@ -265,7 +309,9 @@ impl<'a> Upload<'a> {
             }
             nodes.insert(path, node);
         }
-        nodes.extend(list_tree(origin, folder.id, subfolders, &|path, _| !sources.contains_key(path))?);
+        nodes.extend(list_tree(origin, folder.id, subfolders, &|path, _| {
+            !sources.contains_key(path)
+        })?);
         Ok((folder, nodes))
     }
 }
@@ -292,13 +338,22 @@ impl UploadRound<'_> {
             wanted.push((path.clone(), FOLDER_MODE));
         }
         for (path, source) in sources.iter().filter(|(_, source)| source.is_folder()) {
-            wanted.push((path.clone(), new_mode(source.stat.change_token.mode) | 0o700));
+            wanted.push((
+                path.clone(),
+                new_mode(source.stat.change_token.mode) | 0o700,
+            ));
         }
         let mut paths = Vec::new();
         let mut entries = Vec::new();
         for (path, mode) in wanted {
-            match (self.remote.get(&path), self.folders.get(parent(&path)), node_name(&path)) {
-                (Some(found), ..) if found.node.is_folder() => _ = self.folders.insert(path, found.node.id),
+            match (
+                self.remote.get(&path),
+                self.folders.get(parent(&path)),
+                node_name(&path),
+            ) {
+                (Some(found), ..) if found.node.is_folder() => {
+                    _ = self.folders.insert(path, found.node.id)
+                }
                 (Some(_), ..) => {
                     self.fail(
                         &path,
@@ -308,14 +363,22 @@ impl UploadRound<'_> {
                 (None, None, _) => {}
                 (None, _, Err(error)) => self.fail(&path, error)?,
                 (None, Some(parent), Ok(name)) => {
-                    let xattrs = match sources.get(&path).map(|source| self.xattrs(source)).transpose() {
+                    let xattrs = match sources
+                        .get(&path)
+                        .map(|source| self.xattrs(source))
+                        .transpose()
+                    {
                         Ok(xattrs) => xattrs.unwrap_or_default(),
                         Err(error) => {
                             self.fail(&path, error)?;
                             continue;
                         }
                     };
-                    let attributes = Attributes { mode, mtime: self.writer.now, xattrs };
+                    let attributes = Attributes {
+                        mode,
+                        mtime: self.writer.now,
+                        xattrs,
+                    };
                     let item = new_item(ItemContent::Folder, attributes);
                     let (id, step) = self.writer.create((*parent, name), &item)?;
                     entries.push(self.writer.entry(vec![step]));
@@ -335,26 +398,41 @@ impl UploadRound<'_> {
         Ok(())
     }
 
-    fn send_files(&self, sources: &BTreeMap<TreePath, Source>, advance: &(dyn Fn(u64) + Sync)) -> Result<()> {
-        let files = sources
-            .iter()
-            .filter(|(path, source)| !source.is_folder() && self.folders.contains_key(parent(path)));
+    fn send_files(
+        &self,
+        sources: &BTreeMap<TreePath, Source>,
+        advance: &(dyn Fn(u64) + Sync),
+    ) -> Result<()> {
+        let files = sources.iter().filter(|(path, source)| {
+            !source.is_folder() && self.folders.contains_key(parent(path))
+        });
         if self.upload.is_move {
             // Each byte is counted twice: when it is sent, and when it is read back.
             return self.move_files(files.collect(), &|bytes| advance(bytes / 2));
         }
         let active = AtomicUsize::new(0);
-        let groups = group_by_size(files.collect(), |(_, source)| source.size_bytes(), MAX_PUSH_ENTRIES);
+        let groups = group_by_size(
+            files.collect(),
+            |(_, source)| source.size_bytes(),
+            MAX_PUSH_ENTRIES,
+        );
         parallel_map(groups, |group| self.send_group(&group, &active, advance)).map(drop)
     }
 
     /// Moves one group at a time, so that only one group takes up space twice.
-    fn move_files(&self, mut files: Vec<(&TreePath, &Source)>, advance: &(dyn Fn(u64) + Sync)) -> Result<()> {
+    fn move_files(
+        &self,
+        mut files: Vec<(&TreePath, &Source)>,
+        advance: &(dyn Fn(u64) + Sync),
+    ) -> Result<()> {
         self.check_not_published(&files)?;
         // Large files go last, so that a file that does not fit holds up no smaller ones. Hard links stay
         // together, because only the last link frees any space.
         let order = |source: &Source| {
-            let inode = source.stat.is_linked.then_some(source.stat.change_token.id.number);
+            let inode = source
+                .stat
+                .is_linked
+                .then_some(source.stat.change_token.id.number);
             (source.size_bytes().max(MAX_UPLOAD_BYTES as u64), inode)
         };
         files.sort_by_key(|(_, source)| order(source));
@@ -366,7 +444,9 @@ impl UploadRound<'_> {
             match self.send_group(&group, &active, advance) {
                 Err(error) if error.kind() == ErrorKind::NoSpace => {
                     // Btrfs, XFS and ZFS release the space of deleted files with a delay.
-                    if let Ok(folder) = std::fs::File::open(OsStr::from_bytes(parent(&first.absolute))) {
+                    if let Ok(folder) =
+                        std::fs::File::open(OsStr::from_bytes(parent(&first.absolute)))
+                    {
                         let _ = rustix::fs::syncfs(folder);
                     }
                     group.retain(|(path, _)| self.upload.pending.lock().contains_key(*path));
@@ -386,16 +466,23 @@ impl UploadRound<'_> {
         for batch in files.chunks(MAX_MISSING_QUERY_IDS) {
             let mut samples = HashMap::new();
             for (path, _) in batch {
-                let remote = self.remote.get(*path).and_then(|found| remote_item(found, false));
+                let remote = self
+                    .remote
+                    .get(*path)
+                    .and_then(|found| remote_item(found, false));
                 let last_chunk = known_chunks(origin, remote.as_ref())?.ids().last();
                 samples.extend(last_chunk.map(|id| (id, &path[..])));
             }
             let absent = missing(origin, samples.keys().copied().collect())?;
-            let Some(path) = absent.iter().find_map(|id| samples.get(id)) else { continue };
+            let Some(path) = absent.iter().find_map(|id| samples.get(id)) else {
+                continue;
+            };
             let path = DrivePath::parse(*path)?;
             if let Some(host) = origin.host_names(&path).first() {
-                return Err(Error::conflict(format!("{path} is in a published folder of {host}"))
-                    .with_hint("choose another destination"));
+                return Err(
+                    Error::conflict(format!("{path} is in a published folder of {host}"))
+                        .with_hint("choose another destination"),
+                );
             }
         }
         Ok(())
@@ -410,7 +497,9 @@ impl UploadRound<'_> {
         std::thread::scope(|scope| {
             let mut chunks = ChunkBatch::new(scope, self.writer.origin, active, advance);
             let sent = self.commit_group(files, &mut chunks, advance);
-            self.upload.sent_bytes.fetch_add(chunks.sent_bytes, Ordering::Relaxed);
+            self.upload
+                .sent_bytes
+                .fetch_add(chunks.sent_bytes, Ordering::Relaxed);
             sent
         })
     }
@@ -435,7 +524,11 @@ impl UploadRound<'_> {
         chunks.flush()?;
         let mut versions = HashMap::new();
         let outcomes = self.writer.commit_and_observe(&entries, |change| {
-            if let RemoteChange::Name { node: Some(found), .. } | RemoteChange::Node(found) = change {
+            if let RemoteChange::Name {
+                node: Some(found), ..
+            }
+            | RemoteChange::Node(found) = change
+            {
                 versions.insert(found.node.id, found.node.version);
             }
         })?;
@@ -469,13 +562,18 @@ impl UploadRound<'_> {
         let origin = self.writer.origin;
         let root = &self.upload.root;
         let mut has_checked_copy = false;
-        for (index, is_equal) in originals::read_back(origin, root, files, advance)?.into_iter().enumerate() {
+        for (index, is_equal) in originals::read_back(origin, root, files, advance)?
+            .into_iter()
+            .enumerate()
+        {
             let Original { path, node, .. } = files[index];
             let version = versions.get(&node).copied();
             let deleted = if is_equal && version.is_some() {
                 originals::delete(root, files, index)
             } else {
-                Err(Error::conflict("its copy failed verification; run `larder admin scrub` on the server"))
+                Err(Error::conflict(
+                    "its copy failed verification; run `larder admin scrub` on the server",
+                ))
             };
             if let Err(error) = deleted {
                 self.fail(path, error)?;
@@ -486,9 +584,13 @@ impl UploadRound<'_> {
             // WebDAV or SMB. Stop before a second file ends up in the trash.
             if !has_checked_copy && self.remote.contains_key(path) {
                 has_checked_copy = true;
-                if origin.lookup(self.folders[parent(path)], &node_name(path)?)?.is_none() {
+                if origin
+                    .lookup(self.folders[parent(path)], &node_name(path)?)?
+                    .is_none()
+                {
                     let path = String::from_utf8_lossy(path);
-                    let message = format!("deleting the original also deleted {path} on the server");
+                    let message =
+                        format!("deleting the original also deleted {path} on the server");
                     return Err(Error::conflict(message).with_hint(
                         "the source seems to be a mount of the destination; restore the file from the trash",
                     ));
@@ -500,15 +602,31 @@ impl UploadRound<'_> {
 
     /// Deletes the emptied folders of a move, and reports the named folders that still contain something.
     fn delete_folders(&self) {
-        let Upload { root, to, moved_folders, deps, .. } = self.upload;
+        let Upload {
+            root,
+            to,
+            moved_folders,
+            deps,
+            ..
+        } = self.upload;
         let destination = tree_path(to);
-        for (path, source) in moved_folders.iter().rev().filter(|(path, _)| self.folders.contains_key(path)) {
+        for (path, source) in moved_folders
+            .iter()
+            .rev()
+            .filter(|(path, _)| self.folders.contains_key(path))
+        {
             // `.` stays. So does a mount point, or a folder in a read-only parent.
             if source.shown.file_name().is_some() {
-                let _ = root.entry(&source.absolute).and_then(|entry| entry.remove_folder());
+                let _ = root
+                    .entry(&source.absolute)
+                    .and_then(|entry| entry.remove_folder());
             }
             let is_named = parent(path) == destination;
-            if is_named && root.names(&source.absolute).is_ok_and(|(_, names)| !names.is_empty()) {
+            if is_named
+                && root
+                    .names(&source.absolute)
+                    .is_ok_and(|(_, names)| !names.is_empty())
+            {
                 let error = Error::conflict("the folder still contains items that were not moved");
                 (deps.on_event)(UploadEvent::Skipped(&source.shown, error));
             }
@@ -520,7 +638,11 @@ impl UploadRound<'_> {
         if !self.upload.is_move {
             return Ok(Vec::new());
         }
-        let read = self.upload.root.entry(&source.absolute).and_then(|entry| xattrs(&entry.open()?));
+        let read = self
+            .upload
+            .root
+            .entry(&source.absolute)
+            .and_then(|entry| xattrs(&entry.open()?));
         read.map_err(|e| LocalRoot::io_error(&source.absolute, e))
     }
 
@@ -531,51 +653,98 @@ impl UploadRound<'_> {
         source: &'s Source,
         chunks: &mut ChunkBatch<'_, '_>,
     ) -> Result<(Original<'s>, Vec<OutboxStep>)> {
-        let Upload { ref root, is_move, .. } = *self.upload;
+        let Upload {
+            ref root, is_move, ..
+        } = *self.upload;
         let absolute = &source.absolute[..];
         let at = (self.folders[parent(path)], node_name(path)?);
         // The listing may be hours old.
         let (stat, _) = inspect(root, absolute, None, is_move)?;
         let io_error = |e| LocalRoot::io_error(absolute, e);
         let entry = root.entry(absolute).map_err(io_error)?;
-        let local = entry.item(&stat, false).map_err(io_error)?.map(|item| item.content);
+        let local = entry
+            .item(&stat, false)
+            .map_err(io_error)?
+            .map(|item| item.content);
         let symlink = local.filter(|content| matches!(content, ItemContent::Symlink(_)));
         let existing = self.remote.get(path);
         if symlink.is_none() && existing.is_some_and(|found| !found.node.is_file()) {
             return Err(Error::unsupported("it is not a regular file on the server"));
         }
         let remote = existing.and_then(|found| remote_item(found, false));
-        let file = ComparedFile { root, path: absolute, change_token: stat.change_token };
+        let file = ComparedFile {
+            root,
+            path: absolute,
+            change_token: stat.change_token,
+        };
         if is_move {
             originals::check_deletable(&entry)?;
             if let Some(remote) = &remote
-                && ![&source.committed, &symlink].iter().any(|own| own.as_ref() == Some(&remote.content))
+                && ![&source.committed, &symlink]
+                    .iter()
+                    .any(|own| own.as_ref() == Some(&remote.content))
                 && (symlink.is_some() || !self.has_same_content(&file, remote)?)
             {
-                return Err(Error::unsupported("a different file with this name is on the server"));
+                return Err(Error::unsupported(
+                    "a different file with this name is on the server",
+                ));
             }
         }
         let ChangeToken { mode, mtime, .. } = stat.change_token;
         let item = if let Some(symlink) = symlink {
-            new_item(symlink, Attributes { mode, mtime, xattrs: Vec::new() })
+            new_item(
+                symlink,
+                Attributes {
+                    mode,
+                    mtime,
+                    xattrs: Vec::new(),
+                },
+            )
         } else {
             let mode = match &remote {
                 Some(old) => (old.attributes.mode & !EXECUTABLE) | (mode & EXECUTABLE),
                 None => new_mode(mode),
             };
-            let attributes = Attributes { mode, mtime, xattrs: self.xattrs(source)? };
-            new_item(ItemContent::File(chunks.add_file(&file, remote.as_ref())?), attributes)
+            let attributes = Attributes {
+                mode,
+                mtime,
+                xattrs: self.xattrs(source)?,
+            };
+            new_item(
+                ItemContent::File(chunks.add_file(&file, remote.as_ref())?),
+                attributes,
+            )
         };
         let (node, mut steps) = self.writer.replace(at, remote.as_ref(), &item, false)?;
         // Commit an unchanged file too, which adds nothing to its history. Only a commit proves that the file
         // still exists, makes its chunks durable, and makes the server keep a copy of a published file.
         if steps.is_empty() {
             steps.push(match item.content.clone() {
-                ItemContent::File(head) => OutboxStep::Content { node, was: Some(head.clone()), head, mtime },
-                _ => OutboxStep::Attrs { node, attrs: Attrs { mtime: Some(mtime), ..Attrs::default() } },
+                ItemContent::File(head) => OutboxStep::Content {
+                    node,
+                    was: Some(head.clone()),
+                    head,
+                    mtime,
+                },
+                _ => OutboxStep::Attrs {
+                    node,
+                    attrs: Attrs {
+                        mtime: Some(mtime),
+                        ..Attrs::default()
+                    },
+                },
             });
         }
-        Ok((Original { path, absolute, stat, node, content: item.content }, steps))
+        Ok((
+            Original {
+                path,
+                absolute,
+                stat,
+                node,
+                content: item.content,
+            },
+            steps,
+        ))
     }
 
     /// Compares a file with the server's version by its hashes, without uploading anything.
@@ -588,9 +757,15 @@ impl UploadRound<'_> {
     }
 
     fn succeed(&self, path: &[u8], version: Option<u64>) -> Result<()> {
-        let Some(source) = self.upload.pending.lock().remove(path) else { return Ok(()) };
+        let Some(source) = self.upload.pending.lock().remove(path) else {
+            return Ok(());
+        };
         let path = DrivePath::parse(path)?;
-        (self.upload.deps.on_event)(UploadEvent::Uploaded { file: &source.shown, path, version });
+        (self.upload.deps.on_event)(UploadEvent::Uploaded {
+            file: &source.shown,
+            path,
+            version,
+        });
         Ok(())
     }
 
@@ -617,11 +792,18 @@ impl UploadRound<'_> {
 }
 
 /// Returns the path in the project and the absolute path of a source that the user has named.
-fn resolve(shown: &Path, to: &DrivePath, check: Option<MoveCheck<'_>>) -> Result<(TreePath, Vec<u8>)> {
-    let real = shown.canonicalize().map_err(|e| Error::io(shown.display().to_string(), e))?;
+fn resolve(
+    shown: &Path,
+    to: &DrivePath,
+    check: Option<MoveCheck<'_>>,
+) -> Result<(TreePath, Vec<u8>)> {
+    let real = shown
+        .canonicalize()
+        .map_err(|e| Error::io(shown.display().to_string(), e))?;
     // `.` and `..` have no name of their own.
     let name = shown.file_name().or(real.file_name());
-    let name = name.ok_or_else(|| Error::invalid("cannot upload /: name the folders in it instead"))?;
+    let name =
+        name.ok_or_else(|| Error::invalid("cannot upload /: name the folders in it instead"))?;
     if let Some(check) = check {
         // It is unclear whether the user wants to delete the link or its target.
         if shown.is_symlink() {
@@ -632,7 +814,10 @@ fn resolve(shown: &Path, to: &DrivePath, check: Option<MoveCheck<'_>>) -> Result
         }
         real.ancestors().skip(1).try_for_each(check)?;
     }
-    Ok((join(&tree_path(to), name.as_bytes()), real.as_os_str().as_bytes().to_vec()))
+    Ok((
+        join(&tree_path(to), name.as_bytes()),
+        real.as_os_str().as_bytes().to_vec(),
+    ))
 }
 
 /// Returns the metadata of a local item, and its entries if it is a folder. `rival` is an earlier source with
@@ -644,12 +829,18 @@ fn inspect(
     with_symlinks: bool,
 ) -> Result<(EntryStat, Vec<Vec<u8>>)> {
     let io_error = |e| LocalRoot::io_error(path, e);
-    let stat = root.entry(path).and_then(|entry| entry.stat()).map_err(io_error)?;
+    let stat = root
+        .entry(path)
+        .and_then(|entry| entry.stat())
+        .map_err(io_error)?;
     match (stat.kind, rival) {
         (FileType::Directory, _) if rival.is_none_or(Source::is_folder) => {
             Ok((stat, root.names(path).map_err(io_error)?.1))
         }
-        (_, Some(rival)) => Err(Error::exists(format!("{} has the same destination", rival.shown.display()))),
+        (_, Some(rival)) => Err(Error::exists(format!(
+            "{} has the same destination",
+            rival.shown.display()
+        ))),
         (FileType::RegularFile, None) => Ok((stat, Vec::new())),
         (FileType::Symlink, None) if with_symlinks => Ok((stat, Vec::new())),
         _ => Err(Error::unsupported("not a regular file or folder")),
@@ -663,13 +854,22 @@ fn new_mode(local_mode: u16) -> u16 {
 }
 
 fn new_item(content: ItemContent, attributes: Attributes) -> Item {
-    Item { id: ItemId::default(), content, attributes, has_hard_links: false }
+    Item {
+        id: ItemId::default(),
+        content,
+        attributes,
+        has_hard_links: false,
+    }
 }
 
 fn tree_path(path: &DrivePath) -> TreePath {
-    path.names().iter().fold(TreePath::new(), |folder, name| join(&folder, name.as_bytes()))
+    path.names().iter().fold(TreePath::new(), |folder, name| {
+        join(&folder, name.as_bytes())
+    })
 }
 
 fn size_bytes(sources: &BTreeMap<TreePath, Source>) -> u64 {
-    sources.values().fold(0, |sum, source| sum.saturating_add(source.size_bytes()))
+    sources
+        .values()
+        .fold(0, |sum, source| sum.saturating_add(source.size_bytes()))
 }

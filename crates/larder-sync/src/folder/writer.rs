@@ -4,8 +4,8 @@
 use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
 use larder_core::{
-    Attrs, Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, NodeTimes, NodeWithXattrs,
-    OpId, OutboxEntry, OutboxStep, Removal, Result, Timestamp,
+    Attrs, Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, NodeTimes,
+    NodeWithXattrs, OpId, OutboxEntry, OutboxStep, Removal, Result, Timestamp,
 };
 use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, PushOutcome, PushRejection, RemoteChange};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId};
@@ -120,9 +120,18 @@ impl<'a> ServerWriter<'a> {
         let journal = self.journal.map(Mutex::lock);
         let times = |node: NodeId| {
             let FolderTimeRecord { times, ctime } = journal.as_ref()?.times(node)?;
-            Some(NodeTimes { node, base_ctime: Some(ctime), mtime: Some(times.wanted()), ctime: self.now })
+            Some(NodeTimes {
+                node,
+                base_ctime: Some(ctime),
+                mtime: Some(times.wanted()),
+                ctime: self.now,
+            })
         };
-        OutboxEntry { op_id, steps, times: nodes.into_iter().filter_map(times).collect() }
+        OutboxEntry {
+            op_id,
+            steps,
+            times: nodes.into_iter().filter_map(times).collect(),
+        }
     }
 
     /// Returns the id of a new node for `item`, and the step that creates it. For a folder, `item` must
@@ -133,11 +142,19 @@ impl<'a> ServerWriter<'a> {
     pub(super) fn create(&self, at: Location, item: &Item) -> Result<(NodeId, OutboxStep)> {
         let id = self.new_id()?;
         let (kind, content) = match &item.content {
-            ItemContent::File(manifest_root) => (NodeKind::File, NodeContent::File(manifest_root.clone())),
-            ItemContent::Symlink(target) => (NodeKind::Symlink, NodeContent::Target(target.clone())),
+            ItemContent::File(manifest_root) => {
+                (NodeKind::File, NodeContent::File(manifest_root.clone()))
+            }
+            ItemContent::Symlink(target) => {
+                (NodeKind::Symlink, NodeContent::Target(target.clone()))
+            }
             ItemContent::Folder | ItemContent::Unread(_) => (NodeKind::Folder, NodeContent::None),
         };
-        let Attributes { mode, mtime, xattrs } = item.attributes.clone();
+        let Attributes {
+            mode,
+            mtime,
+            xattrs,
+        } = item.attributes.clone();
         let node = Node {
             id,
             kind,
@@ -155,7 +172,13 @@ impl<'a> ServerWriter<'a> {
             draft: false,
             content,
         };
-        Ok((id, OutboxStep::Create { at, node: Box::new(NodeWithXattrs::new(node, xattrs)) }))
+        Ok((
+            id,
+            OutboxStep::Create {
+                at,
+                node: Box::new(NodeWithXattrs::new(node, xattrs)),
+            },
+        ))
     }
 
     /// Returns the resulting node id and the steps that replace the server's item with the local one. If
@@ -168,7 +191,9 @@ impl<'a> ServerWriter<'a> {
         needs_new_node: bool,
     ) -> Result<(NodeId, Vec<OutboxStep>)> {
         let Some(remote) = remote else {
-            return self.create(at, local).map(|(node, step)| (node, vec![step]));
+            return self
+                .create(at, local)
+                .map(|(node, step)| (node, vec![step]));
         };
         if remote.content == local.content && remote.attributes == local.attributes {
             return Ok((NodeId(remote.id.number), Vec::new()));
@@ -177,18 +202,28 @@ impl<'a> ServerWriter<'a> {
         let mut steps = self.attribute_steps(node, &remote.attributes, &local.attributes);
         let mtime = local.attributes.mtime;
         match (&remote.content, &local.content) {
-            (ItemContent::File(expected_content), ItemContent::File(manifest_root)) if !needs_new_node => {
+            (ItemContent::File(expected_content), ItemContent::File(manifest_root))
+                if !needs_new_node =>
+            {
                 // Include the content step even if only the attributes differ. Its precondition ensures that
                 // the attributes are applied only to the content that they belong to.
                 let expected_content = Some(expected_content.clone());
                 steps.insert(
                     0,
-                    OutboxStep::Content { node, was: expected_content, head: manifest_root.clone(), mtime },
+                    OutboxStep::Content {
+                        node,
+                        was: expected_content,
+                        head: manifest_root.clone(),
+                        mtime,
+                    },
                 );
             }
             (ItemContent::Folder, ItemContent::Folder) => {}
             (old_content, new_content) if old_content == new_content && !needs_new_node => {
-                let attrs = Attrs { mtime: Some(mtime), ..Attrs::default() };
+                let attrs = Attrs {
+                    mtime: Some(mtime),
+                    ..Attrs::default()
+                };
                 steps.push(OutboxStep::Attrs { node, attrs });
             }
             (old_content, _) => {
@@ -199,8 +234,12 @@ impl<'a> ServerWriter<'a> {
                 } else {
                     None
                 };
-                let unlink =
-                    OutboxStep::Unlink { at: at.clone(), node, was: expected_content, what: Removal::File };
+                let unlink = OutboxStep::Unlink {
+                    at: at.clone(),
+                    node,
+                    was: expected_content,
+                    what: Removal::File,
+                };
                 let (node, create) = self.create(at, local)?;
                 return Ok((node, vec![unlink, create]));
             }
@@ -213,11 +252,21 @@ impl<'a> ServerWriter<'a> {
     /// # Errors
     /// Any error from [`ServerWriter::commit`], or `NotFound` if the new folder was immediately deleted.
     pub(super) fn make_folder(&self, name: &Name) -> Result<Node> {
-        let attributes = Attributes { mode: FOLDER_MODE, mtime: self.now, ..Attributes::default() };
-        let item =
-            Item { id: ItemId::default(), content: ItemContent::Folder, attributes, has_hard_links: false };
+        let attributes = Attributes {
+            mode: FOLDER_MODE,
+            mtime: self.now,
+            ..Attributes::default()
+        };
+        let item = Item {
+            id: ItemId::default(),
+            content: ItemContent::Folder,
+            attributes,
+            has_hard_links: false,
+        };
         let (_, step) = self.create((self.folder.id, name.clone()), &item)?;
-        self.commit(&[self.entry(vec![step])])?.into_iter().collect::<Result<Vec<()>>>()?;
+        self.commit(&[self.entry(vec![step])])?
+            .into_iter()
+            .collect::<Result<Vec<()>>>()?;
         let created = self.origin.lookup(self.folder.id, name)?;
         created
             .map(|created| created.node)
@@ -235,15 +284,25 @@ impl<'a> ServerWriter<'a> {
         if before.mode != after.mode {
             steps.push(OutboxStep::Attrs {
                 node,
-                attrs: Attrs { mode: Some(after.mode), ..Attrs::default() },
+                attrs: Attrs {
+                    mode: Some(after.mode),
+                    ..Attrs::default()
+                },
             });
         }
         let is_removed = |name: &Vec<u8>| !after.xattrs.iter().any(|(kept, _)| kept == name);
         let removed = before.xattrs.iter().filter(|(name, _)| is_removed(name));
         let removed = removed.map(|(name, _)| (name.clone(), None));
-        let added = after.xattrs.iter().filter(|xattr| !before.xattrs.contains(xattr));
+        let added = after
+            .xattrs
+            .iter()
+            .filter(|xattr| !before.xattrs.contains(xattr));
         let added = added.map(|(name, value)| (name.clone(), Some(value.clone())));
-        steps.extend(removed.chain(added).map(|(name, value)| OutboxStep::Xattr { node, name, value }));
+        steps.extend(removed.chain(added).map(|(name, value)| OutboxStep::Xattr {
+            node,
+            name,
+            value,
+        }));
         steps
     }
 
@@ -265,8 +324,14 @@ impl<'a> ServerWriter<'a> {
         let mut outcomes = Vec::new();
         while outcomes.len() < entries.len() {
             let rest = &entries[outcomes.len()..];
-            let PushOutcome { applied, rejected, changes, .. } =
-                self.origin.push(&rest[..rest.len().min(MAX_PUSH_ENTRIES)])?;
+            let PushOutcome {
+                applied,
+                rejected,
+                changes,
+                ..
+            } = self
+                .origin
+                .push(&rest[..rest.len().min(MAX_PUSH_ENTRIES)])?;
             changes.into_iter().for_each(&mut observe);
             self.has_sent.fetch_or(applied > 0, Ordering::Relaxed);
             outcomes.extend((0..applied).map(|_| Ok(())));
@@ -288,9 +353,9 @@ impl<'a> ServerWriter<'a> {
                         _ => error,
                     }))
                 }
-                Some(PushRejection::MissingChunks(_)) => {
-                    Some(Err(Error::conflict("the server is missing some of its chunks again")))
-                }
+                Some(PushRejection::MissingChunks(_)) => Some(Err(Error::conflict(
+                    "the server is missing some of its chunks again",
+                ))),
                 None => None,
             });
         }

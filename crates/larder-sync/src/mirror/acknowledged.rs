@@ -23,7 +23,11 @@ const SESSION_PREFIX_BYTES: usize = 8;
 /// clear the record once the feed has been read up to there.
 pub(super) fn acknowledged_record(cursor: Option<&Cursor>) -> Op {
     let value = cursor.map(|cursor| cursor.0.clone());
-    Op::SetRecord { table: RawTable::PushState, key: keys::ACKNOWLEDGED.to_vec(), value }
+    Op::SetRecord {
+        table: RawTable::PushState,
+        key: keys::ACKNOWLEDGED.to_vec(),
+        value,
+    }
 }
 
 /// Returns true if the server did not restart between issuing the two cursors.
@@ -35,7 +39,10 @@ impl Mirror {
     /// Returns the feed position after the newest acknowledged changes, unless the feed has been read up to
     /// there.
     pub(super) fn acknowledged_cursor(&self) -> Result<Option<Cursor>> {
-        Ok(self.local().record(RawTable::PushState, keys::ACKNOWLEDGED)?.map(Cursor))
+        Ok(self
+            .local()
+            .record(RawTable::PushState, keys::ACKNOWLEDGED)?
+            .map(Cursor))
     }
 
     /// Checks that the server still has the changes before `acknowledged`. `current` is a freshly issued
@@ -77,7 +84,8 @@ impl Mirror {
             None => self.cursor()?,
         };
         let acknowledged = self.acknowledged_cursor()?;
-        let acknowledged = acknowledged.filter(|cursor| progress.acknowledged.as_ref() != Some(&cursor.0));
+        let acknowledged =
+            acknowledged.filter(|cursor| progress.acknowledged.as_ref() != Some(&cursor.0));
         for cursor in [followed].into_iter().chain(acknowledged) {
             match self.origin.changes(&cursor, 1) {
                 Err(error) if error.code() == ErrorCode::ServerRestored => {
@@ -124,7 +132,8 @@ mod tests {
 
     /// Returns a new mirror that has recorded `acknowledged` as the position after its acknowledged changes.
     fn mirror_with(acknowledged: Cursor) -> Mirror {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
         let mirror = Mirror::open(Arc::new(catalog), Server::new(), || Timestamp(1), 1);
         let mirror = mirror.expect("the mirror opens");
         let recorded = mirror.store.edit(Timestamp(1), Durability::Process, |txn| {
@@ -140,16 +149,24 @@ mod tests {
         // change.
         for rejected in [vec![1], vec![7; 8]] {
             let mirror = mirror_with(Cursor(rejected.clone()));
-            let recorded = mirror.acknowledge(&Cursor(vec![9; 8])).expect("the response is accepted");
+            let recorded = mirror
+                .acknowledge(&Cursor(vec![9; 8]))
+                .expect("the response is accepted");
             assert!(recorded.is_none());
-            assert_eq!(mirror.acknowledged_cursor().expect("the index is readable"), Some(Cursor(rejected)));
+            assert_eq!(
+                mirror.acknowledged_cursor().expect("the index is readable"),
+                Some(Cursor(rejected))
+            );
         }
     }
 
     #[test]
     fn detects_a_server_that_lost_acknowledged_changes() {
         let error_kind = |acknowledged: Vec<u8>| {
-            mirror_with(Cursor(acknowledged)).verify_acknowledged().err().map(|e| e.kind())
+            mirror_with(Cursor(acknowledged))
+                .verify_acknowledged()
+                .err()
+                .map(|e| e.kind())
         };
         assert_eq!(error_kind(vec![0; 8]), None, "the server still has them");
         assert_eq!(error_kind(vec![7; 8]), Some(ErrorKind::Conflict));

@@ -13,9 +13,9 @@ use larder_device_proto::{FolderPage, Origin, QuotaSpace, RemoteChange};
 use larder_drive::Drive;
 use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{
-    Arrival, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords, Commit,
-    Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location, OldVersion, Outbox, RawRecord,
-    RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
+    Arrival, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
+    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location, OldVersion, Outbox,
+    RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, VersionedRecord,
 };
 use larder_store::kv_catalog::{Transactional, Txn};
 use larder_store::locks::LockTable;
@@ -115,21 +115,35 @@ impl Mirror {
         if mirror.local().record(RawTable::Mirror, CURSOR)?.is_none() {
             let project = mirror.origin.project()?;
             if project.root.node.id != NodeId::ROOT {
-                return Err(Error::corrupt("the root folder of the server's project has the wrong id"));
+                return Err(Error::corrupt(
+                    "the root folder of the server's project has the wrong id",
+                ));
             }
             let remote_changes = vec![RemoteChange::Node(Box::new(project.root))];
             let records = vec![cursor_record(project.cursor)];
-            mirror.store_server_state(ServerUpdate { changes: remote_changes, records }, None, |_| Ok(()))?;
+            mirror.store_server_state(
+                ServerUpdate {
+                    changes: remote_changes,
+                    records,
+                },
+                None,
+                |_| Ok(()),
+            )?;
         }
         // From here on, the existing entries can be sent without claiming them again.
-        mirror.store.edit(now(), Durability::Power, |txn| outbox::start_session(txn, session_id))?;
+        mirror.store.edit(now(), Durability::Power, |txn| {
+            outbox::start_session(txn, session_id)
+        })?;
         mirror.ids = mirror.reserve_ids()?;
         Ok(mirror)
     }
 
     /// Shortens how long a lookup or listing waits for another caller's request about the same folder.
     pub fn with_deadline(self, deadline: Duration) -> Self {
-        Self { single_flight: SingleFlight::with_deadline(deadline), ..self }
+        Self {
+            single_flight: SingleFlight::with_deadline(deadline),
+            ..self
+        }
     }
 
     /// Registers `listener`, which is called with the changes that server state causes, unless a lookup or
@@ -157,7 +171,11 @@ impl Mirror {
 
     /// Returns the position up to which the change feed was applied.
     pub fn cursor(&self) -> Result<Cursor> {
-        Ok(Cursor(self.local().record(RawTable::Mirror, CURSOR)?.unwrap_or_default()))
+        Ok(Cursor(
+            self.local()
+                .record(RawTable::Mirror, CURSOR)?
+                .unwrap_or_default(),
+        ))
     }
 
     /// Stores server state in the mirror, and returns the changes visible to readers. `prepare` runs in the
@@ -173,7 +191,10 @@ impl Mirror {
         request: Option<&FlightGuard<'_>>,
         prepare: impl FnOnce(&mut Txn<'_>) -> Result<()>,
     ) -> Result<Vec<CatalogChange>> {
-        let ServerUpdate { changes: mut remote_changes, records } = update;
+        let ServerUpdate {
+            changes: mut remote_changes,
+            records,
+        } = update;
         match request {
             Some(flight) => flight.drop_superseded(&mut remote_changes),
             None => self.single_flight.record_feed_changes(&remote_changes),
@@ -181,10 +202,16 @@ impl Mirror {
         let commit = |at| {
             let Committed { changes, .. } = self.store.edit(at, Durability::Process, |txn| {
                 prepare(txn)?;
-                remote_changes.into_iter().try_for_each(|change| outbox::apply_remote(txn, change))?;
+                remote_changes
+                    .into_iter()
+                    .try_for_each(|change| outbox::apply_remote(txn, change))?;
                 records.into_iter().try_for_each(|record| txn.apply(record))
             })?;
-            Ok(if request.is_some() { self.single_flight.filter_observed(changes) } else { changes })
+            Ok(if request.is_some() {
+                self.single_flight.filter_observed(changes)
+            } else {
+                changes
+            })
         };
         let changes = match self.drive.get().and_then(Weak::upgrade) {
             Some(drive) if request.is_some() => drive.commits().store_server_state(commit),
@@ -224,7 +251,10 @@ impl Mirror {
         }
         let records = vec![known.record(folder)];
         self.store_server_state(
-            ServerUpdate { changes: remote_changes, records },
+            ServerUpdate {
+                changes: remote_changes,
+                records,
+            },
             Some(&flight),
             |_| Ok(()),
         )?;
@@ -261,7 +291,11 @@ impl Mirror {
             KnownEntries::UpTo(last) => Some(last),
             KnownEntries::Nothing | KnownEntries::All | KnownEntries::Outdated => None,
         };
-        let diff = self.compare_page(folder, after, self.origin.entries(folder, after, PAGE_SIZE)?)?;
+        let diff = self.compare_page(
+            folder,
+            after,
+            self.origin.entries(folder, after, PAGE_SIZE)?,
+        )?;
         if diff.replaces_files {
             self.check_recovered()?;
         }
@@ -281,9 +315,14 @@ impl Mirror {
         loop {
             let local_page = self.local().list(folder, last_listed.as_ref(), PAGE_SIZE)?;
             last_listed = local_page.last().map(|entry| entry.name.clone());
-            let covered = local_page.into_iter().filter(|entry| coverage.covers(&entry.name));
+            let covered = local_page
+                .into_iter()
+                .filter(|entry| coverage.covers(&entry.name));
             gone.extend(covered.map(|entry| (entry.name, entry.node.id)));
-            if !last_listed.as_ref().is_some_and(|last| coverage.covers(last)) {
+            if !last_listed
+                .as_ref()
+                .is_some_and(|last| coverage.covers(last))
+            {
                 break;
             }
         }
@@ -292,8 +331,14 @@ impl Mirror {
         for (name, node) in page.entries {
             let stored = existing(self.local().node(node.node.id))?;
             replaces_files |= stored.is_some_and(|stored| stored.content != node.node.content);
-            replaces_files |= gone.remove(&name).is_some_and(|stored_id| stored_id != node.node.id);
-            remote_changes.push(RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) });
+            replaces_files |= gone
+                .remove(&name)
+                .is_some_and(|stored_id| stored_id != node.node.id);
+            remote_changes.push(RemoteChange::Name {
+                parent: folder,
+                name,
+                node: Some(Box::new(node)),
+            });
         }
         replaces_files |= !gone.is_empty();
         remote_changes.extend(gone.into_keys().map(|name| RemoteChange::Name {
@@ -301,7 +346,11 @@ impl Mirror {
             name,
             node: None,
         }));
-        Ok(PageDiff { changes: remote_changes, coverage, replaces_files })
+        Ok(PageDiff {
+            changes: remote_changes,
+            coverage,
+            replaces_files,
+        })
     }
 }
 
@@ -324,7 +373,11 @@ impl Catalog for Mirror {
                 }
                 // Without a coverage marker, reconciliation would skip the folder.
                 Ok((
-                    vec![RemoteChange::Name { parent, name: name.clone(), node }],
+                    vec![RemoteChange::Name {
+                        parent,
+                        name: name.clone(),
+                        node,
+                    }],
                     self.store.known_entries(parent)?,
                 ))
             },
@@ -339,7 +392,12 @@ impl Catalog for Mirror {
         self.local().lookup(parent, name)
     }
 
-    fn list_local(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+    fn list_local(
+        &self,
+        parent: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<Vec<DirEntry>> {
         self.local().list(parent, after, limit)
     }
 
@@ -348,8 +406,8 @@ impl Catalog for Mirror {
             let coverage = self.store.known_entries(parent)?;
             let listed = self.local().list(parent, after, limit)?;
             // Names after the known part of the folder may be missing.
-            let is_complete =
-                listed.len() == limit && listed.last().is_none_or(|last| coverage.covers(&last.name));
+            let is_complete = listed.len() == limit
+                && listed.last().is_none_or(|last| coverage.covers(&last.name));
             if coverage == KnownEntries::All || is_complete {
                 return Ok(listed);
             }
@@ -430,6 +488,10 @@ impl CatalogOverview for Mirror {
 fn is_local_only(op: &Op) -> bool {
     matches!(
         op,
-        Op::SetRecord { .. } | Op::Lock(_) | Op::Put(_) | Op::Remove { .. } | Op::PurgeHistory { .. }
+        Op::SetRecord { .. }
+            | Op::Lock(_)
+            | Op::Put(_)
+            | Op::Remove { .. }
+            | Op::PurgeHistory { .. }
     )
 }

@@ -30,7 +30,9 @@ impl Mirror {
     /// still exist. `skipped` lists the numbers of the entries that precede the last of `entries` but are not
     /// being sent. Those remain open if they were open.
     pub fn claim(&self, entries: &[QueuedEntry], skipped: &[u64]) -> Result<Vec<QueuedEntry>> {
-        let Some(last) = entries.last() else { return Ok(Vec::new()) };
+        let Some(last) = entries.last() else {
+            return Ok(Vec::new());
+        };
         self.claim_before(last.number + 1, skipped)?;
         // Reread the entries, since they may have changed before they were claimed.
         let mut claimed = Vec::with_capacity(entries.len());
@@ -47,9 +49,15 @@ impl Mirror {
 
     fn claim_before(&self, before: u64, skipped: &[u64]) -> Result<()> {
         let previous = self.open_entries()?;
-        let still_open = skipped.iter().filter(|number| **number < before && previous.contains(**number));
+        let still_open = skipped
+            .iter()
+            .filter(|number| **number < before && previous.contains(**number));
         let later = previous.earlier.iter().filter(|number| **number >= before);
-        let open: Vec<u64> = still_open.chain(later).copied().take(MAX_SKIPPED_OPEN).collect();
+        let open: Vec<u64> = still_open
+            .chain(later)
+            .copied()
+            .take(MAX_SKIPPED_OPEN)
+            .collect();
         if previous.all_from < before || open != previous.earlier {
             self.store_claim(|txn| record_sent(txn, before, open))?;
         }
@@ -75,7 +83,11 @@ impl Mirror {
 
     /// Makes sure that the claims are durable. They may not be if an earlier `fsync` failed.
     pub(super) fn ensure_claims_durable(&self) -> Result<()> {
-        if self.is_claim_volatile.load(Ordering::Relaxed) { self.store_claim(|_| Ok(())) } else { Ok(()) }
+        if self.is_claim_volatile.load(Ordering::Relaxed) {
+            self.store_claim(|_| Ok(()))
+        } else {
+            Ok(())
+        }
     }
 
     fn current_entry(&self, number: u64) -> Result<Option<QueuedEntry>> {
@@ -86,20 +98,34 @@ impl Mirror {
     /// Reopens entries that the server rejected or never received. Later changes to their files can then be
     /// coalesced into them, including changes made while they were claimed.
     pub fn reopen(&self, entries: &[QueuedEntry]) -> Result<()> {
-        let OpenEntries { all_from, mut earlier } = self.open_entries()?;
+        let OpenEntries {
+            all_from,
+            mut earlier,
+        } = self.open_entries()?;
         let count = earlier.len();
-        earlier.extend(entries.iter().map(|entry| entry.number).filter(|number| *number < all_from));
+        earlier.extend(
+            entries
+                .iter()
+                .map(|entry| entry.number)
+                .filter(|number| *number < all_from),
+        );
         earlier.sort_unstable();
         earlier.dedup();
         if earlier.len() > count && earlier.len() <= MAX_SKIPPED_OPEN {
-            self.store.edit((self.now)(), Durability::Process, |txn| record_sent(txn, all_from, earlier))?;
+            self.store.edit((self.now)(), Durability::Process, |txn| {
+                record_sent(txn, all_from, earlier)
+            })?;
         }
         Ok(())
     }
 
     /// Returns the current state of an entry if it is claimed.
     pub fn claimed(&self, number: u64) -> Result<Option<QueuedEntry>> {
-        if self.open_entries()?.contains(number) { Ok(None) } else { self.current_entry(number) }
+        if self.open_entries()?.contains(number) {
+            Ok(None)
+        } else {
+            self.current_entry(number)
+        }
     }
 }
 

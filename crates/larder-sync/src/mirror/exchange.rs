@@ -38,8 +38,12 @@ impl Mirror {
     /// device. Call [`Mirror::reconcile`] to recover.
     pub fn follow(&self, limit: usize) -> Result<(Vec<CatalogChange>, bool)> {
         let request_guard = self.server_request_lock.lock();
-        let FeedPage { changes: remote_changes, cursor, more, space } =
-            self.origin.changes(&self.cursor()?, limit)?;
+        let FeedPage {
+            changes: remote_changes,
+            cursor,
+            more,
+            space,
+        } = self.origin.changes(&self.cursor()?, limit)?;
         let acknowledged = self.acknowledged_cursor()?;
         if let Some(last) = &acknowledged {
             self.check_acknowledged(last, &cursor)?;
@@ -54,8 +58,14 @@ impl Mirror {
         if acknowledged.is_some() && !more {
             records.push(acknowledged_record(None));
         }
-        let changes =
-            self.store_server_state(ServerUpdate { changes: remote_changes, records }, None, |_| Ok(()))?;
+        let changes = self.store_server_state(
+            ServerUpdate {
+                changes: remote_changes,
+                records,
+            },
+            None,
+            |_| Ok(()),
+        )?;
         drop((store_guard, request_guard));
         // If this fails, the old ids remain in use and the next call retries. The initial ids are requested
         // by `require_ids`.
@@ -91,7 +101,8 @@ impl Mirror {
     /// Returns true if the mirror is still waiting for its first ids. Until they arrive it rejects all
     /// changes, because the server has not confirmed that the user has write access.
     fn is_awaiting_ids(&self) -> bool {
-        self.ids().is_some_and(|ids| ids.may_write() && ids.is_pending())
+        self.ids()
+            .is_some_and(|ids| ids.may_write() && ids.is_pending())
     }
 
     /// Returns true if the server has granted no ids in this session, even if the user is currently
@@ -109,7 +120,11 @@ impl Mirror {
             return Ok(());
         }
         let renewed = self.renew_ids();
-        if self.is_awaiting_ids() { renewed } else { Ok(()) }
+        if self.is_awaiting_ids() {
+            renewed
+        } else {
+            Ok(())
+        }
     }
 
     /// Switches to a range of ids that no device has used before. This matters if the device's directory was
@@ -118,7 +133,9 @@ impl Mirror {
     /// them again.
     fn renew_ids(&self) -> Result<()> {
         let Some(ids) = self.ids() else { return Ok(()) };
-        let Some(_guard) = ids.begin_renewal() else { return Ok(()) };
+        let Some(_guard) = ids.begin_renewal() else {
+            return Ok(());
+        };
         if !ids.may_write() {
             self.probe_write_access()?;
             ids.set_writable(true);
@@ -140,7 +157,9 @@ impl Mirror {
     /// was removed is not treated as read-only, because it has lost read access too. It keeps accepting
     /// changes, and sends them after the next login.
     pub fn check_permission(&self) {
-        let Some(ids) = self.ids().filter(|ids| ids.may_write()) else { return };
+        let Some(ids) = self.ids().filter(|ids| ids.may_write()) else {
+            return;
+        };
         if self.probe_read_only() {
             ids.set_writable(false);
         }
@@ -149,7 +168,9 @@ impl Mirror {
     /// Queries the server, and returns true if the user has read access but not write access.
     fn probe_read_only(&self) -> bool {
         self.origin.project().is_ok()
-            && self.probe_write_access().is_err_and(|error| error.kind() == ErrorKind::Denied)
+            && self
+                .probe_write_access()
+                .is_err_and(|error| error.kind() == ErrorKind::Denied)
     }
 
     /// Probes for write access with a request that requires it but writes nothing on the server.
@@ -162,9 +183,14 @@ impl Mirror {
         let range = self.origin.reserve_id_range()?;
         // The server hands out the same range again if it has seen none of the ids in it. Nodes with such ids
         // may still be in the outbox, so the used blocks stay reserved.
-        let stored =
-            self.local().record(RawTable::PushState, keys::ID_RANGE)?.as_deref().and_then(UsedBlocks::decode);
-        let mut used = stored.filter(|used| used.range == range).unwrap_or_else(|| UsedBlocks::new(range));
+        let stored = self
+            .local()
+            .record(RawTable::PushState, keys::ID_RANGE)?
+            .as_deref()
+            .and_then(UsedBlocks::decode);
+        let mut used = stored
+            .filter(|used| used.range == range)
+            .unwrap_or_else(|| UsedBlocks::new(range));
         // A server restored from a backup may assign a range twice; with random blocks, two devices are
         // unlikely to collide in it.
         let ids = self.reserve_block(&mut used, self.session_id)?;
@@ -172,7 +198,9 @@ impl Mirror {
     }
 
     fn reserve_block(&self, used: &mut UsedBlocks, random: u64) -> Result<Option<Range<u64>>> {
-        let Some(ids) = used.reserve(random) else { return Ok(None) };
+        let Some(ids) = used.reserve(random) else {
+            return Ok(None);
+        };
         self.store.edit((self.now)(), Durability::Power, |txn| {
             txn.set_record(RawTable::PushState, keys::ID_RANGE, Some(used.encode()))
         })?;
@@ -202,8 +230,16 @@ impl Mirror {
     pub(super) fn load_required(&self, ops: &[Op]) -> Result<()> {
         for op in ops {
             match op {
-                Op::Unlink { parent, name, mode: Unlink::EmptyFolder } => self.load_folder(*parent, name)?,
-                Op::Rename { to, replace: Replace::Posix, .. } => self.load_folder(to.0, &to.1)?,
+                Op::Unlink {
+                    parent,
+                    name,
+                    mode: Unlink::EmptyFolder,
+                } => self.load_folder(*parent, name)?,
+                Op::Rename {
+                    to,
+                    replace: Replace::Posix,
+                    ..
+                } => self.load_folder(to.0, &to.1)?,
                 _ => {}
             }
         }
@@ -212,8 +248,13 @@ impl Mirror {
 
     /// Checks that the user has write access, and that new nodes use ids from this session.
     pub(super) fn check_ids(&self, ops: &[Op]) -> Result<()> {
-        let Some(ids) = self.ids() else { return Err(read_only_error()) };
-        if ops.iter().any(|op| matches!(op, Op::Create { node, .. } if !ids.contains(node.id))) {
+        let Some(ids) = self.ids() else {
+            return Err(read_only_error());
+        };
+        if ops
+            .iter()
+            .any(|op| matches!(op, Op::Create { node, .. } if !ids.contains(node.id)))
+        {
             return Err(ids_exhausted_error());
         }
         Ok(())
@@ -223,9 +264,17 @@ impl Mirror {
     /// subject to the quota, locks or selective sync rules.
     pub(crate) fn queue_unchecked(&self, ops: Vec<Op>) -> Result<()> {
         let store_guard = self.store_lock.lock();
-        self.store_server_state(ServerUpdate { changes: Vec::new(), records: Vec::new() }, None, |txn| {
-            ops.into_iter().try_for_each(|op| outbox::apply_local(txn, op))
-        })?;
+        self.store_server_state(
+            ServerUpdate {
+                changes: Vec::new(),
+                records: Vec::new(),
+            },
+            None,
+            |txn| {
+                ops.into_iter()
+                    .try_for_each(|op| outbox::apply_local(txn, op))
+            },
+        )?;
         drop(store_guard);
         if let Some(notify) = self.on_queued.get() {
             notify();
@@ -247,8 +296,10 @@ impl Mirror {
     /// safe, because entries are idempotent.
     pub fn push(&self, entries: &[QueuedEntry]) -> Result<MirrorPush> {
         let mut is_hosted = false;
-        for manifest_root in
-            entries.iter().flat_map(|entry| &entry.steps).filter_map(OutboxStep::manifest_root)
+        for manifest_root in entries
+            .iter()
+            .flat_map(|entry| &entry.steps)
+            .filter_map(OutboxStep::manifest_root)
         {
             is_hosted |= HostedContent::read(self.local(), manifest_root)?.is_some();
         }
@@ -264,22 +315,36 @@ impl Mirror {
         self.push_entries(entries, Some(sources))
     }
 
-    fn push_entries(&self, entries: &[QueuedEntry], sources: Option<&[NodeId]>) -> Result<MirrorPush> {
+    fn push_entries(
+        &self,
+        entries: &[QueuedEntry],
+        sources: Option<&[NodeId]>,
+    ) -> Result<MirrorPush> {
         if entries.is_empty() {
-            return Ok(MirrorPush { applied: 0, rejected: None });
+            return Ok(MirrorPush {
+                applied: 0,
+                rejected: None,
+            });
         }
         self.ensure_claims_durable()?;
         // Block the feed during the push. A page requested before this response would be older than the
         // response.
         let _guard = self.server_request_lock.lock();
         let mut times = SentTimes::default();
-        let sent =
-            entries.iter().map(|queued| times.entry(queued, &self.store)).collect::<Result<Vec<_>>>()?;
+        let sent = entries
+            .iter()
+            .map(|queued| times.entry(queued, &self.store))
+            .collect::<Result<Vec<_>>>()?;
         let pushed = match sources {
             Some(sources) => self.origin.push_hosted(&sent, sources),
             None => self.origin.push(&sent),
         };
-        let PushOutcome { applied, rejected, changes: remote_changes, cursor } = pushed?;
+        let PushOutcome {
+            applied,
+            rejected,
+            changes: remote_changes,
+            cursor,
+        } = pushed?;
         let mut acknowledged = None;
         if let Some(cursor) = cursor {
             if !is_same_session(&self.cursor()?, &cursor) {
@@ -290,12 +355,21 @@ impl Mirror {
             }
         }
         let _store_guard = self.store_lock.lock();
-        let update = ServerUpdate { changes: remote_changes.clone(), records: Vec::from_iter(acknowledged) };
+        let update = ServerUpdate {
+            changes: remote_changes.clone(),
+            records: Vec::from_iter(acknowledged),
+        };
         self.store_server_state(update, None, |txn| {
-            entries.iter().take(applied).try_for_each(|entry| outbox::acknowledge(txn, entry.number))?;
+            entries
+                .iter()
+                .take(applied)
+                .try_for_each(|entry| outbox::acknowledge(txn, entry.number))?;
             times.record_accepted(txn, &remote_changes)
         })?;
-        Ok(MirrorPush { applied, rejected: rejected.map(|rejection| (rejection, remote_changes)) })
+        Ok(MirrorPush {
+            applied,
+            rejected: rejected.map(|rejection| (rejection, remote_changes)),
+        })
     }
 
     /// Replaces an entry as decided by [`Mirror::resolve`], and applies the server's state of the names and
@@ -303,9 +377,14 @@ impl Mirror {
     pub fn rewrite(&self, rewrite: Rewrite, remote_changes: Vec<RemoteChange>) -> Result<()> {
         let _guard = self.server_request_lock.lock();
         let _store_guard = self.store_lock.lock();
-        self.store_server_state(ServerUpdate { changes: remote_changes, records: Vec::new() }, None, |txn| {
-            rewrite.apply(txn)
-        })
+        self.store_server_state(
+            ServerUpdate {
+                changes: remote_changes,
+                records: Vec::new(),
+            },
+            None,
+            |txn| rewrite.apply(txn),
+        )
         .map(drop)
     }
 }
@@ -313,7 +392,11 @@ impl Mirror {
 /// Returns true if an id request failed only temporarily, because the server is unreachable, has granted too
 /// many ranges, or has a full or read-only disk.
 fn is_temporary(kind: ErrorKind) -> bool {
-    kind.is_full() || matches!(kind, ErrorKind::Unavailable | ErrorKind::Denied | ErrorKind::ReadOnly)
+    kind.is_full()
+        || matches!(
+            kind,
+            ErrorKind::Unavailable | ErrorKind::Denied | ErrorKind::ReadOnly
+        )
 }
 
 /// Returns the error for a change by a read-only user.
@@ -326,12 +409,17 @@ impl Outbox for Mirror {
         if !self.is_writable() {
             return Err(read_only_error());
         }
-        if self.is_awaiting_ids() { Err(no_ids_yet_error()) } else { Ok(()) }
+        if self.is_awaiting_ids() {
+            Err(no_ids_yet_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn verify_acknowledged(&self) -> Result<()> {
         let current = self.origin.changes(&self.cursor()?, 1)?.cursor;
-        self.acknowledged_cursor()?.map_or(Ok(()), |last| self.check_acknowledged(&last, &current))
+        self.acknowledged_cursor()?
+            .map_or(Ok(()), |last| self.check_acknowledged(&last, &current))
     }
 
     fn is_recovering(&self) -> bool {

@@ -26,12 +26,18 @@ pub(crate) struct UsedBlocks {
 
 impl UsedBlocks {
     pub(crate) fn new(range: u32) -> Self {
-        Self { range, blocks: [0; BLOCKS_PER_RANGE / 8] }
+        Self {
+            range,
+            blocks: [0; BLOCKS_PER_RANGE / 8],
+        }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (range, blocks) = bytes.split_first_chunk::<4>()?;
-        Some(Self { range: u32::from_be_bytes(*range), blocks: blocks.try_into().ok()? })
+        Some(Self {
+            range: u32::from_be_bytes(*range),
+            blocks: blocks.try_into().ok()?,
+        })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -132,13 +138,18 @@ impl IdAllocator {
 /// Returns the error for a change made before the server has granted ids. It is marked as logged, because the
 /// mirror already logged a warning when it was opened.
 pub(super) fn no_ids_yet_error() -> Error {
-    Error::unavailable("this mount will accept changes once its server has granted it ids for new files")
-        .logged()
+    Error::unavailable(
+        "this mount will accept changes once its server has granted it ids for new files",
+    )
+    .logged()
 }
 
 /// Returns the error for a node whose id this session may not assign.
 pub(super) fn ids_exhausted_error() -> Error {
-    Error::new(ErrorKind::NoSpace, "this mount has created too many files: mount it again")
+    Error::new(
+        ErrorKind::NoSpace,
+        "this mount has created too many files: mount it again",
+    )
 }
 
 #[cfg(test)]
@@ -150,7 +161,9 @@ mod tests {
         let mut taken = UsedBlocks::new(3);
         let mut seen = std::collections::HashSet::new();
         for session in 0..BLOCKS_PER_RANGE as u64 {
-            let ids = taken.reserve(session.wrapping_mul(0x9e37_79b9_7f4a_7c15)).expect("a block is free");
+            let ids = taken
+                .reserve(session.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+                .expect("a block is free");
             assert!(
                 seen.insert(ids.start)
                     && ids.start >> RANGE_BITS == 3
@@ -170,7 +183,13 @@ mod tests {
         assert_eq!(next(), Err(ErrorKind::Unavailable));
         ids.renew(7..9);
         assert!(!ids.is_pending());
-        assert_eq!([next(), next(), next()], [Ok(NodeId(7)), Ok(NodeId(8)), Err(ErrorKind::NoSpace)]);
-        assert_eq!([6, 7, 8, 9].map(|id| ids.contains(NodeId(id))), [false, true, true, false]);
+        assert_eq!(
+            [next(), next(), next()],
+            [Ok(NodeId(7)), Ok(NodeId(8)), Err(ErrorKind::NoSpace)]
+        );
+        assert_eq!(
+            [6, 7, 8, 9].map(|id| ids.contains(NodeId(id))),
+            [false, true, true, false]
+        );
     }
 }

@@ -27,32 +27,35 @@ impl Mirror {
     /// compared stays current, and the next call resumes from there.
     pub fn reconcile(&self, mut on_commit: impl FnMut(&[CatalogChange])) -> Result<()> {
         let mut pending = self.reconcile_queue.lock();
-        let mut progress =
-            match ReconcileProgress::load(self.local())?.filter(|progress| progress.cursor.is_some()) {
-                Some(progress) => progress,
-                None => {
-                    *pending = None;
-                    let marker = self.satisfiable_marker()?;
-                    // Read the acknowledged cursor before comparing, so that the comparison covers all
-                    // changes up to that cursor.
-                    let acknowledged = self.acknowledged_cursor()?.map(|cursor| cursor.0);
-                    ReconcileProgress {
-                        marker,
-                        acknowledged,
-                        cursor: Some(self.origin.project()?.cursor.0),
-                        ..ReconcileProgress::default()
-                    }
+        let mut progress = match ReconcileProgress::load(self.local())?
+            .filter(|progress| progress.cursor.is_some())
+        {
+            Some(progress) => progress,
+            None => {
+                *pending = None;
+                let marker = self.satisfiable_marker()?;
+                // Read the acknowledged cursor before comparing, so that the comparison covers all
+                // changes up to that cursor.
+                let acknowledged = self.acknowledged_cursor()?.map(|cursor| cursor.0);
+                ReconcileProgress {
+                    marker,
+                    acknowledged,
+                    cursor: Some(self.origin.project()?.cursor.0),
+                    ..ReconcileProgress::default()
                 }
-            };
+            }
+        };
         // From here on, a restore is detected by the new cursor.
         self.store_progress(Some(&progress))?;
         while !self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)? {}
         drop(pending);
         // A concurrent call to `reconcile_some` may have returned early because this call held the lock, so
         // wake the pusher to try again.
-        if let Some(notify) =
-            self.on_queued.get().filter(|_| self.store.queue_state().is_ok_and(|state| state.needs_reconcile))
-        {
+        if let Some(notify) = self.on_queued.get().filter(|_| {
+            self.store
+                .queue_state()
+                .is_ok_and(|state| state.needs_reconcile)
+        }) {
             notify();
         }
         Ok(())
@@ -66,7 +69,8 @@ impl Mirror {
 
     fn store_progress(&self, progress: Option<&ReconcileProgress>) -> Result<()> {
         let record = ReconcileProgress::record(progress);
-        self.store.edit((self.now)(), Durability::Process, |txn| txn.apply(record))?;
+        self.store
+            .edit((self.now)(), Durability::Process, |txn| txn.apply(record))?;
         Ok(())
     }
 
@@ -77,7 +81,9 @@ impl Mirror {
             return Ok(true);
         }
         // If the lock is taken, a full comparison is in progress.
-        let Some(mut pending) = self.reconcile_queue.try_lock() else { return Ok(true) };
+        let Some(mut pending) = self.reconcile_queue.try_lock() else {
+            return Ok(true);
+        };
         let mut progress = match ReconcileProgress::load(self.local())? {
             Some(progress) => progress,
             None => {
@@ -86,7 +92,10 @@ impl Mirror {
                     return Ok(true);
                 }
                 *pending = None;
-                ReconcileProgress { marker, ..ReconcileProgress::default() }
+                ReconcileProgress {
+                    marker,
+                    ..ReconcileProgress::default()
+                }
             }
         };
         let is_complete = self.reconcile_batch(&mut progress, &mut pending, &mut |_| ())?;
@@ -98,7 +107,9 @@ impl Mirror {
     fn satisfiable_marker(&self) -> Result<Option<ReconcileMarker>> {
         let marker = self.store.latest_reconcile_marker()?;
         let first = self.store.queued(0, 1)?.first().map(|entry| entry.number);
-        Ok(first.is_none_or(|first| first >= marker.wait_for_entries_below).then_some(marker))
+        Ok(first
+            .is_none_or(|first| first >= marker.wait_for_entries_below)
+            .then_some(marker))
     }
 
     /// Returns the folders with known contents, starting at the folder that was compared last.
@@ -129,7 +140,10 @@ impl Mirror {
         };
         // The feed must not be applied meanwhile: its changes would be newer than the pages.
         let _request_guard = self.server_request_lock.lock();
-        let after = progress.last_name.take().filter(|_| progress.folder == Some(first.0));
+        let after = progress
+            .last_name
+            .take()
+            .filter(|_| progress.folder == Some(first.0));
         let after = after.map(Name::new).transpose()?;
         let batch = match &after {
             Some(after) => vec![(first, self.fetch_page(first, Some(after))?)],
@@ -171,12 +185,21 @@ impl Mirror {
             return Ok(vec![(folders[0], self.fetch_page(folders[0], None)?)]);
         }
         let pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();
-        let intact = folders.iter().take(tree.done).take_while(|folder| !tree.damaged.contains(folder));
-        Ok(intact.map(|folder| (*folder, pages.get(folder).cloned())).collect())
+        let intact = folders
+            .iter()
+            .take(tree.done)
+            .take_while(|folder| !tree.damaged.contains(folder));
+        Ok(intact
+            .map(|folder| (*folder, pages.get(folder).cloned()))
+            .collect())
     }
 
     /// Fetches the page of names that follow `after`. Returns `None` if the server does not have `folder`.
-    pub(crate) fn fetch_page(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<FolderPage>> {
+    pub(crate) fn fetch_page(
+        &self,
+        folder: NodeId,
+        after: Option<&Name>,
+    ) -> Result<Option<FolderPage>> {
         none_if_gone(self.origin.entries(folder, after, PAGE_SIZE))
     }
 
@@ -190,9 +213,16 @@ impl Mirror {
     ) -> Result<Vec<CatalogChange>> {
         progress.folder = Some(folder.0);
         let _store_guard = self.store_lock.lock();
-        let mut update = ServerUpdate { changes: Vec::new(), records: Vec::new() };
+        let mut update = ServerUpdate {
+            changes: Vec::new(),
+            records: Vec::new(),
+        };
         match diff {
-            Some(PageDiff { changes, mut coverage, .. }) => {
+            Some(PageDiff {
+                changes,
+                mut coverage,
+                ..
+            }) => {
                 if let KnownEntries::UpTo(last) = &coverage {
                     progress.last_name = Some(last.as_bytes().to_vec());
                     let stored_coverage = self.store.known_entries(folder)?;
@@ -200,7 +230,10 @@ impl Mirror {
                         coverage = stored_coverage;
                     }
                 }
-                update = ServerUpdate { changes, records: vec![coverage.record(folder)] };
+                update = ServerUpdate {
+                    changes,
+                    records: vec![coverage.record(folder)],
+                };
             }
             // The folder is gone, and comparing its parent will remove its name. Any pending local changes
             // are resolved when they are pushed.
@@ -214,13 +247,19 @@ impl Mirror {
                 }
             }
         }
-        update.records.push(ReconcileProgress::record(Some(progress)));
+        update
+            .records
+            .push(ReconcileProgress::record(Some(progress)));
         let listed = update.changes.iter().filter_map(|change| match change {
-            RemoteChange::Name { node: Some(remote), .. } => Some(remote.node.id),
+            RemoteChange::Name {
+                node: Some(remote), ..
+            } => Some(remote.node.id),
             _ => None,
         });
         let listed: Vec<NodeId> = listed.collect();
-        self.store_server_state(update, None, |txn| listed.into_iter().try_for_each(|id| mark_stale(txn, id)))
+        self.store_server_state(update, None, |txn| {
+            listed.into_iter().try_for_each(|id| mark_stale(txn, id))
+        })
     }
 
     fn finish_reconciliation(&self, progress: &ReconcileProgress) -> Result<Vec<CatalogChange>> {
@@ -228,7 +267,12 @@ impl Mirror {
         let remote_changes = vec![RemoteChange::Node(Box::new(self.origin.project()?.root))];
         let _store_guard = self.store_lock.lock();
         let mut records = vec![ReconcileProgress::record(None)];
-        records.extend(progress.cursor.clone().map(|cursor| cursor_record(Cursor(cursor))));
+        records.extend(
+            progress
+                .cursor
+                .clone()
+                .map(|cursor| cursor_record(Cursor(cursor))),
+        );
         // Keep the record if more changes were acknowledged in the meantime, because those come after the
         // cursor.
         if progress.acknowledged.is_some()
@@ -236,17 +280,28 @@ impl Mirror {
         {
             records.push(acknowledged_record(None));
         }
-        self.store_server_state(ServerUpdate { changes: remote_changes, records }, None, |txn| {
-            mark_stale(txn, NodeId::ROOT)?;
-            progress.marker.map_or(Ok(()), |marker| finish_reconcile(txn, marker))
-        })
+        self.store_server_state(
+            ServerUpdate {
+                changes: remote_changes,
+                records,
+            },
+            None,
+            |txn| {
+                mark_stale(txn, NodeId::ROOT)?;
+                progress
+                    .marker
+                    .map_or(Ok(()), |marker| finish_reconcile(txn, marker))
+            },
+        )
     }
 }
 
 /// Returns `None` if a lookup or listing failed because the node or its folder does not exist.
 pub(crate) fn none_if_gone<T>(outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
         outcome => outcome.map(Some),
     }
 }

@@ -5,7 +5,9 @@
 //! a later file with the same name. Those times do not become a node's timestamps.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
-use larder_core::{Location, MINUTE_NS, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp, existing};
+use larder_core::{
+    Location, MINUTE_NS, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp, existing,
+};
 use larder_device_proto::RemoteChange;
 use larder_store::catalog::{Deleted, FormerName, MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry};
 use larder_store::kv_catalog::Txn;
@@ -25,8 +27,16 @@ pub(super) struct SentTimes {
 
 impl SentTimes {
     /// Returns an outbox entry as it is sent to the server.
-    pub(super) fn entry(&mut self, queued: &QueuedEntry, store: &MirrorStore) -> Result<OutboxEntry> {
-        let mut nodes: Vec<NodeId> = queued.steps.iter().flat_map(|step| step.touched().nodes).collect();
+    pub(super) fn entry(
+        &mut self,
+        queued: &QueuedEntry,
+        store: &MirrorStore,
+    ) -> Result<OutboxEntry> {
+        let mut nodes: Vec<NodeId> = queued
+            .steps
+            .iter()
+            .flat_map(|step| step.touched().nodes)
+            .collect();
         nodes.sort_unstable();
         nodes.dedup();
         let mut times = Vec::with_capacity(nodes.len());
@@ -39,17 +49,34 @@ impl SentTimes {
             if let Some(ctime) = name_loss_time(id, &queued.steps, store)?
                 && sent.is_none_or(|sent| sent.ctime != ctime)
             {
-                times.push(NodeTimes { node: id, base_ctime: None, mtime: None, ctime });
+                times.push(NodeTimes {
+                    node: id,
+                    base_ctime: None,
+                    mtime: None,
+                    ctime,
+                });
             }
         }
-        Ok(OutboxEntry { op_id: queued.op_id, steps: queued.steps.clone(), times })
+        Ok(OutboxEntry {
+            op_id: queued.op_id,
+            steps: queued.steps.clone(),
+            times,
+        })
     }
 
     /// Records the server's ctime for each node whose times the server either accepted, or rejected because
     /// the server's clock is too far behind. In both cases the node keeps its local times.
-    pub(super) fn record_accepted(&self, txn: &mut Txn<'_>, changes: &[RemoteChange]) -> Result<()> {
+    pub(super) fn record_accepted(
+        &self,
+        txn: &mut Txn<'_>,
+        changes: &[RemoteChange],
+    ) -> Result<()> {
         for change in changes {
-            let (RemoteChange::Name { node: Some(remote), .. } | RemoteChange::Node(remote)) = change else {
+            let (RemoteChange::Name {
+                node: Some(remote), ..
+            }
+            | RemoteChange::Node(remote)) = change
+            else {
                 continue;
             };
             let Node { id, ctime, .. } = remote.node;
@@ -70,19 +97,33 @@ fn local_times(id: NodeId, store: &MirrorStore) -> Result<Option<NodeTimes>> {
     let Some(node) = node else { return Ok(None) };
     let base_ctime: Option<Timestamp> = store.server_ctime(id)?.filter(|seen| *seen != node.ctime);
     let mtime = node.is_folder().then_some(node.mtime);
-    Ok(Some(NodeTimes { node: id, base_ctime, mtime, ctime: node.ctime }))
+    Ok(Some(NodeTimes {
+        node: id,
+        base_ctime,
+        mtime,
+        ctime: node.ctime,
+    }))
 }
 
 /// Returns when a file gave up the name that `steps` take from it, if any.
-fn name_loss_time(id: NodeId, steps: &[OutboxStep], store: &MirrorStore) -> Result<Option<Timestamp>> {
+fn name_loss_time(
+    id: NodeId,
+    steps: &[OutboxStep],
+    store: &MirrorStore,
+) -> Result<Option<Timestamp>> {
     for step in steps {
         let (at, follows_saves) = match step {
             OutboxStep::Unlink { node, at, .. } if *node == id => (at, true),
             OutboxStep::Rename { node, from, to, .. } if *node == id => {
                 (from, is_backup_name(&to.1, &from.1))
             }
-            OutboxStep::Rename { over: Some((node, _)), to, .. } if *node == id => (to, true),
-            OutboxStep::Exchange { a: (at, node), .. } | OutboxStep::Exchange { b: (at, node), .. }
+            OutboxStep::Rename {
+                over: Some((node, _)),
+                to,
+                ..
+            } if *node == id => (to, true),
+            OutboxStep::Exchange { a: (at, node), .. }
+            | OutboxStep::Exchange { b: (at, node), .. }
                 if *node == id =>
             {
                 (at, false)
@@ -90,32 +131,63 @@ fn name_loss_time(id: NodeId, steps: &[OutboxStep], store: &MirrorStore) -> Resu
             _ => continue,
         };
         let file = existing(store.catalog().node(id))?.filter(Node::is_file);
-        return file.map(|file| departure_time(&file, at, follows_saves, store)).transpose();
+        return file
+            .map(|file| departure_time(&file, at, follows_saves, store))
+            .transpose();
     }
     Ok(None)
 }
 
 /// Returns when `file` lost the name `at` or, with `follows_saves`, when its last version did. An editor may
 /// have replaced the file many times, and the versions in between are never sent.
-fn departure_time(file: &Node, at: &Location, follows_saves: bool, store: &MirrorStore) -> Result<Timestamp> {
+fn departure_time(
+    file: &Node,
+    at: &Location,
+    follows_saves: bool,
+    store: &MirrorStore,
+) -> Result<Timestamp> {
     let catalog = store.catalog();
     // The file may have been created on a machine whose clock is ahead.
-    let since = Timestamp(file.btime.min(file.ctime).0.saturating_sub(MAX_CLOCK_SKEW_NS).max(0));
+    let since = Timestamp(
+        file.btime
+            .min(file.ctime)
+            .0
+            .saturating_sub(MAX_CLOCK_SKEW_NS)
+            .max(0),
+    );
     let (parent, name) = at.clone();
-    let deletion = Deleted { parent, name: name.clone(), node: file.id, at: since, had_other_links: false };
-    let former = FormerName { parent, name, node: file.id, moved_at: since };
+    let deletion = Deleted {
+        parent,
+        name: name.clone(),
+        node: file.id,
+        at: since,
+        had_other_links: false,
+    };
+    let former = FormerName {
+        parent,
+        name,
+        node: file.id,
+        moved_at: since,
+    };
     let deleted = catalog.deletions_at(at, Some(&deletion), MAX_MERGED_SAVES)?;
     let moved = catalog.former_names(at, Some(&former), MAX_MERGED_SAVES)?;
-    let mut departures: Vec<_> = deleted.iter().map(|deleted| (deleted.at, deleted.node)).collect();
+    let mut departures: Vec<_> = deleted
+        .iter()
+        .map(|deleted| (deleted.at, deleted.node))
+        .collect();
     departures.extend(moved.iter().map(|moved| (moved.moved_at, moved.node)));
     departures.sort_unstable();
-    let Some(own) = departures.iter().rposition(|(_, id)| *id == file.id) else { return Ok(file.ctime) };
+    let Some(own) = departures.iter().rposition(|(_, id)| *id == file.id) else {
+        return Ok(file.ctime);
+    };
     let mut time = departures[own].0;
     if !follows_saves {
         return Ok(time);
     }
     for &(left_at, id) in &departures[own + 1..] {
-        let Some(next) = existing(catalog.node(id))? else { break };
+        let Some(next) = existing(catalog.node(id))? else {
+            break;
+        };
         let is_next_version = next.btime.0.abs_diff(time.0) <= MINUTE_NS.unsigned_abs();
         if !is_next_version || store.pending_step_count(id, None)? > 0 {
             break;

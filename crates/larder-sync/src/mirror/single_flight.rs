@@ -30,7 +30,10 @@ struct FeedReports {
 impl FeedReports {
     fn enforce_limit(&mut self) {
         if self.names.len() + self.versions.len() > MAX_REPORTED {
-            *self = Self { is_incomplete: true, ..Self::default() };
+            *self = Self {
+                is_incomplete: true,
+                ..Self::default()
+            };
         }
     }
 }
@@ -80,7 +83,11 @@ pub(super) struct FlightGuard<'a> {
 impl SingleFlight {
     /// Creates an instance whose callers wait for up to `deadline`, or [`MAX_WAIT`] if that is shorter.
     pub(super) fn with_deadline(deadline: Duration) -> Self {
-        Self { state: Mutex::default(), finished: Condvar::new(), max_wait: deadline.min(MAX_WAIT) }
+        Self {
+            state: Mutex::default(),
+            finished: Condvar::new(),
+            max_wait: deadline.min(MAX_WAIT),
+        }
     }
 
     /// Waits until no other caller is querying `folder`.
@@ -90,11 +97,18 @@ impl SingleFlight {
     pub(super) fn acquire(&self, folder: NodeId) -> Result<FlightGuard<'_>> {
         let mut state = self.state.lock();
         let is_in_flight = |state: &mut FlightState| state.folders.contains_key(&folder);
-        if self.finished.wait_while_for(&mut state, is_in_flight, self.max_wait).timed_out() {
+        if self
+            .finished
+            .wait_while_for(&mut state, is_in_flight, self.max_wait)
+            .timed_out()
+        {
             return Err(Error::unavailable("the server did not respond in time"));
         }
         state.folders.insert(folder, FeedReports::default());
-        Ok(FlightGuard { single_flight: self, folder })
+        Ok(FlightGuard {
+            single_flight: self,
+            folder,
+        })
     }
 
     /// Like [`SingleFlight::acquire`], but returns `None` instead of waiting.
@@ -104,7 +118,10 @@ impl SingleFlight {
             return None;
         }
         state.folders.insert(folder, FeedReports::default());
-        Some(FlightGuard { single_flight: self, folder })
+        Some(FlightGuard {
+            single_flight: self,
+            folder,
+        })
     }
 
     /// Records names and nodes that the feed reported, for callers whose response may be older.
@@ -117,7 +134,11 @@ impl SingleFlight {
                 reported.names.insert(name.clone());
                 reported.enforce_limit();
             }
-            if let RemoteChange::Node(remote) | RemoteChange::Name { node: Some(remote), .. } = change {
+            if let RemoteChange::Node(remote)
+            | RemoteChange::Name {
+                node: Some(remote), ..
+            } = change
+            {
                 state.record_version(&remote.node);
             }
         }
@@ -172,11 +193,18 @@ impl FlightGuard<'_> {
     /// marked stale.
     pub(super) fn is_superseded(&self, changes: &[RemoteChange]) -> bool {
         let state = self.single_flight.state.lock();
-        let Some(reported) = state.folders.get(&self.folder) else { return false };
+        let Some(reported) = state.folders.get(&self.folder) else {
+            return false;
+        };
         let is_old = |change: &RemoteChange| match change {
-            RemoteChange::Name { name, node: Some(remote), .. } if !reported.names.contains(name) => {
-                reported.versions.get(&remote.node.id).is_some_and(|newest| *newest > remote.node.version)
-            }
+            RemoteChange::Name {
+                name,
+                node: Some(remote),
+                ..
+            } if !reported.names.contains(name) => reported
+                .versions
+                .get(&remote.node.id)
+                .is_some_and(|newest| *newest > remote.node.version),
             _ => false,
         };
         reported.is_incomplete || changes.iter().any(is_old)
@@ -185,7 +213,13 @@ impl FlightGuard<'_> {
     /// Removes from a response the names that the feed has since reported, because the feed is at least as
     /// recent.
     pub(super) fn drop_superseded(&self, changes: &mut Vec<RemoteChange>) {
-        let reported = self.single_flight.state.lock().folders.get_mut(&self.folder).map(std::mem::take);
+        let reported = self
+            .single_flight
+            .state
+            .lock()
+            .folders
+            .get_mut(&self.folder)
+            .map(std::mem::take);
         let reported = reported.unwrap_or_default();
         changes.retain(|change| match change {
             RemoteChange::Name { parent, name, .. } => {
@@ -210,7 +244,9 @@ mod tests {
     #[test]
     fn waiting_for_another_caller_ends_at_the_deadline() {
         let single_flight = SingleFlight::with_deadline(Duration::from_millis(1));
-        let _flight = single_flight.acquire(NodeId::ROOT).expect("no other caller is querying the folder");
+        let _flight = single_flight
+            .acquire(NodeId::ROOT)
+            .expect("no other caller is querying the folder");
         let started = std::time::Instant::now();
         assert!(single_flight.acquire(NodeId::ROOT).is_err());
         assert!(started.elapsed() < MAX_WAIT);
@@ -220,10 +256,16 @@ mod tests {
     fn response_is_superseded_after_too_many_changes() {
         let folder = NodeId::ROOT;
         let single_flight = SingleFlight::default();
-        let flight = single_flight.acquire(folder).expect("no other caller is querying the folder");
+        let flight = single_flight
+            .acquire(folder)
+            .expect("no other caller is querying the folder");
         let change = |number: usize| {
             let name = Name::new(number.to_string()).expect("the name is valid");
-            RemoteChange::Name { parent: folder, name, node: None }
+            RemoteChange::Name {
+                parent: folder,
+                name,
+                node: None,
+            }
         };
         let changes: Vec<RemoteChange> = (0..=MAX_REPORTED).map(change).collect();
         let (last, others) = changes.split_last().expect("there are some");
@@ -231,9 +273,14 @@ mod tests {
         assert!(!flight.is_superseded(&[]));
         single_flight.record_feed_changes(std::slice::from_ref(last));
         assert!(flight.is_superseded(&[]));
-        assert!(single_flight.state.lock().folders[&folder].names.is_empty(), "they are forgotten");
+        assert!(
+            single_flight.state.lock().folders[&folder].names.is_empty(),
+            "they are forgotten"
+        );
         drop(flight);
-        let next = single_flight.acquire(folder).expect("no other caller is querying the folder");
+        let next = single_flight
+            .acquire(folder)
+            .expect("no other caller is querying the folder");
         assert!(!next.is_superseded(&[]));
     }
 }

@@ -14,7 +14,10 @@ impl Mirror {
     pub(crate) fn is_unlisted(&self, id: NodeId) -> Result<bool> {
         let node = existing(self.local().node(id))?;
         Ok(node.is_some_and(|node| node.is_folder() && node.nlink > 0)
-            && matches!(self.store.known_entries(id)?, KnownEntries::Nothing | KnownEntries::Outdated))
+            && matches!(
+                self.store.known_entries(id)?,
+                KnownEntries::Nothing | KnownEntries::Outdated
+            ))
     }
 
     /// Loads as many of `folders` and their descendants as fit in one response. Returns how many of `folders`
@@ -36,7 +39,9 @@ impl Mirror {
 
     fn store_first_page(&self, folder: NodeId, page: FolderPage) -> Result<()> {
         // Waiting could deadlock, because the other caller may need `server_request_lock`.
-        let Some(flight) = self.single_flight.try_acquire(folder) else { return Ok(()) };
+        let Some(flight) = self.single_flight.try_acquire(folder) else {
+            return Ok(());
+        };
         let _store_guard = self.store_lock.lock();
         if !self.is_unlisted(folder)? {
             return Ok(());
@@ -51,9 +56,17 @@ impl Mirror {
                 return Ok(());
             }
         }
-        let change = |(name, node)| RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) };
+        let change = |(name, node)| RemoteChange::Name {
+            parent: folder,
+            name,
+            node: Some(Box::new(node)),
+        };
         let changes = entries.into_iter().map(change).collect();
-        let update = ServerUpdate { changes, records: vec![coverage.record(folder)] };
-        self.store_server_state(update, Some(&flight), |_| Ok(())).map(drop)
+        let update = ServerUpdate {
+            changes,
+            records: vec![coverage.record(folder)],
+        };
+        self.store_server_state(update, Some(&flight), |_| Ok(()))
+            .map(drop)
     }
 }

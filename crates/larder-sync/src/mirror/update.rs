@@ -13,5 +13,9 @@ pub(super) struct ServerUpdate {
 
 /// Returns the operation that records the position up to which the change feed was applied.
 pub(super) fn cursor_record(cursor: Cursor) -> Op {
-    Op::SetRecord { table: RawTable::Mirror, key: CURSOR.to_vec(), value: Some(cursor.0) }
+    Op::SetRecord {
+        table: RawTable::Mirror,
+        key: CURSOR.to_vec(),
+        value: Some(cursor.0),
+    }
 }

@@ -92,7 +92,9 @@ pub(super) fn is_node_dirty(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
 }
 
 fn is_dirty(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
-    let Some(mut flag) = read_flag(txn, &key)? else { return Ok(false) };
+    let Some(mut flag) = read_flag(txn, &key)? else {
+        return Ok(false);
+    };
     if !flag.ignored_server_update {
         flag.ignored_server_update = true;
         txn.write(key, Some(encode(&flag)));
@@ -140,7 +142,9 @@ fn unmark_node(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 
 /// Decrements a dirty flag. Returns true if that cleared the flag and a server update had been ignored.
 pub(super) fn unmark(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
-    let Some(mut flag) = read_flag(txn, &key)? else { return Ok(false) };
+    let Some(mut flag) = read_flag(txn, &key)? else {
+        return Ok(false);
+    };
     flag.count = flag.count.saturating_sub(1);
     if flag.count > 0 {
         txn.write(key, Some(encode(&flag)));

@@ -4,7 +4,9 @@
 //! that its content has to be sent after all.
 
 use super::{dirty, keys, queue};
-use larder_core::{Attrs, Error, Location, ManifestRoot, NodeId, OutboxStep, QueuedEntry, Removal, Result};
+use larder_core::{
+    Attrs, Error, Location, ManifestRoot, NodeId, OutboxStep, QueuedEntry, Removal, Result,
+};
 use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::{Txn, decode, encode};
 use std::collections::BTreeSet;
@@ -38,7 +40,9 @@ pub(super) struct DroppedChanges {
 /// server.
 pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<DroppedChanges> {
     let mut dropped = DroppedChanges::default();
-    let Some(flag) = dirty::node_flag(txn, id)? else { return Ok(dropped) };
+    let Some(flag) = dirty::node_flag(txn, id)? else {
+        return Ok(dropped);
+    };
     let first = flag.last_entry.saturating_sub(MAX_SEARCH);
     let mut remaining = flag.count;
     let mut own_entries = Vec::new();
@@ -47,8 +51,14 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
         if remaining == 0 {
             break;
         }
-        let Some(entry) = queue::get_entry(txn, number)? else { continue };
-        if !entry.steps.iter().any(|step| step.touched().nodes.contains(&id)) {
+        let Some(entry) = queue::get_entry(txn, number)? else {
+            continue;
+        };
+        if !entry
+            .steps
+            .iter()
+            .any(|step| step.touched().nodes.contains(&id))
+        {
             continue;
         }
         let [step] = &entry.steps[..] else { break };
@@ -57,7 +67,10 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
         }
         remaining = remaining.saturating_sub(1);
         match step {
-            OutboxStep::Content { was: expected_content, .. } => {
+            OutboxStep::Content {
+                was: expected_content,
+                ..
+            } => {
                 dropped.server_content = Some(expected_content.clone());
                 queue::dequeue(txn, entry)?;
             }
@@ -72,7 +85,11 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
             _ => break,
         }
     }
-    record_unsent_removal(txn, id, dropped.server_content.as_ref().and_then(Option::as_ref))?;
+    record_unsent_removal(
+        txn,
+        id,
+        dropped.server_content.as_ref().and_then(Option::as_ref),
+    )?;
     Ok(dropped)
 }
 
@@ -83,7 +100,9 @@ pub(super) fn record_unsent_removal(
     id: NodeId,
     server_content: Option<&ManifestRoot>,
 ) -> Result<()> {
-    let Some(server_content) = server_content else { return Ok(()) };
+    let Some(server_content) = server_content else {
+        return Ok(());
+    };
     txn.set_record(
         RawTable::Removals,
         &keys::node_record(id),
@@ -101,17 +120,28 @@ pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> 
             dirty::release_name(txn, &location)?;
             folders.insert(location.0);
         }
-        let OutboxStep::Rename { to, over: Some((node, expected_content)), .. } = step else {
+        let OutboxStep::Rename {
+            to,
+            over: Some((node, expected_content)),
+            ..
+        } = step
+        else {
             queue::dequeue(txn, entry)?;
             continue;
         };
         let node = *node;
         let removal = Removal::File;
-        let steps =
-            vec![OutboxStep::Unlink { at: to.clone(), node, was: expected_content.clone(), what: removal }];
+        let steps = vec![OutboxStep::Unlink {
+            at: to.clone(),
+            node,
+            was: expected_content.clone(),
+            what: removal,
+        }];
         queue::replace(txn, &entry, &QueuedEntry { steps, ..entry })?;
     }
-    folders.into_iter().try_for_each(|folder| queue_mtime(txn, folder))
+    folders
+        .into_iter()
+        .try_for_each(|folder| queue_mtime(txn, folder))
 }
 
 /// Takes a file's deletion out of the outbox, if it is the last change to both the file and its name `at`.
@@ -125,9 +155,21 @@ pub(super) fn take_removal(
     at: &Location,
     replacement: NodeId,
 ) -> Result<Option<(NodeId, Option<ManifestRoot>)>> {
-    let Some(flag) = dirty::name_flag(txn, at)? else { return Ok(None) };
-    let Some(entry) = queue::get_entry(txn, flag.last_entry)? else { return Ok(None) };
-    let [OutboxStep::Unlink { at: location, node, was: expected_content, .. }] = &entry.steps[..] else {
+    let Some(flag) = dirty::name_flag(txn, at)? else {
+        return Ok(None);
+    };
+    let Some(entry) = queue::get_entry(txn, flag.last_entry)? else {
+        return Ok(None);
+    };
+    let [
+        OutboxStep::Unlink {
+            at: location,
+            node,
+            was: expected_content,
+            ..
+        },
+    ] = &entry.steps[..]
+    else {
         return Ok(None);
     };
     let removed = (*node, expected_content.clone());
@@ -147,25 +189,48 @@ pub(super) fn take_removal(
 /// application goes quiet, or be moved after the deletion of an ancestor folder.
 pub(super) fn queue_mtime(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     // The file may have been removed by an earlier commit, so its folder may be gone by now.
-    let Some(node) = txn.find_node(folder)?.filter(|node| node.nlink > 0) else { return Ok(()) };
-    let attrs = Attrs { mtime: Some(node.mtime), ..Attrs::default() };
+    let Some(node) = txn.find_node(folder)?.filter(|node| node.nlink > 0) else {
+        return Ok(());
+    };
+    let attrs = Attrs {
+        mtime: Some(node.mtime),
+        ..Attrs::default()
+    };
     if let Some(entry) = last_entry(txn, folder)?
         && let [OutboxStep::Attrs { attrs: earlier, .. }] = entry.steps[..]
-        && earlier == (Attrs { mtime: earlier.mtime, ..Attrs::default() })
+        && earlier
+            == (Attrs {
+                mtime: earlier.mtime,
+                ..Attrs::default()
+            })
         && !queue::is_sent(txn, entry.number)?
     {
         queue::dequeue(txn, entry)?;
     }
-    queue::coalesce_or_append(txn, OutboxStep::Attrs { node: folder, attrs })
+    queue::coalesce_or_append(
+        txn,
+        OutboxStep::Attrs {
+            node: folder,
+            attrs,
+        },
+    )
 }
 
 /// Returns the last entry that touches a folder. The folder's dirty flag may still point at a later entry
 /// that has been removed.
 fn last_entry(txn: &Txn<'_>, folder: NodeId) -> Result<Option<QueuedEntry>> {
-    let Some(flag) = dirty::node_flag(txn, folder)? else { return Ok(None) };
+    let Some(flag) = dirty::node_flag(txn, folder)? else {
+        return Ok(None);
+    };
     for number in (flag.last_entry.saturating_sub(MAX_MTIME_SEARCH)..=flag.last_entry).rev() {
-        let Some(entry) = queue::get_entry(txn, number)? else { continue };
-        if entry.steps.iter().any(|step| step.touched().nodes.contains(&folder)) {
+        let Some(entry) = queue::get_entry(txn, number)? else {
+            continue;
+        };
+        if entry
+            .steps
+            .iter()
+            .any(|step| step.touched().nodes.contains(&folder))
+        {
             return Ok(Some(entry));
         }
     }
@@ -175,7 +240,10 @@ fn last_entry(txn: &Txn<'_>, folder: NodeId) -> Result<Option<QueuedEntry>> {
 /// For a file that was deleted locally with unsent content, returns the content that the server has or will
 /// have.
 pub(super) fn server_content_of_removed(txn: &Txn<'_>, id: NodeId) -> Result<Option<ManifestRoot>> {
-    match txn.record(RawTable::Removals, &keys::node_record(id))?.as_deref() {
+    match txn
+        .record(RawTable::Removals, &keys::node_record(id))?
+        .as_deref()
+    {
         None | Some(REMOVED_ON_SERVER) => Ok(None),
         Some([UNSENT_TAG, manifest_root @ ..]) => decode(manifest_root).map(Some),
         Some(_) => Err(Error::corrupt("invalid removal record")),
@@ -185,7 +253,9 @@ pub(super) fn server_content_of_removed(txn: &Txn<'_>, id: NodeId) -> Result<Opt
 /// Returns the step that sends the content of a restored node, if the node was removed before that
 /// content was sent.
 pub(super) fn unsent_content(txn: &Txn<'_>, id: NodeId) -> Result<Option<OutboxStep>> {
-    let Some(server_content) = server_content_of_removed(txn, id)? else { return Ok(None) };
+    let Some(server_content) = server_content_of_removed(txn, id)? else {
+        return Ok(None);
+    };
     let node = txn.node(id)?;
     let content = |manifest_root: &ManifestRoot| OutboxStep::Content {
         node: id,

@@ -69,7 +69,9 @@ pub(super) fn excess_names(id: NodeId) -> Vec<u8> {
 
 /// Returns the number or id that follows the prefix of a key.
 pub(super) fn parse_number(key: &[u8]) -> Result<u64> {
-    let number = key[1..].try_into().map_err(|_| Error::corrupt("outbox key without a number"))?;
+    let number = key[1..]
+        .try_into()
+        .map_err(|_| Error::corrupt("outbox key without a number"))?;
     Ok(u64::from_be_bytes(number))
 }
 
@@ -84,8 +86,11 @@ pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
 
 /// Decodes a record in JSON. If it is missing, returns the default.
 pub(crate) fn from_json<T: Default + DeserializeOwned>(record: Option<Vec<u8>>) -> Result<T> {
-    let Some(json) = record else { return Ok(T::default()) };
-    serde_json::from_slice(&json).map_err(|e| Error::corrupt("invalid mirror record").with_source(e))
+    let Some(json) = record else {
+        return Ok(T::default());
+    };
+    serde_json::from_slice(&json)
+        .map_err(|e| Error::corrupt("invalid mirror record").with_source(e))
 }
 
 #[cfg(test)]

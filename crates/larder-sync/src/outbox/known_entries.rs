@@ -34,7 +34,11 @@ impl KnownEntries {
 
     /// Returns the operation that stores this value for `folder`.
     pub(crate) fn record(&self, folder: NodeId) -> Op {
-        Op::SetRecord { table: RawTable::Mirror, key: keys::node_record(folder), value: Some(self.encode()) }
+        Op::SetRecord {
+            table: RawTable::Mirror,
+            key: keys::node_record(folder),
+            value: Some(self.encode()),
+        }
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -60,7 +64,10 @@ impl KnownEntries {
 /// Records that the server may have changed the names in a folder. A fully listed folder still counts as
 /// known while the server is unreachable.
 pub(super) fn mark_outdated(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
-    match txn.record(RawTable::Mirror, &keys::node_record(folder))?.as_deref() {
+    match txn
+        .record(RawTable::Mirror, &keys::node_record(folder))?
+        .as_deref()
+    {
         Some(ALL_NAMES | OUTDATED_NAMES) => txn.apply(KnownEntries::Outdated.record(folder)),
         Some(_) => txn.apply(KnownEntries::Nothing.record(folder)),
         None => Ok(()),
@@ -70,7 +77,10 @@ pub(super) fn mark_outdated(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
 /// Records that a folder has replaced one that this device created. The folder that it replaced could be used
 /// offline, so until it is listed, it counts as known while the server is unreachable.
 pub(super) fn mark_merged(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
-    match txn.record(RawTable::Mirror, &keys::node_record(folder))?.as_deref() {
+    match txn
+        .record(RawTable::Mirror, &keys::node_record(folder))?
+        .as_deref()
+    {
         Some(ALL_NAMES) => Ok(()),
         _ => txn.apply(KnownEntries::Outdated.record(folder)),
     }

@@ -19,7 +19,10 @@ fn add_excess_names(txn: &mut Txn<'_>, node: &Node, count: i64) -> Result<()> {
         return Ok(());
     }
     let excess = excess_names(txn, node.id)? + count;
-    txn.write(keys::excess_names(node.id), (excess != 0).then(|| encode(&excess)));
+    txn.write(
+        keys::excess_names(node.id),
+        (excess != 0).then(|| encode(&excess)),
+    );
     Ok(())
 }
 
@@ -27,11 +30,20 @@ fn add_excess_names(txn: &mut Txn<'_>, node: &Node, count: i64) -> Result<()> {
 pub(super) fn add_name(txn: &mut Txn<'_>, at: Location, node: &Node, is_new: bool) -> Result<()> {
     txn.record_link(at.0, &at.1, node, true);
     txn.put_entry(at.0, at.1, node.id);
-    add_excess_names(txn, node, if is_new { 1 - i64::from(node.nlink) } else { 1 })
+    add_excess_names(
+        txn,
+        node,
+        if is_new { 1 - i64::from(node.nlink) } else { 1 },
+    )
 }
 
 /// Removes a name that the server does not have.
-pub(super) fn remove_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, node: &Node) -> Result<()> {
+pub(super) fn remove_name(
+    txn: &mut Txn<'_>,
+    parent: NodeId,
+    name: Name,
+    node: &Node,
+) -> Result<()> {
     txn.record_link(parent, &name, node, false);
     txn.remove_entry(parent, name, node.id);
     add_excess_names(txn, node, -1)
@@ -46,14 +58,21 @@ pub(super) fn adjust_link_count(txn: &mut Txn<'_>, node: &Node, link_count: u32)
 
 /// Returns true if a file has more than one name, locally or on the server.
 pub(super) fn has_other_names(txn: &Txn<'_>, node: &Node) -> Result<bool> {
-    Ok(!node.is_folder() && (node.nlink > 1 || i64::from(node.nlink) + excess_names(txn, node.id)? > 1))
+    Ok(!node.is_folder()
+        && (node.nlink > 1 || i64::from(node.nlink) + excess_names(txn, node.id)? > 1))
 }
 
 /// Raises the link count of a file to its number of local names.
 pub(super) fn raise_link_count(txn: &mut Txn<'_>, mut node: Node) -> Result<Node> {
-    let excess = if node.is_folder() { 0 } else { excess_names(txn, node.id)? };
+    let excess = if node.is_folder() {
+        0
+    } else {
+        excess_names(txn, node.id)?
+    };
     if excess > 0 {
-        let link_count = u32::try_from(excess).unwrap_or(u32::MAX).saturating_add(node.nlink);
+        let link_count = u32::try_from(excess)
+            .unwrap_or(u32::MAX)
+            .saturating_add(node.nlink);
         node.nlink = adjust_link_count(txn, &node, link_count)?;
         txn.save(&node);
     }
@@ -63,11 +82,18 @@ pub(super) fn raise_link_count(txn: &mut Txn<'_>, mut node: Node) -> Result<Node
 /// Applies `raise_link_count` to the file that `op` unlinks or overwrites. This is needed because a file's
 /// content is deleted along with its last link.
 pub(super) fn raise_link_count_before(txn: &mut Txn<'_>, op: &Op) -> Result<()> {
-    let (Op::Unlink { parent, name, .. } | Op::Rename { to: (parent, name), .. }) = op else {
+    let (Op::Unlink { parent, name, .. }
+    | Op::Rename {
+        to: (parent, name), ..
+    }) = op
+    else {
         return Ok(());
     };
     match txn.entry(*parent, name)? {
-        Some(id) => txn.node(id).and_then(|node| raise_link_count(txn, node)).map(drop),
+        Some(id) => txn
+            .node(id)
+            .and_then(|node| raise_link_count(txn, node))
+            .map(drop),
         None => Ok(()),
     }
 }

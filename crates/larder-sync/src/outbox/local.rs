@@ -9,7 +9,9 @@
 
 use super::queue::QueueState;
 use super::{dirty, file_removal, keys, known_entries, link_counts, queue, rewrite};
-use larder_core::{Error, MAX_CREATE_XATTRS_BYTES, Node, NodeId, NodeWithXattrs, OutboxStep, Result};
+use larder_core::{
+    Error, MAX_CREATE_XATTRS_BYTES, Node, NodeId, NodeWithXattrs, OutboxStep, Result,
+};
 use larder_store::catalog::{Op, Unlink};
 use larder_store::kv_catalog::Txn;
 
@@ -47,7 +49,11 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
     };
     txn.apply_local(op)?;
     for step in &steps {
-        let restored = if let OutboxStep::Undelete { node, .. } = step { Some(*node) } else { None };
+        let restored = if let OutboxStep::Undelete { node, .. } = step {
+            Some(*node)
+        } else {
+            None
+        };
         if let Some(id) = step.removed_file().or(restored) {
             file_removal::forget_removal(txn, id)?;
         }
@@ -62,12 +68,29 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
         if node.is_folder() {
             known_entries::mark_fully_known(txn, id)?;
         }
-        let location =
-            (node.parent, node.name.clone().ok_or_else(|| Error::corrupt(format!("node {id} has no name")))?);
+        let location = (
+            node.parent,
+            node.name
+                .clone()
+                .ok_or_else(|| Error::corrupt(format!("node {id} has no name")))?,
+        );
         let (created, rest) = with_xattrs(txn, node)?;
-        queue::append(txn, vec![OutboxStep::Create { at: location.clone(), node: Box::new(created) }])?;
+        queue::append(
+            txn,
+            vec![OutboxStep::Create {
+                at: location.clone(),
+                node: Box::new(created),
+            }],
+        )?;
         for (name, value) in rest {
-            queue::append(txn, vec![OutboxStep::Xattr { node: id, name, value: Some(value) }])?;
+            queue::append(
+                txn,
+                vec![OutboxStep::Xattr {
+                    node: id,
+                    name,
+                    value: Some(value),
+                }],
+            )?;
         }
         return if published_draft.is_some() {
             dirty::unmark(txn, keys::dirty_name(location.0, &location.1)).map(drop)
@@ -85,7 +108,13 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
     let is_invisible = |id: NodeId| txn.node(id).map(|node| node.draft || node.nlink == 0);
     let step = match op {
         Op::Create { .. } => return Ok(Some(Vec::new())),
-        Op::SetContent { node, root: manifest_root, mtime, base, .. } => {
+        Op::SetContent {
+            node,
+            root: manifest_root,
+            mtime,
+            base,
+            ..
+        } => {
             let before = txn.node(*node)?;
             if before.draft {
                 return Ok(Some(Vec::new()));
@@ -106,13 +135,21 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
         // Skip changes that have no effect. For example, when run as root, SQLite sets a file's owner again
         // every time it opens the file.
         Op::SetAttrs { node, attrs } if attrs.matches(&txn.node(*node)?) => return Ok(None),
-        Op::SetAttrs { node, attrs } if !is_invisible(*node)? => {
-            OutboxStep::Attrs { node: *node, attrs: *attrs }
-        }
-        Op::SetXattr { node, name, value, .. } if !is_invisible(*node)? => {
-            OutboxStep::Xattr { node: *node, name: name.clone(), value: value.clone() }
-        }
-        Op::Link { node, parent, name } => OutboxStep::Link { node: *node, at: (*parent, name.clone()) },
+        Op::SetAttrs { node, attrs } if !is_invisible(*node)? => OutboxStep::Attrs {
+            node: *node,
+            attrs: *attrs,
+        },
+        Op::SetXattr {
+            node, name, value, ..
+        } if !is_invisible(*node)? => OutboxStep::Xattr {
+            node: *node,
+            name: name.clone(),
+            value: value.clone(),
+        },
+        Op::Link { node, parent, name } => OutboxStep::Link {
+            node: *node,
+            at: (*parent, name.clone()),
+        },
         Op::Unlink { parent, name, mode } => {
             let node = txn.lookup(*parent, name)?;
             if node.draft {
@@ -135,19 +172,36 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
             }
             // The server does not have drafts, so the name is free there.
             let replaced = target.filter(|target| !target.draft);
-            let replaces = replaced.map(|t| (t.id, t.manifest_root().filter(|_| t.nlink == 1).cloned()));
-            OutboxStep::Rename { node: node.id, from: from.clone(), to: to.clone(), over: replaces }
+            let replaces =
+                replaced.map(|t| (t.id, t.manifest_root().filter(|_| t.nlink == 1).cloned()));
+            OutboxStep::Rename {
+                node: node.id,
+                from: from.clone(),
+                to: to.clone(),
+                over: replaces,
+            }
         }
         Op::Exchange { a, b } => {
             let node_a = txn.lookup(a.0, &a.1)?.id;
             let node_b = txn.lookup(b.0, &b.1)?.id;
-            OutboxStep::Exchange { a: (a.clone(), node_a), b: (b.clone(), node_b) }
+            OutboxStep::Exchange {
+                a: (a.clone(), node_a),
+                b: (b.clone(), node_b),
+            }
         }
-        Op::Revive { node, .. } if txn.node(*node)?.draft || txn.is_visible(*node)? => return Ok(None),
+        Op::Revive { node, .. } if txn.node(*node)?.draft || txn.is_visible(*node)? => {
+            return Ok(None);
+        }
         Op::Undelete { node, to } | Op::Revive { node, to } => {
-            let undelete = OutboxStep::Undelete { node: *node, to: to.clone() };
+            let undelete = OutboxStep::Undelete {
+                node: *node,
+                to: to.clone(),
+            };
             return Ok(Some(
-                [undelete].into_iter().chain(file_removal::unsent_content(txn, *node)?).collect(),
+                [undelete]
+                    .into_iter()
+                    .chain(file_removal::unsent_content(txn, *node)?)
+                    .collect(),
             ));
         }
         _ => return Ok(None),
@@ -164,7 +218,12 @@ fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
     for name in txn.xattr_names(node.id)? {
         let value = txn.xattr(node.id, &name)?.unwrap_or_default();
         bytes += name.len() + value.len();
-        if bytes <= MAX_CREATE_XATTRS_BYTES { &mut xattrs } else { &mut rest }.push((name, value));
+        if bytes <= MAX_CREATE_XATTRS_BYTES {
+            &mut xattrs
+        } else {
+            &mut rest
+        }
+        .push((name, value));
     }
     Ok((NodeWithXattrs::new(node, xattrs), rest))
 }
@@ -180,11 +239,23 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
             }
         } else {
             file_removal::cancel_creation(txn, dropped.creation_entries)?;
-            let OutboxStep::Rename { node, to, over: replaces, .. } = &mut step else { return Ok(()) };
+            let OutboxStep::Rename {
+                node,
+                to,
+                over: replaces,
+                ..
+            } = &mut step
+            else {
+                return Ok(());
+            };
             *replaces = file_removal::take_removal(txn, to, *node)?;
         }
     }
-    if rename_creation(txn, &step)? { Ok(()) } else { queue::coalesce_or_append(txn, step) }
+    if rename_creation(txn, &step)? {
+        Ok(())
+    } else {
+        queue::coalesce_or_append(txn, step)
+    }
 }
 
 /// If `step` renames a node that the server does not have yet, rewrites the pending create to use the new
@@ -198,14 +269,35 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
 /// entry in between depends on it. It keeps its operation id, so that the server recognizes the old entry if
 /// this device is restored from a backup.
 fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
-    let OutboxStep::Rename { node, to, over: None, .. } = step else { return Ok(false) };
+    let OutboxStep::Rename {
+        node,
+        to,
+        over: None,
+        ..
+    } = step
+    else {
+        return Ok(false);
+    };
     let sole_step_flag = dirty::node_flag(txn, *node)?.filter(|flag| flag.count == 1);
-    let entry = sole_step_flag.map(|flag| queue::get_entry(txn, flag.last_entry)).transpose()?.flatten();
+    let entry = sole_step_flag
+        .map(|flag| queue::get_entry(txn, flag.last_entry))
+        .transpose()?
+        .flatten();
     let Some(entry) = entry else { return Ok(false) };
-    let [OutboxStep::Create { at: from, node: new_node }] = &entry.steps[..] else { return Ok(false) };
+    let [
+        OutboxStep::Create {
+            at: from,
+            node: new_node,
+        },
+    ] = &entry.steps[..]
+    else {
+        return Ok(false);
+    };
     // Check that the entry creates this very node. If the node is a folder, the only entry that refers to it
     // may instead create something inside it.
-    if new_node.node.id != *node || dirty::name_flag(txn, to)?.is_some() || queue::is_sent(txn, entry.number)?
+    if new_node.node.id != *node
+        || dirty::name_flag(txn, to)?.is_some()
+        || queue::is_sent(txn, entry.number)?
     {
         return Ok(false);
     }
@@ -214,7 +306,14 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
         return Ok(false);
     }
     let from = from.clone();
-    queue::append_as(txn, entry.op_id, vec![OutboxStep::Create { at: to.clone(), node: new_node.clone() }])?;
+    queue::append_as(
+        txn,
+        entry.op_id,
+        vec![OutboxStep::Create {
+            at: to.clone(),
+            node: new_node.clone(),
+        }],
+    )?;
     dirty::release_name(txn, &from)?;
     queue::dequeue(txn, entry)?;
     if from.0 != to.0 {
@@ -231,11 +330,24 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
 pub(crate) fn start_session(txn: &mut Txn<'_>, session_id: u64) -> Result<()> {
     rewrite::record_sent(txn, u64::MAX, Vec::new())?;
     let state = queue::queue_state(txn)?;
-    queue::save_queue_state(txn, QueueState { session_id, ..state });
+    queue::save_queue_state(
+        txn,
+        QueueState {
+            session_id,
+            ..state
+        },
+    );
     // On a device, only files can be drafts.
     for Node { parent, name, .. } in txn.drafts()? {
         let name = name.ok_or_else(|| Error::corrupt("draft without a name"))?;
-        apply(txn, Op::Unlink { parent, name, mode: Unlink::File })?;
+        apply(
+            txn,
+            Op::Unlink {
+                parent,
+                name,
+                mode: Unlink::File,
+            },
+        )?;
     }
     Ok(())
 }

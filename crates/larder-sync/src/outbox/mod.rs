@@ -57,7 +57,10 @@ pub struct MirrorStore {
 impl MirrorStore {
     /// Creates a store on top of `catalog`.
     pub fn new(catalog: Arc<dyn Transactional>) -> Self {
-        Self { catalog, first_queued: AtomicU64::new(0) }
+        Self {
+            catalog,
+            first_queued: AtomicU64::new(0),
+        }
     }
 
     /// Returns the catalog, for reading. It never contacts the server.
@@ -67,9 +70,10 @@ impl MirrorStore {
 
     /// Applies a local commit, and queues its changes to names and nodes in the outbox.
     pub fn commit(&self, commit: Commit) -> Result<Committed> {
-        self.catalog.transact(commit, &DeviceHooks, &mut |txn, ops| {
-            ops.into_iter().try_for_each(|op| local::apply(txn, op))
-        })
+        self.catalog
+            .transact(commit, &DeviceHooks, &mut |txn, ops| {
+                ops.into_iter().try_for_each(|op| local::apply(txn, op))
+            })
     }
 
     /// Runs `edit` in a transaction and commits it, without queuing anything automatically.
@@ -79,7 +83,13 @@ impl MirrorStore {
         durability: Durability,
         edit: impl FnOnce(&mut Txn<'_>) -> Result<()>,
     ) -> Result<Committed> {
-        let commit = Commit { at, op_id: None, preconditions: Vec::new(), ops: Vec::new(), durability };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops: Vec::new(),
+            durability,
+        };
         let mut edit = Some(edit);
         self.catalog.transact(commit, &DeviceHooks, &mut |txn, _| {
             edit.take().expect("a commit without a quota runs once")(txn)
@@ -93,7 +103,8 @@ impl MirrorStore {
         // this number.
         let next = self.queue_state()?.next_number;
         let after = number.max(lower_bound).checked_sub(1).map(keys::entry);
-        let entries = queue::parse_entries(&self.catalog.pairs(OUTBOX_PREFIX, after.as_deref(), limit)?)?;
+        let entries =
+            queue::parse_entries(&self.catalog.pairs(OUTBOX_PREFIX, after.as_deref(), limit)?)?;
         if number <= lower_bound && limit > 0 {
             let first = entries.first().map_or(next, |entry| entry.number);
             self.first_queued.fetch_max(first, Ordering::Relaxed);
@@ -109,14 +120,19 @@ impl MirrorStore {
     /// Returns the number of outbox steps that touch `node` or, if `name` is given, that name in the folder
     /// `node`.
     pub fn pending_step_count(&self, node: NodeId, name: Option<&Name>) -> Result<u32> {
-        let key = name.map_or_else(|| keys::dirty_node(node), |name| keys::dirty_name(node, name));
-        Ok(keys::decode_optional(self.catalog.value(&key)?)?.map_or(0, |flag: DirtyFlag| flag.count))
+        let key = name.map_or_else(
+            || keys::dirty_node(node),
+            |name| keys::dirty_name(node, name),
+        );
+        Ok(keys::decode_optional(self.catalog.value(&key)?)?
+            .map_or(0, |flag: DirtyFlag| flag.count))
     }
 
     /// Iterates over the nodes that outbox entries touch.
     pub(crate) fn dirty_nodes(&self) -> impl Iterator<Item = Result<NodeId>> {
         paginate(|last: Option<&KeyValue>| {
-            self.catalog.pairs(keys::DIRTY_NODES, last.map(|(key, _)| &key[..]), PAGE_SIZE)
+            self.catalog
+                .pairs(keys::DIRTY_NODES, last.map(|(key, _)| &key[..]), PAGE_SIZE)
         })
         .map(|pair| keys::parse_number(&pair?.0).map(NodeId))
     }
@@ -130,22 +146,34 @@ impl MirrorStore {
     /// Returns the sorted numbers of the entries that were skipped when later ones were claimed for sending,
     /// and can therefore still be modified.
     pub(crate) fn open_numbers(&self) -> Result<Vec<u64>> {
-        keys::from_json(self.catalog.record(RawTable::PushState, keys::OPEN_NUMBERS)?)
+        keys::from_json(
+            self.catalog
+                .record(RawTable::PushState, keys::OPEN_NUMBERS)?,
+        )
     }
 
     /// Returns the newest reconciliation request.
     pub(crate) fn latest_reconcile_marker(&self) -> Result<ReconcileMarker> {
-        keys::from_json(self.catalog.record(RawTable::PushState, keys::RECONCILE_MARKER)?)
+        keys::from_json(
+            self.catalog
+                .record(RawTable::PushState, keys::RECONCILE_MARKER)?,
+        )
     }
 
     /// Returns how much of a folder's contents is known.
     pub(crate) fn known_entries(&self, folder: NodeId) -> Result<KnownEntries> {
-        KnownEntries::decode(self.catalog.record(RawTable::Mirror, &keys::node_record(folder))?.as_deref())
+        KnownEntries::decode(
+            self.catalog
+                .record(RawTable::Mirror, &keys::node_record(folder))?
+                .as_deref(),
+        )
     }
 
     /// Returns true if a node's last name was removed on the server rather than on this device.
     pub(crate) fn is_removed_on_server(&self, node: NodeId) -> Result<bool> {
-        let record = self.catalog.record(RawTable::Removals, &keys::node_record(node))?;
+        let record = self
+            .catalog
+            .record(RawTable::Removals, &keys::node_record(node))?;
         // Also check the link count, because a node restored on the server keeps its record until this device
         // deletes the node.
         Ok(record.as_deref() == Some(file_removal::REMOVED_ON_SERVER)

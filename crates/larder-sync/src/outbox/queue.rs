@@ -43,12 +43,19 @@ pub(crate) struct ReconcileMarker {
 
 /// Decodes the entries from a scan of the outbox.
 pub(super) fn parse_entries(pairs: &[KeyValue]) -> Result<Vec<QueuedEntry>> {
-    pairs.iter().map(|(key, value)| parse_entry(keys::parse_number(key)?, value)).collect()
+    pairs
+        .iter()
+        .map(|(key, value)| parse_entry(keys::parse_number(key)?, value))
+        .collect()
 }
 
 fn parse_entry(number: u64, bytes: &[u8]) -> Result<QueuedEntry> {
     let (op_id, steps) = decode(bytes)?;
-    Ok(QueuedEntry { number, op_id: OpId(op_id), steps })
+    Ok(QueuedEntry {
+        number,
+        op_id: OpId(op_id),
+        steps,
+    })
 }
 
 /// Coalesces a step into the last entry of its node, or else appends it.
@@ -81,7 +88,11 @@ pub(super) fn coalesce_or_append(txn: &mut Txn<'_>, step: OutboxStep) -> Result<
 
 pub(super) fn append(txn: &mut Txn<'_>, steps: Vec<OutboxStep>) -> Result<()> {
     let state = queue_state(txn)?;
-    append_as(txn, OpId((u128::from(state.session_id) << 64) | u128::from(state.next_number)), steps)
+    append_as(
+        txn,
+        OpId((u128::from(state.session_id) << 64) | u128::from(state.next_number)),
+        steps,
+    )
 }
 
 /// Appends an entry with the given operation id.
@@ -89,7 +100,14 @@ pub(super) fn append_as(txn: &mut Txn<'_>, op_id: OpId, steps: Vec<OutboxStep>) 
     let mut state = queue_state(txn)?;
     let number = state.next_number;
     dirty::mark_all(txn, &steps, number)?;
-    save_entry(txn, &QueuedEntry { number, op_id, steps });
+    save_entry(
+        txn,
+        &QueuedEntry {
+            number,
+            op_id,
+            steps,
+        },
+    );
     state.next_number += 1;
     state.len += 1;
     save_queue_state(txn, state);
@@ -115,10 +133,23 @@ pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
 pub(super) fn request_reconcile(txn: &mut Txn<'_>) -> Result<()> {
     let state = queue_state(txn)?;
     let latest = latest_reconcile_marker(txn)?;
-    let marker = ReconcileMarker { count: latest.count + 1, wait_for_entries_below: state.next_number };
-    txn.set_record(RawTable::PushState, keys::RECONCILE_MARKER, Some(keys::to_json(&marker)))?;
+    let marker = ReconcileMarker {
+        count: latest.count + 1,
+        wait_for_entries_below: state.next_number,
+    };
+    txn.set_record(
+        RawTable::PushState,
+        keys::RECONCILE_MARKER,
+        Some(keys::to_json(&marker)),
+    )?;
     if !state.needs_reconcile {
-        save_queue_state(txn, QueueState { needs_reconcile: true, ..state });
+        save_queue_state(
+            txn,
+            QueueState {
+                needs_reconcile: true,
+                ..state
+            },
+        );
     }
     Ok(())
 }
@@ -131,7 +162,13 @@ fn latest_reconcile_marker(txn: &Txn<'_>) -> Result<ReconcileMarker> {
 pub(crate) fn finish_reconcile(txn: &mut Txn<'_>, marker: ReconcileMarker) -> Result<()> {
     let state = queue_state(txn)?;
     if state.needs_reconcile && latest_reconcile_marker(txn)? == marker {
-        save_queue_state(txn, QueueState { needs_reconcile: false, ..state });
+        save_queue_state(
+            txn,
+            QueueState {
+                needs_reconcile: false,
+                ..state
+            },
+        );
     }
     Ok(())
 }
@@ -142,7 +179,10 @@ pub(super) fn replace_later(
     entry: QueuedEntry,
     later: QueuedEntry,
 ) -> Result<QueuedEntry> {
-    let moved = QueuedEntry { number: later.number, ..entry.clone() };
+    let moved = QueuedEntry {
+        number: later.number,
+        ..entry.clone()
+    };
     replace(txn, &later, &moved)?;
     let mut open = open_numbers(txn)?;
     open.retain(|number| ![entry.number, moved.number].contains(number));
@@ -184,7 +224,10 @@ pub(super) fn get_entry(txn: &Txn<'_>, number: u64) -> Result<Option<QueuedEntry
 }
 
 pub(super) fn save_entry(txn: &mut Txn<'_>, entry: &QueuedEntry) {
-    txn.write(keys::entry(entry.number), Some(encode(&(entry.op_id.0, &entry.steps))));
+    txn.write(
+        keys::entry(entry.number),
+        Some(encode(&(entry.op_id.0, &entry.steps))),
+    );
 }
 
 pub(super) fn queue_state(txn: &Txn<'_>) -> Result<QueueState> {

@@ -3,7 +3,8 @@
 use super::queue::QueueState;
 use super::{dirty, file_removal, keys, known_entries, queue, server_state, times};
 use larder_core::{
-    Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result, Timestamp,
+    Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
+    Timestamp,
 };
 use larder_store::catalog::{Op, Replace, step_to_ops};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Txn};
@@ -45,19 +46,34 @@ pub struct Redirect {
 impl Rewrite {
     /// Creates a rewrite that only replaces an entry's steps.
     pub(crate) fn new(entry: &QueuedEntry, steps: Vec<OutboxStep>) -> Self {
-        Self { number: entry.number, steps, ..Self::default() }
+        Self {
+            number: entry.number,
+            steps,
+            ..Self::default()
+        }
     }
 
     /// Replaces the entry. Fails with `Exists` if the new name in `moved` is taken.
     pub(crate) fn apply(self, txn: &mut Txn<'_>) -> Result<()> {
-        let Self { number, steps, moved, redirected, merged, records } = self;
+        let Self {
+            number,
+            steps,
+            moved,
+            redirected,
+            merged,
+            records,
+        } = self;
         // Rewrite the steps first, because folders may be merged into a folder that those steps create.
         rewrite(txn, number, steps)?;
-        merged.into_iter().try_for_each(|(from, to)| merge_queued(txn, number, from, *to))?;
+        merged
+            .into_iter()
+            .try_for_each(|(from, to)| merge_queued(txn, number, from, *to))?;
         if let Some((node, from, to)) = moved {
             move_queued(txn, number, node, [from, to])?;
         }
-        redirected.into_iter().try_for_each(|redirect| redirect_queued(txn, number, redirect))?;
+        redirected
+            .into_iter()
+            .try_for_each(|redirect| redirect_queued(txn, number, redirect))?;
         records.into_iter().try_for_each(|record| txn.apply(record))
     }
 }
@@ -69,7 +85,13 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
     let state = queue::queue_state(txn)?;
     let before = before.min(state.next_number);
     if before > state.sealed_below {
-        queue::save_queue_state(txn, QueueState { sealed_below: before, ..state });
+        queue::save_queue_state(
+            txn,
+            QueueState {
+                sealed_below: before,
+                ..state
+            },
+        );
     }
     // At startup, an unreadable record is simply replaced.
     let open = match queue::open_numbers(txn) {
@@ -79,8 +101,12 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
     if open != except {
         queue::save_open_numbers(txn, &except)?;
     }
-    let is_reopened = |number: &u64| *number < state.sealed_below && open.binary_search(number).is_err();
-    except.into_iter().filter(is_reopened).try_for_each(|number| coalesce_later(txn, number))
+    let is_reopened =
+        |number: &u64| *number < state.sealed_below && open.binary_search(number).is_err();
+    except
+        .into_iter()
+        .filter(is_reopened)
+        .try_for_each(|number| coalesce_later(txn, number))
 }
 
 /// Replaces the steps of an entry; without steps the entry is removed.
@@ -96,23 +122,40 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
         return queue::dequeue(txn, entry);
     }
     let creates = |steps: &[OutboxStep], id| {
-        steps.iter().any(|step| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id))
+        steps
+            .iter()
+            .any(|step| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id))
     };
-    queue::replace(txn, &entry, &QueuedEntry { steps: steps.clone(), ..entry })?;
+    queue::replace(
+        txn,
+        &entry,
+        &QueuedEntry {
+            steps: steps.clone(),
+            ..entry
+        },
+    )?;
     for step in steps {
-        let OutboxStep::Create { at, node } = &step else { continue };
+        let OutboxStep::Create { at, node } = &step else {
+            continue;
+        };
         let id = node.node.id;
         if let Some(existing) = txn.find_node(id)? {
             if !creates(&entry.steps, id) {
                 queue_other_xattrs(txn, id, node)?;
-                txn.save(&Node { btime: node.node.btime, ..existing });
+                txn.save(&Node {
+                    btime: node.node.btime,
+                    ..existing
+                });
             }
         } else if txn.is_alive(at.0)? {
             if node.node.is_folder() {
                 known_entries::mark_fully_known(txn, id)?;
             }
             // Make the conflict copy appear locally right away.
-            step_to_ops(step).1.into_iter().try_for_each(|op| txn.apply(op))?;
+            step_to_ops(step)
+                .1
+                .into_iter()
+                .try_for_each(|op| txn.apply(op))?;
         }
     }
     Ok(())
@@ -131,7 +174,14 @@ fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, created: &NodeWithXattrs)
         if txn.find_node(to)?.is_some() {
             txn.put_xattr(to, &name, value.clone());
         }
-        queue::append(txn, vec![OutboxStep::Xattr { node: to, name, value }])?;
+        queue::append(
+            txn,
+            vec![OutboxStep::Xattr {
+                node: to,
+                name,
+                value,
+            }],
+        )?;
     }
     Ok(())
 }
@@ -146,15 +196,23 @@ fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, created: &NodeWithXattrs)
 /// The entry moves to the position of the last content change, because that content may refer to files from
 /// the entries in between.
 fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
-    let Some(mut entry) = queue::get_entry(txn, number)? else { return Ok(()) };
-    let Some(id) = entry.steps.first().and_then(OutboxStep::subject) else { return Ok(()) };
+    let Some(mut entry) = queue::get_entry(txn, number)? else {
+        return Ok(());
+    };
+    let Some(id) = entry.steps.first().and_then(OutboxStep::subject) else {
+        return Ok(());
+    };
     if cancel_if_removed(txn, &entry)? {
         return Ok(());
     }
     let mut later = LaterEntries::touching(id, number, txn)?;
     while let Some(mut next) = later.next(txn)? {
-        let [step] = &mut entry.steps[..] else { return Ok(()) };
-        let [later_step] = &mut next.steps[..] else { return Ok(()) };
+        let [step] = &mut entry.steps[..] else {
+            return Ok(());
+        };
+        let [later_step] = &mut next.steps[..] else {
+            return Ok(());
+        };
         if later_step.subject() == Some(id) && step.coalesce(later_step) {
             if matches!(later_step, OutboxStep::Content { .. }) {
                 entry = queue::replace_later(txn, entry, next)?;
@@ -166,7 +224,10 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
         }
         // If the file has been restored since its removal, this content is still needed.
         let is_last = dirty::node_flag(txn, id)?.is_some_and(|flag| flag.last_entry == next.number);
-        if let OutboxStep::Content { was: expected_content, .. } = step
+        if let OutboxStep::Content {
+            was: expected_content,
+            ..
+        } = step
             && later_step.removed_file() == Some(id)
             && is_last
         {
@@ -183,11 +244,19 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
 /// Cancels a rejected entry that creates a file which has since been deleted. The deletion could not cancel
 /// the entry while it counted as sent. Returns true if the entry was canceled.
 fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> {
-    let [OutboxStep::Create { node, .. }] = &creation.steps[..] else { return Ok(false) };
+    let [OutboxStep::Create { node, .. }] = &creation.steps[..] else {
+        return Ok(false);
+    };
     let id = node.node.id;
-    let Some(flag) = dirty::node_flag(txn, id)? else { return Ok(false) };
-    let Some(removal) = queue::get_entry(txn, flag.last_entry)? else { return Ok(false) };
-    let [last @ OutboxStep::Unlink { .. }] = &removal.steps[..] else { return Ok(false) };
+    let Some(flag) = dirty::node_flag(txn, id)? else {
+        return Ok(false);
+    };
+    let Some(removal) = queue::get_entry(txn, flag.last_entry)? else {
+        return Ok(false);
+    };
+    let [last @ OutboxStep::Unlink { .. }] = &removal.steps[..] else {
+        return Ok(false);
+    };
     if last.removed_file() != Some(id) {
         return Ok(false);
     }
@@ -210,11 +279,21 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
 /// Later entries that use the old name are rewritten, and the node is renamed locally unless it has since
 /// left the old name. If one of those entries replaces the node with another, the other node gets the new
 /// name instead.
-fn move_queued(txn: &mut Txn<'_>, number: u64, node: NodeId, [from, to]: [Location; 2]) -> Result<()> {
+fn move_queued(
+    txn: &mut Txn<'_>,
+    number: u64,
+    node: NodeId,
+    [from, to]: [Location; 2],
+) -> Result<()> {
     let mut occupant = Some(node);
     let mut later = LaterEntries::touching(node, number, txn)?;
-    while let Some(QueuedEntry { number, mut steps, .. }) = later.next(txn)? {
-        let Some(mut node) = occupant else { return Ok(()) };
+    while let Some(QueuedEntry {
+        number, mut steps, ..
+    }) = later.next(txn)?
+    {
+        let Some(mut node) = occupant else {
+            return Ok(());
+        };
         let old_steps = steps.clone();
         for step in &mut steps {
             match rename_in_step(step, node, &from, &to) {
@@ -247,7 +326,10 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
     server_state::apply_node(txn, to, true)?;
     known_entries::mark_merged(txn, id)?;
     let mut later = LaterEntries::touching(from, number, txn)?;
-    while let Some(QueuedEntry { number, mut steps, .. }) = later.next(txn)? {
+    while let Some(QueuedEntry {
+        number, mut steps, ..
+    }) = later.next(txn)?
+    {
         let old_steps = steps.clone();
         // Drops attributes of `from`, because the server will never have that folder.
         steps.retain(|step| match step {
@@ -290,8 +372,15 @@ fn move_entry(txn: &mut Txn<'_>, from: Location, to: Location) -> Result<()> {
 /// Redirects a file's later content changes to another file, which entry `number` creates from it. Locally,
 /// that other file gets the newest content right away.
 fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result<()> {
-    let Redirect { from, to, server_content } = redirect;
-    for step in queue::get_entry(txn, number)?.into_iter().flat_map(|entry| entry.steps) {
+    let Redirect {
+        from,
+        to,
+        server_content,
+    } = redirect;
+    for step in queue::get_entry(txn, number)?
+        .into_iter()
+        .flat_map(|entry| entry.steps)
+    {
         if let OutboxStep::Create { node, .. } = step
             && node.node.id == to
         {
@@ -300,10 +389,18 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
     }
     let mut newest = None;
     let mut later = LaterEntries::touching(from, number, txn)?;
-    while let Some(QueuedEntry { number, mut steps, .. }) = later.next(txn)? {
+    while let Some(QueuedEntry {
+        number, mut steps, ..
+    }) = later.next(txn)?
+    {
         let old_steps = steps.clone();
         for step in &mut steps {
-            if let OutboxStep::Content { node, was: expected_content, head: manifest_root, mtime } = step
+            if let OutboxStep::Content {
+                node,
+                was: expected_content,
+                head: manifest_root,
+                mtime,
+            } = step
                 && *node == from
             {
                 (*node, *expected_content) = (to, None);
@@ -343,7 +440,8 @@ struct LaterEntries {
 impl LaterEntries {
     /// Starts after entry `number`.
     fn touching(node: NodeId, number: u64, txn: &Txn<'_>) -> Result<Self> {
-        let own_steps = queue::get_entry(txn, number)?.map_or(0, |entry| count_touching_steps(&entry, node));
+        let own_steps =
+            queue::get_entry(txn, number)?.map_or(0, |entry| count_touching_steps(&entry, node));
         let total_steps = dirty::node_flag(txn, node)?.map_or(0, |flag| flag.count);
         Ok(Self {
             node,
@@ -383,7 +481,11 @@ impl LaterEntries {
 
 /// Returns how many steps of an entry touch a node.
 fn count_touching_steps(entry: &QueuedEntry, node: NodeId) -> u32 {
-    entry.steps.iter().filter(|step| step.touched().nodes.contains(&node)).count() as u32
+    entry
+        .steps
+        .iter()
+        .filter(|step| step.touched().nodes.contains(&node))
+        .count() as u32
 }
 
 /// Returns true if an entry does nothing but change or rename the node `id`.
@@ -410,14 +512,24 @@ enum NameChange {
 fn rename_in_step(step: &mut OutboxStep, id: NodeId, from: &Location, to: &Location) -> NameChange {
     match step {
         OutboxStep::Unlink { at, node, .. } if *node == id && at == from => *at = to.clone(),
-        OutboxStep::Rename { node, from: old, .. } if *node == id && old == from => *old = to.clone(),
-        OutboxStep::Rename { node, to: new, over: Some((over, _)), .. } if *over == id && new == from => {
+        OutboxStep::Rename {
+            node, from: old, ..
+        } if *node == id && old == from => *old = to.clone(),
+        OutboxStep::Rename {
+            node,
+            to: new,
+            over: Some((over, _)),
+            ..
+        } if *over == id && new == from => {
             *new = to.clone();
             return NameChange::TakenBy(*node);
         }
         OutboxStep::Exchange { a, b } => {
             let ends = [(&*a, &*b), (&*b, &*a)];
-            let taken = ends.iter().find(|(one, _)| (&one.0, one.1) == (from, id)).map(|(_, other)| other.1);
+            let taken = ends
+                .iter()
+                .find(|(one, _)| (&one.0, one.1) == (from, id))
+                .map(|(_, other)| other.1);
             for end in [a, b] {
                 if (&end.0, end.1) == (from, id) {
                     end.0 = to.clone();

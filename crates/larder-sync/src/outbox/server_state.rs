@@ -18,7 +18,9 @@ const MAX_STALE_NODES: usize = 30_000;
 /// folders that are unknown locally.
 pub fn apply_remote(txn: &mut Txn<'_>, change: RemoteChange) -> Result<()> {
     match change {
-        RemoteChange::Name { parent, name, node } => apply_name(txn, parent, name, node.map(|node| *node)),
+        RemoteChange::Name { parent, name, node } => {
+            apply_name(txn, parent, name, node.map(|node| *node))
+        }
         RemoteChange::Node(node) => apply_node(txn, *node, false).map(drop),
         RemoteChange::Gone(node) => apply_gone(txn, node),
     }
@@ -77,7 +79,10 @@ pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool
     }
     if is_restored {
         mark_tree_stale(txn, node.id)?;
-        if before.as_ref().is_some_and(|before| node.was_purged_since(before)) {
+        if before
+            .as_ref()
+            .is_some_and(|before| node.was_purged_since(before))
+        {
             // Request reconciliation, because lookups would find purged names until the folder is listed
             // again.
             queue::request_reconcile(txn)?;
@@ -92,12 +97,15 @@ fn was_deleted(txn: &Txn<'_>, before: &Node, updated: &Node) -> Result<bool> {
     if updated.was_purged_since(before) {
         return Ok(true);
     }
-    let is_same_location = |node: &Node| (node.parent, &node.name) == (updated.parent, &updated.name);
+    let is_same_location =
+        |node: &Node| (node.parent, &node.name) == (updated.parent, &updated.name);
     if before.nlink > 0 && is_same_location(before) {
         return Ok(false);
     }
     // The move may already have changed the old location in this commit.
-    let Some(before_commit) = txn.node_before(updated.id)? else { return Ok(before.nlink == 0) };
+    let Some(before_commit) = txn.node_before(updated.id)? else {
+        return Ok(before.nlink == 0);
+    };
     Ok(is_same_location(&before_commit) || !txn.was_alive(before_commit.id)?)
 }
 
@@ -113,9 +121,15 @@ fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
         }
         budget -= names.len();
         for name in names {
-            let Some(id) = txn.entry(folder, &name)? else { continue };
+            let Some(id) = txn.entry(folder, &name)? else {
+                continue;
+            };
             dirty::mark_stale(txn, id)?;
-            folders.extend(txn.find_node(id)?.filter(Node::is_folder).map(|folder| folder.id));
+            folders.extend(
+                txn.find_node(id)?
+                    .filter(Node::is_folder)
+                    .map(|folder| folder.id),
+            );
         }
         // The server cannot list a folder with local changes until it has received those changes.
         match dirty::node_flag(txn, folder)? {
@@ -129,9 +143,11 @@ fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
 /// Removes the old name of a node that now has only one. The old name may have stayed because of a local
 /// change that the server had not acknowledged.
 fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()> {
-    let (Some(old), Some(new)) = (&before.name, &updated.name) else { return Ok(()) };
-    let has_moved =
-        (before.parent, old) != (updated.parent, new) && (updated.is_folder() || updated.nlink <= 1);
+    let (Some(old), Some(new)) = (&before.name, &updated.name) else {
+        return Ok(());
+    };
+    let has_moved = (before.parent, old) != (updated.parent, new)
+        && (updated.is_folder() || updated.nlink <= 1);
     if has_moved
         && txn.entry(before.parent, old)? == Some(updated.id)
         && !dirty::is_name_dirty(txn, before.parent, old)?
@@ -145,9 +161,17 @@ fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()>
 /// Stores a node's extended attributes, keeping the local values of attributes that are `damaged` on the
 /// server. `is_new` means that the node has none stored yet. Returns true if any attribute changed.
 fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Result<bool> {
-    let NodeWithXattrs { node: Node { id, .. }, xattrs, damaged } = remote;
+    let NodeWithXattrs {
+        node: Node { id, .. },
+        xattrs,
+        damaged,
+    } = remote;
     let mut is_changed = false;
-    let old_names = if is_new { Vec::new() } else { txn.xattr_names(id)? };
+    let old_names = if is_new {
+        Vec::new()
+    } else {
+        txn.xattr_names(id)?
+    };
     for name in old_names {
         if xattrs.iter().all(|(local, _)| *local != name) && !damaged.contains(&name) {
             txn.put_xattr(id, &name, None);
@@ -169,11 +193,21 @@ fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Resu
 }
 
 /// Stores the node that a name refers to on the server. `None` means that the name does not exist there.
-fn apply_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, remote: Option<NodeWithXattrs>) -> Result<()> {
-    if remote.as_ref().is_some_and(|remote| remote.node.id == NodeId::ROOT) {
+fn apply_name(
+    txn: &mut Txn<'_>,
+    parent: NodeId,
+    name: Name,
+    remote: Option<NodeWithXattrs>,
+) -> Result<()> {
+    if remote
+        .as_ref()
+        .is_some_and(|remote| remote.node.id == NodeId::ROOT)
+    {
         return Ok(());
     }
-    let is_known_folder = txn.find_node(parent)?.is_some_and(|folder| folder.is_folder());
+    let is_known_folder = txn
+        .find_node(parent)?
+        .is_some_and(|folder| folder.is_folder());
     if dirty::is_name_dirty(txn, parent, &name)? || !is_known_folder {
         // The name has pending changes or its folder is unknown, so skip it. Still update the node, which may
         // be known under another name and must not appear deleted when it loses that name.
@@ -201,7 +235,9 @@ fn apply_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, remote: Option<Node
     }
     link_counts::add_name(txn, (parent, name), &updated, is_new)?;
     if is_dirty {
-        txn.node(id).and_then(|node| link_counts::raise_link_count(txn, node)).map(drop)
+        txn.node(id)
+            .and_then(|node| link_counts::raise_link_count(txn, node))
+            .map(drop)
     } else {
         Ok(())
     }
@@ -216,7 +252,11 @@ fn apply_name_removal(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId)
     {
         if !node.is_folder() {
             // A file that had several names may still be recorded under another one.
-            txn.save(&Node { parent, name: Some(name), ..node });
+            txn.save(&Node {
+                parent,
+                name: Some(name),
+                ..node
+            });
         }
         return queue::request_reconcile(txn);
     }
@@ -227,7 +267,9 @@ fn apply_name_removal(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId)
 /// server has acknowledged them, because with two names it could be moved into itself.
 fn has_pending_name(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
     let node = txn.node(id)?;
-    let Some(name) = node.name.as_ref().filter(|_| node.is_folder()) else { return Ok(false) };
+    let Some(name) = node.name.as_ref().filter(|_| node.is_folder()) else {
+        return Ok(false);
+    };
     Ok(txn.entry(node.parent, name)? == Some(id) && dirty::is_name_dirty(txn, node.parent, name)?)
 }
 
@@ -305,7 +347,9 @@ fn move_to_history(txn: &mut Txn<'_>, parent: NodeId, name: Name, node: NodeId) 
 
 /// Records that a node has no names left on the server.
 fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
-    let node = txn.find_node(id)?.filter(|node| node.nlink > 0 && node.id != NodeId::ROOT);
+    let node = txn
+        .find_node(id)?
+        .filter(|node| node.nlink > 0 && node.id != NodeId::ROOT);
     let Some(mut node) = node else { return Ok(()) };
     if dirty::is_node_dirty(txn, id)? {
         return Ok(());
@@ -324,7 +368,10 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     }
     // If the last name is unknown, the id stands in for it, so that the history has a record that can
     // expire.
-    let name = node.name.clone().map_or_else(|| Name::new(id.to_string()), Ok)?;
+    let name = node
+        .name
+        .clone()
+        .map_or_else(|| Name::new(id.to_string()), Ok)?;
     node.nlink = link_counts::adjust_link_count(txn, &node, 0)?;
     node.name = Some(name.clone());
     txn.save(&node);
@@ -336,6 +383,10 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 /// Returns whether the content differs, and whether any other user-visible field differs. The version is
 /// ignored, because no frontend shows it.
 fn differences(before: &Node, updated: &Node) -> (bool, bool) {
-    let with_content = Node { content: updated.content.clone(), version: updated.version, ..before.clone() };
+    let with_content = Node {
+        content: updated.content.clone(),
+        version: updated.version,
+        ..before.clone()
+    };
     (before.content != updated.content, with_content != *updated)
 }

@@ -22,7 +22,9 @@ fn server_ctime(txn: &Txn<'_>, id: NodeId) -> Result<Option<Timestamp>> {
 
 /// Records the server's ctime for a node after the server has applied this device's changes.
 pub(crate) fn record_server_ctime(txn: &mut Txn<'_>, id: NodeId, ctime: Timestamp) -> Result<()> {
-    let Some(node) = txn.find_node(id)? else { return Ok(()) };
+    let Some(node) = txn.find_node(id)? else {
+        return Ok(());
+    };
     if node.ctime == ctime {
         return forget_server_ctime(txn, id);
     }
@@ -49,17 +51,30 @@ pub(super) fn forget_server_ctime(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 /// result, so the folder gets the time of this commit. Otherwise the draft's name would reach the server with
 /// the time of the other change, and applications that watch the folder's mtime would miss it.
 pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -> Result<Node> {
-    let is_same_state = server_ctime(txn, remote.id)? == Some(remote.ctime) && before.ctime != remote.ctime;
+    let is_same_state =
+        server_ctime(txn, remote.id)? == Some(remote.ctime) && before.ctime != remote.ctime;
     if !is_same_state || !may_differ(txn, before, &remote)? || !txn.was_alive(remote.id)? {
         if before.ctime != remote.ctime && remote.is_folder() && has_draft(txn, remote.id)? {
             txn.write(keys::server_ctime(remote.id), Some(encode(&remote.ctime)));
-            return Ok(Node { mtime: txn.at(), ctime: txn.at(), ..remote });
+            return Ok(Node {
+                mtime: txn.at(),
+                ctime: txn.at(),
+                ..remote
+            });
         }
         forget_server_ctime(txn, remote.id)?;
         return Ok(remote);
     }
-    let mtime = if remote.is_folder() { before.mtime } else { remote.mtime };
-    Ok(Node { mtime, ctime: before.ctime, ..remote })
+    let mtime = if remote.is_folder() {
+        before.mtime
+    } else {
+        remote.mtime
+    };
+    Ok(Node {
+        mtime,
+        ctime: before.ctime,
+        ..remote
+    })
 }
 
 /// Returns true if a node without queued changes may keep different times than the server has. This is
@@ -69,11 +84,16 @@ pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -
 /// In all other cases, the server accepted a change that had no effect, and no entry would ever send the
 /// times. For example, the server may have restored a file elsewhere before this device restored it here.
 fn may_differ(txn: &Txn<'_>, local: &Node, remote: &Node) -> Result<bool> {
-    Ok(local.ctime.0.saturating_sub(remote.ctime.0) > MAX_CLOCK_SKEW_NS || has_draft(txn, remote.id)?)
+    Ok(
+        local.ctime.0.saturating_sub(remote.ctime.0) > MAX_CLOCK_SKEW_NS
+            || has_draft(txn, remote.id)?,
+    )
 }
 
 /// Returns true if a folder has a draft. The folder must have no queued changes, so that any dirty name in it
 /// belongs to a draft.
 fn has_draft(txn: &Txn<'_>, folder: NodeId) -> Result<bool> {
-    Ok(!txn.keys_with_prefix(&keys::dirty_names_in(folder), 1)?.is_empty())
+    Ok(!txn
+        .keys_with_prefix(&keys::dirty_names_in(folder), 1)?
+        .is_empty())
 }

@@ -32,7 +32,13 @@ struct OpenFile {
 
 impl ChunkFinder {
     /// Appends a chunk of a published file to `buffer`, or nothing if the file no longer contains the chunk.
-    pub(super) fn find(&mut self, shared: &PublishState, node: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
+    pub(super) fn find(
+        &mut self,
+        shared: &PublishState,
+        node: NodeId,
+        id: &ChunkId,
+        buffer: &mut Vec<u8>,
+    ) {
         if let Err(error) = self.try_find(shared, node, id, buffer) {
             tracing::debug!(%node, %error, "published file cannot be read");
         }
@@ -52,17 +58,25 @@ impl ChunkFinder {
         id: &ChunkId,
         buffer: &mut Vec<u8>,
     ) -> Result<()> {
-        let Some(file) = self.file(shared, node)? else { return Ok(()) };
-        let Ok(index) = file.chunks.binary_search_by_key(id, |(id, ..)| *id) else { return Ok(()) };
+        let Some(file) = self.file(shared, node)? else {
+            return Ok(());
+        };
+        let Ok(index) = file.chunks.binary_search_by_key(id, |(id, ..)| *id) else {
+            return Ok(());
+        };
         let (_, offset, length) = file.chunks[index];
         if file.file.is_none() {
-            let Some(path) = shared.path_of(node)? else { return Ok(()) };
+            let Some(path) = shared.path_of(node)? else {
+                return Ok(());
+            };
             file.file = Some(shared.open_tree()?.open_file(&path)?);
         }
         let start = buffer.len();
         buffer.resize(start + length as usize, 0);
-        let is_read =
-            file.file.as_ref().is_some_and(|file| file.read_exact_at(&mut buffer[start..], offset).is_ok());
+        let is_read = file
+            .file
+            .as_ref()
+            .is_some_and(|file| file.read_exact_at(&mut buffer[start..], offset).is_ok());
         if is_read && ChunkId::from_body(&buffer[start..]) == *id {
             return Ok(());
         }
@@ -72,7 +86,12 @@ impl ChunkFinder {
         // timestamp.
         shared.stale_files.lock().insert(node);
         if let Some(path) = shared.path_of(node)? {
-            shared.changes.mark_changed(shared.local_path(&path).parent().unwrap_or(&shared.settings.dir));
+            shared.changes.mark_changed(
+                shared
+                    .local_path(&path)
+                    .parent()
+                    .unwrap_or(&shared.settings.dir),
+            );
         }
         Ok(())
     }
@@ -80,10 +99,14 @@ impl ChunkFinder {
     /// Returns the cache entry for `node`, which has the chunk list of the published content.
     fn file(&mut self, shared: &PublishState, node: NodeId) -> Result<Option<&mut OpenFile>> {
         let drive = &shared.deps.drive;
-        let Some((_, item)) = item_by_node(drive.catalog(), node)? else { return Ok(None) };
+        let Some((_, item)) = item_by_node(drive.catalog(), node)? else {
+            return Ok(None);
+        };
         let manifest_root = item.manifest_root;
-        if let Some(at) =
-            self.open_files.iter().position(|file| file.node == node && file.manifest_root == manifest_root)
+        if let Some(at) = self
+            .open_files
+            .iter()
+            .position(|file| file.node == node && file.manifest_root == manifest_root)
             && let Some(file) = self.open_files.remove(at)
         {
             self.open_files.push_back(file);
@@ -95,16 +118,32 @@ impl ChunkFinder {
                 drive.contents().chunk_uncached(node, page).map(Some)
             })?;
         }
-        let extents = manifest.locate(0).map(ManifestEntry::located).filter(|at| !at.extent.id.is_hole());
-        let mut chunks: Vec<(ChunkId, u64, u32)> =
-            extents.map(|at| (at.extent.id, at.start, at.extent.len_bytes as u32)).collect();
+        let extents = manifest
+            .locate(0)
+            .map(ManifestEntry::located)
+            .filter(|at| !at.extent.id.is_hole());
+        let mut chunks: Vec<(ChunkId, u64, u32)> = extents
+            .map(|at| (at.extent.id, at.start, at.extent.len_bytes as u32))
+            .collect();
         chunks.sort_unstable();
-        let mut cached = chunks.len() + self.open_files.iter().map(|file| file.chunks.len()).sum::<usize>();
+        let mut cached = chunks.len()
+            + self
+                .open_files
+                .iter()
+                .map(|file| file.chunks.len())
+                .sum::<usize>();
         while self.open_files.len() >= MAX_OPEN_FILES || cached > MAX_CACHED_CHUNKS {
-            let Some(oldest) = self.open_files.pop_front() else { break };
+            let Some(oldest) = self.open_files.pop_front() else {
+                break;
+            };
             cached -= oldest.chunks.len();
         }
-        self.open_files.push_back(OpenFile { node, manifest_root, file: None, chunks });
+        self.open_files.push_back(OpenFile {
+            node,
+            manifest_root,
+            file: None,
+            chunks,
+        });
         Ok(self.open_files.back_mut())
     }
 }

@@ -25,8 +25,14 @@ const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
 /// Magic numbers of the file systems that can change without this kernel's knowledge: NFS, CIFS, SMB2, FUSE,
 /// 9P and Ceph. See statfs(2).
-const REMOTE_FILE_SYSTEMS: [u32; 6] =
-    [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x6573_5546, 0x0102_1997, 0x00c3_6400];
+const REMOTE_FILE_SYSTEMS: [u32; 6] = [
+    0x6969,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x6573_5546,
+    0x0102_1997,
+    0x00c3_6400,
+];
 
 impl Publication {
     /// Starts showing `dir`, without [`PublishSettings::excluded`], as the whole of a server's `drive`.
@@ -49,10 +55,20 @@ impl Publication {
             login_hash: ChunkId([0; 32]),
             max_delete: MaxDelete::default(),
         };
-        let shared = PublishState::new(PublishDeps { drive, actor, origin: None }, settings);
+        let shared = PublishState::new(
+            PublishDeps {
+                drive,
+                actor,
+                origin: None,
+            },
+            settings,
+        );
         attach(Arc::new(FolderChunks(Arc::downgrade(&shared))));
         let scanning = Worker::spawn("larder-show", &shared, PublishState::scan_in_place)?;
-        Ok(Self { shared, _workers: vec![scanning] })
+        Ok(Self {
+            shared,
+            _workers: vec![scanning],
+        })
     }
 
     /// Returns true if the last scan of a shown folder found its disk missing. Does not access the folder.
@@ -80,7 +96,9 @@ impl PublishState {
                 changed = ChangedFolders::All;
             }
             let outcome = PublishScan::new(self, &watcher, &changed).and_then(PublishScan::run);
-            let is_missing = outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+            let is_missing = outcome
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::NotFound);
             self.is_missing.store(is_missing, Ordering::Relaxed);
             self.record_outcome(&outcome, changed == ChangedFolders::All);
             if changed == ChangedFolders::All {
@@ -139,7 +157,10 @@ impl FolderChunks {
         {
             return Ok(shared);
         }
-        Err(Error::unavailable("the disk with this file is not connected to the server").hosted_elsewhere())
+        Err(
+            Error::unavailable("the disk with this file is not connected to the server")
+                .hosted_elsewhere(),
+        )
     }
 }
 

@@ -50,12 +50,17 @@ impl PublishState {
         }
         // The user's override of the limit applies only once, not for the lifetime of the process.
         let is_first_scan = !self.outcome.lock().0;
-        let max_delete = if is_first_scan { self.settings.max_delete } else { MaxDelete::default() };
+        let max_delete = if is_first_scan {
+            self.settings.max_delete
+        } else {
+            MaxDelete::default()
+        };
         if max_delete.allows(missing, files) {
             return Ok(());
         }
         if self.is_in_place() {
-            let message = format!("{missing} of {files} files are missing: mount the folder's disk");
+            let message =
+                format!("{missing} of {files} files are missing: mount the folder's disk");
             return Err(Error::not_found(message));
         }
         let dir = self.settings.dir.display();

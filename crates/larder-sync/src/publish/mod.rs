@@ -22,7 +22,9 @@ use crate::folder::tree::{Inode, LocalTree};
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Name, Node, NodeId, NodeKind, Result};
+use larder_core::{
+    ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Name, Node, NodeId, NodeKind, Result,
+};
 use larder_device_proto::{HostedFile, MAX_HOSTED_FILES, Origin, SendingPause};
 use larder_drive::{Actor, Drive, Fetcher, Stoppable, Worker};
 use larder_policy::Retry;
@@ -140,11 +142,26 @@ struct FileDifference {
 impl Publication {
     /// Starts publishing a folder in the project that `deps` mirrors.
     pub fn start(deps: SyncDeps, settings: PublishSettings) -> Result<Self> {
-        let SyncDeps { drive, actor, origin, .. } = deps;
-        let shared = PublishState::new(PublishDeps { drive, actor, origin: Some(origin.clone()) }, settings);
+        let SyncDeps {
+            drive,
+            actor,
+            origin,
+            ..
+        } = deps;
+        let shared = PublishState::new(
+            PublishDeps {
+                drive,
+                actor,
+                origin: Some(origin.clone()),
+            },
+            settings,
+        );
         let scanning = Worker::spawn("larder-publish", &shared, PublishState::scan)?;
         let serving = Worker::spawn("larder-hold", &shared, move |shared| shared.serve(&*origin))?;
-        Ok(Self { shared, _workers: vec![scanning, serving] })
+        Ok(Self {
+            shared,
+            _workers: vec![scanning, serving],
+        })
     }
 
     /// Returns the current status.
@@ -213,7 +230,11 @@ impl PublishState {
 
     fn open_tree(&self) -> Result<LocalTree> {
         let dir = &self.settings.dir;
-        if self.is_in_place() { LocalTree::open_trusted(dir) } else { LocalTree::open(dir) }
+        if self.is_in_place() {
+            LocalTree::open_trusted(dir)
+        } else {
+            LocalTree::open(dir)
+        }
     }
 
     /// Returns the inodes that are at the excluded paths now, or were there during an earlier scan.
@@ -237,19 +258,25 @@ impl PublishState {
                 let outcome = self
                     .register_preexisting_files()
                     .and_then(|()| PublishScan::new(self, &watcher, &changed_folders));
-                let outcome =
-                    outcome.and_then(PublishScan::run).and_then(|()| self.register_preexisting_files());
+                let outcome = outcome
+                    .and_then(PublishScan::run)
+                    .and_then(|()| self.register_preexisting_files());
                 self.record_outcome(&outcome, changed_folders == ChangedFolders::All);
                 outcome
             });
             if outcome.is_err() {
                 // It is unknown which folders the failed scan compared, so the next scan covers all of them.
                 changed_folders = ChangedFolders::All;
-                self.changes.pause(retry.next_delay(self.deps.drive.jitter()));
+                self.changes
+                    .pause(retry.next_delay(self.deps.drive.jitter()));
                 continue;
             }
             retry.succeeded();
-            let period = if watcher.is_limited() { UNWATCHED_SCAN_INTERVAL } else { FULL_SCAN_INTERVAL };
+            let period = if watcher.is_limited() {
+                UNWATCHED_SCAN_INTERVAL
+            } else {
+                FULL_SCAN_INTERVAL
+            };
             changed_folders = self.changes.wait(period).unwrap_or(ChangedFolders::All);
         }
     }
@@ -258,7 +285,9 @@ impl PublishState {
     /// No change is pushed for these files, so the server would not otherwise learn that this device has
     /// them.
     fn register_preexisting_files(&self) -> Result<()> {
-        let Some(origin) = &self.deps.origin else { return Ok(()) };
+        let Some(origin) = &self.deps.origin else {
+            return Ok(());
+        };
         self.register_again_after_login(&**origin)?;
         let PublishState { deps, settings, .. } = self;
         let catalog = deps.drive.catalog();
@@ -280,7 +309,12 @@ impl PublishState {
             if !files.is_empty() {
                 origin.register_hosted(&files, settings.keep)?;
             }
-            self.commit(nodes.into_iter().map(|node| records::set_unreported(node, false)).collect())?;
+            self.commit(
+                nodes
+                    .into_iter()
+                    .map(|node| records::set_unreported(node, false))
+                    .collect(),
+            )?;
         }
     }
 
@@ -297,8 +331,16 @@ impl PublishState {
         let report = |files: &[HostedFile]| origin.register_hosted(files, KeepHosted::Never);
         let mut files = Vec::new();
         for item in records::files(catalog) {
-            let PublishedItem { node, manifest_root, .. } = item?;
-            files.push(HostedFile { node, root: manifest_root, hash: None });
+            let PublishedItem {
+                node,
+                manifest_root,
+                ..
+            } = item?;
+            files.push(HostedFile {
+                node,
+                root: manifest_root,
+                hash: None,
+            });
             if files.len() == MAX_HOSTED_FILES {
                 report(&files)?;
                 files.clear();
@@ -320,8 +362,9 @@ impl PublishState {
     fn record_outcome(&self, outcome: &Result<()>, was_full_scan: bool) {
         let last_error = outcome.as_ref().err().map(ToString::to_string);
         let mut last_outcome = self.outcome.lock();
-        if let Some(error) =
-            last_error.as_ref().filter(|_| last_error != last_outcome.1 && !self.changes.is_stopped())
+        if let Some(error) = last_error
+            .as_ref()
+            .filter(|_| last_error != last_outcome.1 && !self.changes.is_stopped())
         {
             tracing::warn!(%error, "publishing stalled");
         }
@@ -335,7 +378,8 @@ impl PublishState {
         while !self.changes.is_stopped() {
             let start = Instant::now();
             let mut finder = ChunkFinder::default();
-            let mut find = |node, id: &ChunkId, buffer: &mut Vec<u8>| finder.find(self, node, id, buffer);
+            let mut find =
+                |node, id: &ChunkId, buffer: &mut Vec<u8>| finder.find(self, node, id, buffer);
             let served = tracing::debug_span!("serve")
                 .in_scope(|| origin.serve_hosted(&mut find, &|| self.sending_pause()));
             if let Err(error) = served {
@@ -344,7 +388,8 @@ impl PublishState {
             if start.elapsed() > STABLE_CONNECTION {
                 retry.succeeded();
             }
-            self.changes.pause(retry.next_delay(self.deps.drive.jitter()));
+            self.changes
+                .pause(retry.next_delay(self.deps.drive.jitter()));
         }
     }
 
@@ -361,9 +406,14 @@ impl PublishState {
         let mut current = NodeId::ROOT;
         for name in self.settings.folder.names() {
             current = match self.deps.drive.catalog().lookup(current, name) {
-                Err(error) if error.kind() == ErrorKind::NotFound => self.make_folder(current, name)?,
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.make_folder(current, name)?
+                }
                 Ok(node) if !node.is_folder() => {
-                    return Err(Error::new(ErrorKind::NotADirectory, format!("{name} is not a folder")));
+                    return Err(Error::new(
+                        ErrorKind::NotADirectory,
+                        format!("{name} is not a folder"),
+                    ));
                 }
                 node => node?.id,
             };
@@ -376,15 +426,31 @@ impl PublishState {
         let Actor { uid, gid, .. } = self.deps.actor;
         let kind = NodeKind::Folder;
         let content = larder_core::NodeContent::None;
-        let node = NewNode { id, kind, mode: 0o755, uid, gid, content, mtime: None, draft: false };
-        let ops = vec![Op::Create { parent, name: name.clone(), node: Box::new(node) }];
+        let node = NewNode {
+            id,
+            kind,
+            mode: 0o755,
+            uid,
+            gid,
+            content,
+            mtime: None,
+            draft: false,
+        };
+        let ops = vec![Op::Create {
+            parent,
+            name: name.clone(),
+            node: Box::new(node),
+        }];
         self.commit(ops)?;
         Ok(id)
     }
 
     /// Returns true if a local file is known to differ from another user's file, so that it need not be read.
     fn differs(&self, change_token: ChangeToken, remote: &Node) -> bool {
-        let difference = FileDifference { local: change_token, version: remote.version };
+        let difference = FileDifference {
+            local: change_token,
+            version: remote.version,
+        };
         remote.size_bytes() != change_token.size_bytes
             || self.known_differences.lock().get(&remote.id) == Some(&difference)
     }
@@ -395,22 +461,39 @@ impl PublishState {
         if known_differences.len() >= MAX_CACHED_DIFFERENCES {
             known_differences.clear();
         }
-        known_differences.insert(remote.id, FileDifference { local: change_token, version: remote.version });
+        known_differences.insert(
+            remote.id,
+            FileDifference {
+                local: change_token,
+                version: remote.version,
+            },
+        );
     }
 
     fn check_stopped(&self) -> Result<()> {
-        if self.changes.is_stopped() { Err(Error::unavailable("publishing has stopped")) } else { Ok(()) }
+        if self.changes.is_stopped() {
+            Err(Error::unavailable("publishing has stopped"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Commits changes to the drive, which sends them to the server.
     fn commit(&self, ops: Vec<Op>) -> Result<()> {
-        self.deps.drive.commit(&self.deps.actor, Vec::new(), ops, Durability::Process).map(drop)
+        self.deps
+            .drive
+            .commit(&self.deps.actor, Vec::new(), ops, Durability::Process)
+            .map(drop)
     }
 
     /// Returns the absolute path of an item of the local folder.
     fn local_path(&self, path: &[u8]) -> PathBuf {
         let dir = &self.settings.dir;
-        if path.is_empty() { dir.clone() } else { dir.join(OsStr::from_bytes(path)) }
+        if path.is_empty() {
+            dir.clone()
+        } else {
+            dir.join(OsStr::from_bytes(path))
+        }
     }
 
     /// Returns the path of a published node within the local folder, or `None` if it is no longer published.
@@ -423,11 +506,16 @@ impl PublishState {
             if current == root_node {
                 return Ok(Some(path));
             }
-            let Some((folder, item)) = records::item_by_node(self.deps.drive.catalog(), current)? else {
+            let Some((folder, item)) = records::item_by_node(self.deps.drive.catalog(), current)?
+            else {
                 break;
             };
             let name = item.name.as_bytes();
-            path = if path.is_empty() { name.to_vec() } else { join(name, &path) };
+            path = if path.is_empty() {
+                name.to_vec()
+            } else {
+                join(name, &path)
+            };
             current = folder;
         }
         Ok(None)
@@ -436,8 +524,12 @@ impl PublishState {
     /// Returns the node for a subfolder of the local folder, or `None` if it has not been published.
     fn node_at(&self, path: &[u8]) -> Option<NodeId> {
         let mut current = *self.root_node.get()?;
-        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-            let item = records::item(self.deps.drive.catalog(), current, &Name::new(name).ok()?).ok()??;
+        for name in path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty())
+        {
+            let item = records::item(self.deps.drive.catalog(), current, &Name::new(name).ok()?)
+                .ok()??;
             current = Some(item.node).filter(|_| item.is_folder)?;
         }
         Some(current)

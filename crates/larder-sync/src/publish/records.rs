@@ -49,19 +49,27 @@ impl PublishedItem {
     /// Returns true if `remote` is the node of this item, and others have not changed its content.
     pub(super) fn matches(&self, remote: &Node) -> bool {
         remote.id == self.node
-            && remote.manifest_root().is_none_or(|manifest_root| *manifest_root == self.manifest_root)
+            && remote
+                .manifest_root()
+                .is_none_or(|manifest_root| *manifest_root == self.manifest_root)
     }
 
     /// Returns the operations that record this item of `folder`.
     pub(super) fn store_ops(&self, folder: NodeId) -> [Op; 2] {
         let key = item_key(folder, &self.name);
         let location = key[1..].to_vec();
-        [set(key, Some(encode(self))), set(node_key(self.node), Some(location))]
+        [
+            set(key, Some(encode(self))),
+            set(node_key(self.node), Some(location)),
+        ]
     }
 
     /// Returns the operations that delete the records of this item in `folder`.
     pub(super) fn delete_ops(&self, folder: NodeId) -> [Op; 2] {
-        [set(item_key(folder, &self.name), None), set(node_key(self.node), None)]
+        [
+            set(item_key(folder, &self.name), None),
+            set(node_key(self.node), None),
+        ]
     }
 }
 
@@ -69,8 +77,16 @@ impl PublishedItem {
 ///
 /// # Errors
 /// Errors from the index; `Corrupt` for a damaged record.
-pub(super) fn item(catalog: &dyn Catalog, folder: NodeId, name: &Name) -> Result<Option<PublishedItem>> {
-    catalog.record(RawTable::Published, &item_key(folder, name))?.as_deref().map(decode).transpose()
+pub(super) fn item(
+    catalog: &dyn Catalog,
+    folder: NodeId,
+    name: &Name,
+) -> Result<Option<PublishedItem>> {
+    catalog
+        .record(RawTable::Published, &item_key(folder, name))?
+        .as_deref()
+        .map(decode)
+        .transpose()
 }
 
 /// Returns the published items of a folder, by name.
@@ -98,10 +114,15 @@ pub(super) fn items(catalog: &dyn Catalog, folder: NodeId) -> Result<HashMap<Nam
 /// Returns the nonempty published files, in no particular order.
 pub(super) fn files(catalog: &dyn Catalog) -> impl Iterator<Item = Result<PublishedItem>> {
     let items = records(catalog, RawTable::Published).filter_map(|record| match record {
-        Ok((key, value)) => key.starts_with(b"i").then(|| decode::<PublishedItem>(&value)),
+        Ok((key, value)) => key
+            .starts_with(b"i")
+            .then(|| decode::<PublishedItem>(&value)),
         Err(error) => Some(Err(error)),
     });
-    items.filter(|item| item.as_ref().map_or(true, |item| item.manifest_root.size_bytes > 0))
+    items.filter(|item| {
+        item.as_ref()
+            .map_or(true, |item| item.manifest_root.size_bytes > 0)
+    })
 }
 
 /// Returns the hash last stored by [`set_last_login`].
@@ -115,15 +136,23 @@ pub(super) fn last_login(catalog: &dyn Catalog) -> Result<Option<Vec<u8>>> {
 /// Errors from the index; `Corrupt` for a damaged record.
 pub(super) fn unreported(catalog: &dyn Catalog, limit: usize) -> Result<Vec<NodeId>> {
     let records = catalog.records_page(RawTable::Published, Some(UNREPORTED), limit)?;
-    let keys = records.iter().map_while(|(key, _)| key.strip_prefix(UNREPORTED));
+    let keys = records
+        .iter()
+        .map_while(|(key, _)| key.strip_prefix(UNREPORTED));
     let invalid = || Error::corrupt("invalid record of an unreported file");
-    let node = |key: &[u8]| key.first_chunk::<8>().map(|id| NodeId(u64::from_be_bytes(*id)));
+    let node = |key: &[u8]| {
+        key.first_chunk::<8>()
+            .map(|id| NodeId(u64::from_be_bytes(*id)))
+    };
     keys.map(|key| node(key).ok_or_else(invalid)).collect()
 }
 
 /// Returns the operation that records whether a file has to be reported.
 pub(super) fn set_unreported(node: NodeId, is_unreported: bool) -> Op {
-    set([UNREPORTED, &node.0.to_be_bytes()[..]].concat(), is_unreported.then(|| vec![1]))
+    set(
+        [UNREPORTED, &node.0.to_be_bytes()[..]].concat(),
+        is_unreported.then(|| vec![1]),
+    )
 }
 
 /// Returns the operation that records the login for which all files have been reported.
@@ -136,7 +165,11 @@ pub(super) fn set_last_login(login_hash: &ChunkId) -> Op {
 /// # Errors
 /// Errors from the index; `Corrupt` for a damaged record.
 pub(super) fn last_folder(catalog: &dyn Catalog) -> Result<Option<FolderId>> {
-    catalog.record(RawTable::Published, FOLDER_KEY)?.as_deref().map(decode).transpose()
+    catalog
+        .record(RawTable::Published, FOLDER_KEY)?
+        .as_deref()
+        .map(decode)
+        .transpose()
 }
 
 /// Returns the operation that records which local folder is published.
@@ -148,19 +181,33 @@ pub(super) fn set_last_folder(folder: &FolderId) -> Op {
 ///
 /// # Errors
 /// Errors from the index; `Corrupt` for a damaged record.
-pub(super) fn item_by_node(catalog: &dyn Catalog, node: NodeId) -> Result<Option<(NodeId, PublishedItem)>> {
-    let Some(location) = catalog.record(RawTable::Published, &node_key(node))? else { return Ok(None) };
-    let folder = location.first_chunk::<8>().filter(|_| location.len() == 8 + HASH_BYTES);
+pub(super) fn item_by_node(
+    catalog: &dyn Catalog,
+    node: NodeId,
+) -> Result<Option<(NodeId, PublishedItem)>> {
+    let Some(location) = catalog.record(RawTable::Published, &node_key(node))? else {
+        return Ok(None);
+    };
+    let folder = location
+        .first_chunk::<8>()
+        .filter(|_| location.len() == 8 + HASH_BYTES);
     let folder = folder.ok_or_else(|| Error::corrupt("invalid record of a published file"))?;
     let item = catalog.record(RawTable::Published, &[b"i", &location[..]].concat())?;
     let item = item.as_deref().map(decode::<PublishedItem>).transpose()?;
     let folder = NodeId(u64::from_be_bytes(*folder));
     // The name may refer to a different node by now.
-    Ok(item.filter(|item| item.node == node).map(|item| (folder, item)))
+    Ok(item
+        .filter(|item| item.node == node)
+        .map(|item| (folder, item)))
 }
 
 fn item_key(folder: NodeId, name: &Name) -> Vec<u8> {
-    [b"i", &folder.0.to_be_bytes()[..], &ChunkId::from_body(name.as_bytes()).0[..HASH_BYTES]].concat()
+    [
+        b"i",
+        &folder.0.to_be_bytes()[..],
+        &ChunkId::from_body(name.as_bytes()).0[..HASH_BYTES],
+    ]
+    .concat()
 }
 
 fn node_key(node: NodeId) -> Vec<u8> {
@@ -168,7 +215,11 @@ fn node_key(node: NodeId) -> Vec<u8> {
 }
 
 fn set(key: Vec<u8>, value: Option<Vec<u8>>) -> Op {
-    Op::SetRecord { table: RawTable::Published, key, value }
+    Op::SetRecord {
+        table: RawTable::Published,
+        key,
+        value,
+    }
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {

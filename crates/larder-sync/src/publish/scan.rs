@@ -10,7 +10,9 @@ use super::wanted_item::WantedItem;
 use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
 use crate::parallel_chunker::KnownChunks;
 use crate::watcher::{ChangedFolders, FolderWatcher};
-use larder_core::{Attrs, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing};
+use larder_core::{
+    Attrs, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing,
+};
 use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
 use larder_store::catalog::{Replace, Unlink};
@@ -82,7 +84,15 @@ impl<'a> PublishScan<'a> {
             _ => vec![(TreePath::new(), root_node, true)],
         };
         let [new_folders, new_files] = [Vec::new(), Vec::new()];
-        Ok(Self { shared, watcher, tree, folders, new_folders, new_files, missing: HashMap::new() })
+        Ok(Self {
+            shared,
+            watcher,
+            tree,
+            folders,
+            new_folders,
+            new_files,
+            missing: HashMap::new(),
+        })
     }
 
     /// Publishes the changes. Items that cannot be read remain as they were published.
@@ -102,10 +112,16 @@ impl<'a> PublishScan<'a> {
         let (maybe_renamed, new_items): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new_files)
             .into_iter()
             .partition(|item| self.missing.contains_key(&item.entry.change_token.id));
-        maybe_renamed.into_iter().try_for_each(|item| self.publish_item(item, None, true))?;
+        maybe_renamed
+            .into_iter()
+            .try_for_each(|item| self.publish_item(item, None, true))?;
         let missing = std::mem::take(&mut self.missing);
-        missing.into_values().try_for_each(|(folder, item)| self.withdraw(folder, &item))?;
-        new_items.into_iter().try_for_each(|item| self.publish_item(item, None, true))
+        missing
+            .into_values()
+            .try_for_each(|(folder, item)| self.withdraw(folder, &item))?;
+        new_items
+            .into_iter()
+            .try_for_each(|item| self.publish_item(item, None, true))
     }
 
     /// Compares the folder at `path` with its published items.
@@ -134,13 +150,22 @@ impl<'a> PublishScan<'a> {
         for name in &listing.unknown {
             published.remove(name);
             if self.shared.is_in_place() {
-                self.skip(folder, &join(path, name.as_bytes()), "it is a mount point or cannot be read");
+                self.skip(
+                    folder,
+                    &join(path, name.as_bytes()),
+                    "it is a mount point or cannot be read",
+                );
             }
         }
         for entry in listing.entries {
             let previous = published.remove(&entry.name);
-            let item = FoundItem { path: join(path, entry.name.as_bytes()), folder, entry };
-            if previous.is_some() || self.new_folders.len() + self.new_files.len() >= MAX_HELD_BACK {
+            let item = FoundItem {
+                path: join(path, entry.name.as_bytes()),
+                folder,
+                entry,
+            };
+            if previous.is_some() || self.new_folders.len() + self.new_files.len() >= MAX_HELD_BACK
+            {
                 self.publish_item(item, previous, recursive)?;
             } else if item.entry.kind == LocalKind::Folder {
                 self.new_folders.push(item);
@@ -149,14 +174,24 @@ impl<'a> PublishScan<'a> {
             }
         }
         // A file replaced during the listing may be missing from it. The watcher will report that change.
-        if published.keys().any(|name| self.tree.exists(&join(path, name.as_bytes()))) {
-            let Ok(fresh_listing) = self.tree.entries(path) else { return Ok(()) };
-            fresh_listing.names().for_each(|name| drop(published.remove(name)));
+        if published
+            .keys()
+            .any(|name| self.tree.exists(&join(path, name.as_bytes())))
+        {
+            let Ok(fresh_listing) = self.tree.entries(path) else {
+                return Ok(());
+            };
+            fresh_listing
+                .names()
+                .for_each(|name| drop(published.remove(name)));
         }
         for item in published.into_values() {
             let id = item.change_token.id;
             // Hard links to the same file share an id.
-            if id.number == 0 || self.missing.len() >= MAX_HELD_BACK || self.missing.contains_key(&id) {
+            if id.number == 0
+                || self.missing.len() >= MAX_HELD_BACK
+                || self.missing.contains_key(&id)
+            {
                 self.withdraw(folder, &item)?;
             } else {
                 self.missing.insert(id, (folder, item));
@@ -174,25 +209,35 @@ impl<'a> PublishScan<'a> {
         recursive: bool,
     ) -> Result<()> {
         self.shared.check_stopped()?;
-        let FoundItem { path, folder, entry } = item;
+        let FoundItem {
+            path,
+            folder,
+            entry,
+        } = item;
         let was_folder = previous.as_ref().is_some_and(|previous| previous.is_folder);
-        let previous = if previous.is_some() { Ok(previous) } else { self.try_rename(folder, &entry) };
-        let subfolder = match previous.and_then(|previous| self.publish(&path, folder, &entry, previous)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.skip(folder, &path, "its folder was deleted in the project");
-                None
-            }
-            // The item is nested too deeply, or a rule on this device hides its name. Retrying would not
-            // help.
-            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
-                self.skip(folder, &path, error.message());
-                None
-            }
-            subfolder => subfolder?,
+        let previous = if previous.is_some() {
+            Ok(previous)
+        } else {
+            self.try_rename(folder, &entry)
         };
+        let subfolder =
+            match previous.and_then(|previous| self.publish(&path, folder, &entry, previous)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.skip(folder, &path, "its folder was deleted in the project");
+                    None
+                }
+                // The item is nested too deeply, or a rule on this device hides its name. Retrying would not
+                // help.
+                Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
+                    self.skip(folder, &path, error.message());
+                    None
+                }
+                subfolder => subfolder?,
+            };
         // After a rename, a known name may refer to a different folder that is not watched yet.
-        let needs_scan =
-            |_: &NodeId| recursive || !was_folder || self.watcher.watch(&self.shared.local_path(&path));
+        let needs_scan = |_: &NodeId| {
+            recursive || !was_folder || self.watcher.watch(&self.shared.local_path(&path))
+        };
         if let Some(subfolder) = subfolder.filter(needs_scan) {
             self.folders.push((path, subfolder, true));
         }
@@ -202,25 +247,50 @@ impl<'a> PublishScan<'a> {
     /// If `entry` in `folder` is a missing published item at a new path, renames its node and returns the new
     /// record. Returns `None` if `entry` is a new item, or if others have changed the node or taken the new
     /// name.
-    fn try_rename(&mut self, folder: NodeId, entry: &PublishedEntry) -> Result<Option<PublishedItem>> {
-        let Some((from, item)) = self.missing.get(&entry.change_token.id) else { return Ok(None) };
+    fn try_rename(
+        &mut self,
+        folder: NodeId,
+        entry: &PublishedEntry,
+    ) -> Result<Option<PublishedItem>> {
+        let Some((from, item)) = self.missing.get(&entry.change_token.id) else {
+            return Ok(None);
+        };
         // Of these attributes, a rename changes only the ctime. A folder is compared next in any case.
         let is_same = item.is_folder
-            || ChangeToken { ctime: entry.change_token.ctime, ..item.change_token } == entry.change_token;
+            || ChangeToken {
+                ctime: entry.change_token.ctime,
+                ..item.change_token
+            } == entry.change_token;
         if !is_same
-            || !self.lookup_remote(*from, &item.name)?.is_some_and(|remote| item.matches(&remote))
+            || !self
+                .lookup_remote(*from, &item.name)?
+                .is_some_and(|remote| item.matches(&remote))
             || self.lookup_remote(folder, &entry.name)?.is_some()
         {
             return Ok(None);
         }
         let to = (folder, entry.name.clone());
-        let rename = Op::Rename { from: (*from, item.name.clone()), to, replace: Replace::Nothing };
+        let rename = Op::Rename {
+            from: (*from, item.name.clone()),
+            to,
+            replace: Replace::Nothing,
+        };
         // Keep the old mode, because a folder's permissions are compared next.
-        let change_token = ChangeToken { mode: item.change_token.mode, ..entry.change_token };
-        let renamed = PublishedItem { name: entry.name.clone(), change_token, ..item.clone() };
+        let change_token = ChangeToken {
+            mode: item.change_token.mode,
+            ..entry.change_token
+        };
+        let renamed = PublishedItem {
+            name: entry.name.clone(),
+            change_token,
+            ..item.clone()
+        };
         // This is one commit, so that an interruption leaves either the old name or the new one.
-        let ops =
-            [rename].into_iter().chain(item.delete_ops(*from)).chain(renamed.store_ops(folder)).collect();
+        let ops = [rename]
+            .into_iter()
+            .chain(item.delete_ops(*from))
+            .chain(renamed.store_ops(folder))
+            .collect();
         if self.shared.commit(ops).is_err() {
             // Fall back to publishing the entry as new, which will report the error if it persists.
             return Ok(None);
@@ -237,9 +307,13 @@ impl<'a> PublishScan<'a> {
     /// Returns true if a project folder is already published from a local folder other than `path`.
     /// Publishing `path` into it would withdraw the items that only the other folder has.
     fn is_published_from_elsewhere(&self, node: NodeId, path: &[u8]) -> Result<bool> {
-        let published_path = self.shared.path_of(node)?.filter(|published_path| published_path != path);
-        Ok(published_path
-            .is_some_and(|published_path| published_path.is_empty() || self.tree.exists(&published_path)))
+        let published_path = self
+            .shared
+            .path_of(node)?
+            .filter(|published_path| published_path != path);
+        Ok(published_path.is_some_and(|published_path| {
+            published_path.is_empty() || self.tree.exists(&published_path)
+        }))
     }
 
     /// Logs and counts a skipped item in `folder`.
@@ -267,8 +341,15 @@ impl<'a> PublishScan<'a> {
         }
         let has_changed = |item: &PublishedItem| {
             // FAT and exFAT assign new inode numbers whenever the disk is mounted.
-            let id = if self.shared.is_in_place() { entry.change_token.id } else { item.change_token.id };
-            ChangeToken { id, ..item.change_token } != entry.change_token
+            let id = if self.shared.is_in_place() {
+                entry.change_token.id
+            } else {
+                item.change_token.id
+            };
+            ChangeToken {
+                id,
+                ..item.change_token
+            } != entry.change_token
                 || self.shared.stale_files.lock().remove(&item.node)
         };
         if previous.as_ref().is_some_and(|item| !has_changed(item)) {
@@ -286,11 +367,17 @@ impl<'a> PublishScan<'a> {
         let lease = self.shared.deps.drive.chunks().lease();
         let (content, hash, change_token) = match &entry.kind {
             LocalKind::Folder => (NodeContent::None, None, entry.change_token),
-            LocalKind::Symlink(target) => (NodeContent::Target(target.clone()), None, entry.change_token),
+            LocalKind::Symlink(target) => (
+                NodeContent::Target(target.clone()),
+                None,
+                entry.change_token,
+            ),
             LocalKind::File => match self.read(path, previous.as_ref(), &lease) {
-                Ok(Some(ChunkedFile { manifest_root, hash, change_token })) => {
-                    (NodeContent::File(manifest_root), Some(hash), change_token)
-                }
+                Ok(Some(ChunkedFile {
+                    manifest_root,
+                    hash,
+                    change_token,
+                })) => (NodeContent::File(manifest_root), Some(hash), change_token),
                 Ok(None) => return Ok(None),
                 // The file was temporary or has been renamed. Either way, its folder will be compared again.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -306,34 +393,64 @@ impl<'a> PublishScan<'a> {
         };
         self.commit(
             path,
-            &WantedItem { folder, entry, previous: previous.as_ref(), content, hash, change_token },
+            &WantedItem {
+                folder,
+                entry,
+                previous: previous.as_ref(),
+                content,
+                hash,
+                change_token,
+            },
         )
     }
 
     /// Publishes a change to the permissions of an already published folder, and records its current change
     /// token so that its next rename can be detected.
-    fn update_folder(&self, folder: NodeId, item: &PublishedItem, change_token: ChangeToken) -> Result<()> {
+    fn update_folder(
+        &self,
+        folder: NodeId,
+        item: &PublishedItem,
+        change_token: ChangeToken,
+    ) -> Result<()> {
         if item.change_token == change_token {
             return Ok(());
         }
         // Skip the by-node record, which may point to a different name by now.
-        let [record, _] = PublishedItem { change_token, ..item.clone() }.store_ops(folder);
+        let [record, _] = PublishedItem {
+            change_token,
+            ..item.clone()
+        }
+        .store_ops(folder);
         let mut ops = vec![record];
         if item.change_token.mode != change_token.mode
-            && self.lookup_remote(folder, &item.name)?.is_some_and(|remote| item.matches(&remote))
+            && self
+                .lookup_remote(folder, &item.name)?
+                .is_some_and(|remote| item.matches(&remote))
         {
-            let attrs = Attrs { mode: Some(change_token.mode), ..Attrs::default() };
-            ops.push(Op::SetAttrs { node: item.node, attrs });
+            let attrs = Attrs {
+                mode: Some(change_token.mode),
+                ..Attrs::default()
+            };
+            ops.push(Op::SetAttrs {
+                node: item.node,
+                attrs,
+            });
         }
         self.shared.commit(ops)
     }
 
     /// Reads a file, given its previous record `known`. Returns `None` if the file keeps changing.
-    fn read(&self, path: &[u8], known: Option<&PublishedItem>, lease: &Lease) -> Result<Option<ChunkedFile>> {
+    fn read(
+        &self,
+        path: &[u8],
+        known: Option<&PublishedItem>,
+        lease: &Lease,
+    ) -> Result<Option<ChunkedFile>> {
         let drive = &self.shared.deps.drive;
         let chunks = drive.chunks();
         // Without the old manifest, the whole file is chunked from scratch.
-        let manifest = known.and_then(|item| drive.contents().local_manifest(&item.manifest_root).ok());
+        let manifest =
+            known.and_then(|item| drive.contents().local_manifest(&item.manifest_root).ok());
         let known = manifest.map(KnownChunks::new).unwrap_or_default();
         for _ in 0..MAX_READ_ATTEMPTS {
             let read = self.tree.read(path, &known, |id, page| {
@@ -341,7 +458,9 @@ impl<'a> PublishScan<'a> {
                 chunks.put(lease, &id, page).map(drop)
             })?;
             if let Some(ChunkedFile { manifest_root, .. }) = &read {
-                self.shared.read_bytes.fetch_add(manifest_root.size_bytes, Ordering::Relaxed);
+                self.shared
+                    .read_bytes
+                    .fetch_add(manifest_root.size_bytes, Ordering::Relaxed);
                 return Ok(read);
             }
         }
@@ -350,7 +469,14 @@ impl<'a> PublishScan<'a> {
 
     /// Commits an item to the drive, which sends it to the server. Returns its node if it is a folder.
     fn commit(&self, path: &[u8], wanted: &WantedItem<'_>) -> Result<Option<NodeId>> {
-        let WantedItem { folder, entry, previous, ref content, change_token, .. } = *wanted;
+        let WantedItem {
+            folder,
+            entry,
+            previous,
+            ref content,
+            change_token,
+            ..
+        } = *wanted;
         let drive = &self.shared.deps.drive;
         let is_folder = *content == NodeContent::None;
         let remote = self.lookup_remote(folder, &entry.name)?;
@@ -363,7 +489,9 @@ impl<'a> PublishScan<'a> {
                 id
             }
             Some(node)
-                if is_folder && node.is_folder() && self.is_published_from_elsewhere(node.id, path)? =>
+                if is_folder
+                    && node.is_folder()
+                    && self.is_published_from_elsewhere(node.id, path)? =>
             {
                 self.skip(folder, path, OTHER_FOLDER);
                 return Ok(None);
@@ -375,7 +503,10 @@ impl<'a> PublishScan<'a> {
                     ..Attrs::default()
                 };
                 if is_own(&node) && node.is_file() && !attrs.matches(&node) {
-                    ops.push(Op::SetAttrs { node: node.id, attrs });
+                    ops.push(Op::SetAttrs {
+                        node: node.id,
+                        attrs,
+                    });
                 }
                 if !is_own(&node) && node.is_file() && node.size_bytes() > 0 {
                     ops.push(set_unreported(node.id, true));
@@ -399,7 +530,11 @@ impl<'a> PublishScan<'a> {
                 }
                 _ => {
                     // The symlink's target changed, or a symlink replaced a file or vice versa.
-                    ops.push(Op::Unlink { parent: folder, name: entry.name.clone(), mode: Unlink::File });
+                    ops.push(Op::Unlink {
+                        parent: folder,
+                        name: entry.name.clone(),
+                        mode: Unlink::File,
+                    });
                     let id = drive.catalog().new_id()?;
                     ops.push(wanted.create_op(&self.shared.deps.actor, id));
                     id
@@ -423,8 +558,14 @@ impl<'a> PublishScan<'a> {
             ManifestRoot::default()
         };
         ops.extend(
-            PublishedItem { name: entry.name.clone(), node, is_folder, change_token, manifest_root }
-                .store_ops(folder),
+            PublishedItem {
+                name: entry.name.clone(),
+                node,
+                is_folder,
+                change_token,
+                manifest_root,
+            }
+            .store_ops(folder),
         );
         self.shared.commit(ops)?;
         if self.shared.is_in_place() {
@@ -444,19 +585,34 @@ impl<'a> PublishScan<'a> {
             current.is_some_and(|(parent, current)| parent != folder || current.name != item.name);
         if item.is_folder && !is_renamed {
             let child = items(drive.catalog(), item.node)?;
-            child.into_values().try_for_each(|child| self.withdraw(item.node, &child))?;
+            child
+                .into_values()
+                .try_for_each(|child| self.withdraw(item.node, &child))?;
             self.shared.skipped.lock().remove(&item.node);
         }
-        let is_unchanged =
-            self.lookup_remote(folder, &item.name)?.is_some_and(|remote| item.matches(&remote));
-        let mode = if item.is_folder { Unlink::EmptyFolder } else { Unlink::File };
-        let unlink = Op::Unlink { parent: folder, name: item.name.clone(), mode };
+        let is_unchanged = self
+            .lookup_remote(folder, &item.name)?
+            .is_some_and(|remote| item.matches(&remote));
+        let mode = if item.is_folder {
+            Unlink::EmptyFolder
+        } else {
+            Unlink::File
+        };
+        let unlink = Op::Unlink {
+            parent: folder,
+            name: item.name.clone(),
+            mode,
+        };
         let mut delete_records = item.delete_ops(folder).to_vec();
         if is_renamed {
             // Keep the by-node record, which now points to the new name.
             delete_records.pop();
         }
-        let ops = is_unchanged.then_some(unlink).into_iter().chain(delete_records.iter().cloned()).collect();
+        let ops = is_unchanged
+            .then_some(unlink)
+            .into_iter()
+            .chain(delete_records.iter().cloned())
+            .collect();
         match self.shared.commit(ops) {
             // Others have put something into the folder.
             Err(error) if error.kind() == ErrorKind::NotEmpty => self.shared.commit(delete_records),

@@ -32,16 +32,35 @@ impl WantedItem<'_> {
         // Use the current mode, which may have changed since the item was listed.
         let mode = self.change_token.mode;
         let content = self.content.clone();
-        let node = NewNode { id, kind, mode, uid, gid, content, mtime, draft: false };
-        Op::Create { parent: self.folder, name: self.entry.name.clone(), node: Box::new(node) }
+        let node = NewNode {
+            id,
+            kind,
+            mode,
+            uid,
+            gid,
+            content,
+            mtime,
+            draft: false,
+        };
+        Op::Create {
+            parent: self.folder,
+            name: self.entry.name.clone(),
+            node: Box::new(node),
+        }
     }
 
     /// Like [`WantedItem::host_op`], for content that the server reads in place. Its record lists no hosts.
     pub(super) fn in_place_op(&self, drive: &Drive) -> Option<Op> {
-        let NodeContent::File(manifest_root) = &self.content else { return None };
+        let NodeContent::File(manifest_root) = &self.content else {
+            return None;
+        };
         let hash = self.hash.filter(|_| manifest_root.content_hash().is_none());
         let hosted = HostedContent::new(drive.now(), KeepHosted::Never, Vec::new());
-        let hosted = HostedContent { is_committed: true, hash, ..hosted };
+        let hosted = HostedContent {
+            is_committed: true,
+            hash,
+            ..hosted
+        };
         (manifest_root.size_bytes > 0).then(|| hosted.to_op(manifest_root))
     }
 
@@ -50,8 +69,15 @@ impl WantedItem<'_> {
     ///
     /// # Errors
     /// `Corrupt` if a record is corrupt, or any error from the index.
-    pub(super) fn host_op(&self, drive: &Drive, node: NodeId, keep: KeepHosted) -> Result<Option<Op>> {
-        let NodeContent::File(manifest_root) = &self.content else { return Ok(None) };
+    pub(super) fn host_op(
+        &self,
+        drive: &Drive,
+        node: NodeId,
+        keep: KeepHosted,
+    ) -> Result<Option<Op>> {
+        let NodeContent::File(manifest_root) = &self.content else {
+            return Ok(None);
+        };
         if manifest_root.size_bytes == 0 {
             return Ok(None);
         }
@@ -60,9 +86,22 @@ impl WantedItem<'_> {
         let mut hosts = existing.map(|existing| existing.hosts).unwrap_or_default();
         hosts.retain(|host| host.node != node);
         hosts.truncate(MAX_HOSTS - 1);
-        hosts.insert(0, HostDevice { device: String::new(), node });
+        hosts.insert(
+            0,
+            HostDevice {
+                device: String::new(),
+                node,
+            },
+        );
         let hash = self.hash.filter(|_| manifest_root.content_hash().is_none());
         let hosted = HostedContent::new(drive.now(), keep, hosts);
-        Ok(Some(HostedContent { is_committed: true, hash, ..hosted }.to_op(manifest_root)))
+        Ok(Some(
+            HostedContent {
+                is_committed: true,
+                hash,
+                ..hosted
+            }
+            .to_op(manifest_root),
+        ))
     }
 }

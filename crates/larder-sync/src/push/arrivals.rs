@@ -79,7 +79,10 @@ mod tests {
             (Some(at(0)), Some(at(0))),
             "from before the start"
         );
-        assert_eq!((arrivals.arrival_time(3), arrivals.arrival_time(4)), (Some(at(5)), Some(at(5))));
+        assert_eq!(
+            (arrivals.arrival_time(3), arrivals.arrival_time(4)),
+            (Some(at(5)), Some(at(5)))
+        );
         assert_eq!(arrivals.arrival_time(5), None);
     }
 
@@ -91,8 +94,12 @@ mod tests {
         (0..10_000).for_each(|s| arrivals.record_next_number(s + 1, at(s)));
         assert!(arrivals.times.len() <= MAX_RANGES);
         for oldest in [0, 1000, 5000, 9999] {
-            let error = at(oldest).duration_since(arrivals.arrival_time(oldest).expect("the time is known"));
-            assert!(error <= Duration::from_secs(10_000 / 16), "entry {oldest} is off by {error:?}");
+            let error = at(oldest)
+                .duration_since(arrivals.arrival_time(oldest).expect("the time is known"));
+            assert!(
+                error <= Duration::from_secs(10_000 / 16),
+                "entry {oldest} is off by {error:?}"
+            );
         }
     }
 }

@@ -70,14 +70,23 @@ impl Batch {
             let mut page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
             let is_last_page = page.len() < MAX_PUSH_ENTRIES;
             batch.is_last = is_last_page || page.last().is_some_and(|last| last.number >= end);
-            schedule.handle(now, PushEvent::Listed { from: number, page: &page, is_last_page });
+            schedule.handle(
+                now,
+                PushEvent::Listed {
+                    from: number,
+                    page: &page,
+                    is_last_page,
+                },
+            );
             seen += page.len();
             number = page.last().map_or(number, |last| last.number + 1);
             page.retain(|entry| entry.number < end);
             let held_back = &schedule.cut().held_back;
             for entry in page {
                 if (!held_back.is_empty()
-                    && changed_folders(&entry, outbox)?.iter().any(|id| held_back.contains(id)))
+                    && changed_folders(&entry, outbox)?
+                        .iter()
+                        .any(|id| held_back.contains(id)))
                     || schedule.is_deferred(&entry)
                     || (schedule.lacks_space_for(&entry) && !is_removed(&entry, outbox))
                     || waiting.blocks(&entry)
@@ -110,11 +119,22 @@ impl Batch {
         let mut bytes = 0;
         let fits = |entry: &&QueuedEntry| {
             let is_first_entry = bytes == 0;
-            bytes += entry.manifest_roots().map(|manifest_root| manifest_root.allocated_bytes).sum::<u64>();
+            bytes += entry
+                .manifest_roots()
+                .map(|manifest_root| manifest_root.allocated_bytes)
+                .sum::<u64>();
             is_first_entry || bytes <= MAX_BATCH_BYTES
         };
-        let addition_count = self.entries.iter().take_while(|entry| is_addition(entry)).count();
-        let send_ahead_count = self.entries[..addition_count].iter().take(max_len).take_while(fits).count();
+        let addition_count = self
+            .entries
+            .iter()
+            .take_while(|entry| is_addition(entry))
+            .count();
+        let send_ahead_count = self.entries[..addition_count]
+            .iter()
+            .take(max_len)
+            .take_while(fits)
+            .count();
         let fits_one_request = self.is_last && self.entries.len() <= MAX_PUSH_ENTRIES;
         if addition_count > 0 && (send_ahead_count < addition_count || !fits_one_request) {
             self.truncate(send_ahead_count);
@@ -129,7 +149,8 @@ impl Batch {
     fn truncate(&mut self, len: usize) {
         if len < self.entries.len() {
             self.is_last = false;
-            self.skipped.extend(self.entries.drain(len..).map(|entry| entry.number));
+            self.skipped
+                .extend(self.entries.drain(len..).map(|entry| entry.number));
             self.skipped.sort_unstable();
         }
     }
@@ -137,9 +158,17 @@ impl Batch {
     /// Keeps up to `max_len` entries, preferring entries that only add files, then entries that delete
     /// nothing.
     fn prioritize(&mut self, max_len: usize) {
-        let deletes_nothing =
-            |entry: &QueuedEntry| !entry.steps.iter().any(|step| matches!(step, OutboxStep::Unlink { .. }));
-        for is_preferred in [is_addition as fn(&QueuedEntry) -> bool, deletes_nothing, |_| true] {
+        let deletes_nothing = |entry: &QueuedEntry| {
+            !entry
+                .steps
+                .iter()
+                .any(|step| matches!(step, OutboxStep::Unlink { .. }))
+        };
+        for is_preferred in [
+            is_addition as fn(&QueuedEntry) -> bool,
+            deletes_nothing,
+            |_| true,
+        ] {
             let mut waiting = DeferredEntries::default();
             let (selected, others): (Vec<_>, Vec<_>) = self.entries.drain(..).partition(|entry| {
                 let is_selected = is_preferred(entry) && !waiting.blocks(entry);
@@ -165,7 +194,9 @@ impl Batch {
 /// Returns true if the entry's file has since been deleted locally. The deletion would free up space, but has
 /// to wait for the server's response to this entry.
 fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
-    let [step] = &entry.steps[..] else { return false };
+    let [step] = &entry.steps[..] else {
+        return false;
+    };
     let node = step.subject().map(|id| existing(outbox.catalog().node(id)));
     node.is_some_and(|node| node.is_ok_and(|node| node.is_none_or(|node| node.nlink == 0)))
 }
@@ -184,14 +215,25 @@ fn folders_with_name_changes(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet
         let page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
         number = page.last().map_or(end, |last| last.number + 1);
         for entry in &page {
-            if entry.number < end && entry.steps.iter().any(|step| !step.touched().names.is_empty()) {
+            if entry.number < end
+                && entry
+                    .steps
+                    .iter()
+                    .any(|step| !step.touched().names.is_empty())
+            {
                 found.extend(
-                    changed_folders(entry, outbox)?.into_iter().filter(|id| cut.held_back.contains(id)),
+                    changed_folders(entry, outbox)?
+                        .into_iter()
+                        .filter(|id| cut.held_back.contains(id)),
                 );
             }
         }
     }
-    Ok(if number < end { cut.held_back.clone() } else { found })
+    Ok(if number < end {
+        cut.held_back.clone()
+    } else {
+        found
+    })
 }
 
 /// Returns true if an entry neither replaces nor removes anything.
@@ -218,7 +260,13 @@ pub(super) fn changed_folders(entry: &QueuedEntry, outbox: &MirrorStore) -> Resu
         {
             // A folder's times change along with its entries, so they count as a change in that folder.
             let node = existing(outbox.catalog().node(*node))?;
-            folders.extend(node.map(|node| if node.is_folder() { node.id } else { node.parent }));
+            folders.extend(node.map(|node| {
+                if node.is_folder() {
+                    node.id
+                } else {
+                    node.parent
+                }
+            }));
         }
     }
     Ok(folders)

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, ErrorKind, KeepHosted, LazyManifest, ManifestEntry, ManifestRoot, QueuedEntry, Result,
-    existing,
+    ChunkId, Error, ErrorKind, KeepHosted, LazyManifest, ManifestEntry, ManifestRoot, QueuedEntry,
+    Result, existing,
 };
 use larder_device_proto::{
     HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin, SendingPause,
@@ -31,7 +31,11 @@ struct UploadCounters {
 
 impl ChunkUploader {
     pub(super) fn new(drive: Arc<Drive>, origin: Arc<dyn Origin>) -> Self {
-        Self { drive, origin, state: Mutex::default() }
+        Self {
+            drive,
+            origin,
+            state: Mutex::default(),
+        }
     }
 
     /// Returns the bytes that the server accepted.
@@ -72,7 +76,11 @@ impl ChunkUploader {
     /// # Errors
     /// `Unavailable` if it has.
     pub(super) fn check_stopped(&self) -> Result<()> {
-        if self.state.lock().stopped { Err(Error::unavailable("the mount is shutting down")) } else { Ok(()) }
+        if self.state.lock().stopped {
+            Err(Error::unavailable("the mount is shutting down"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Uploads the chunks of these entries that the server is missing. For device-hosted content, this
@@ -84,14 +92,21 @@ impl ChunkUploader {
     /// quota. Any error from the server.
     pub(super) fn upload_missing(&self, entries: &[QueuedEntry]) -> Result<()> {
         // Each entry is committed separately, so only the largest matters for the quota check.
-        let growth_bytes = entries.iter().filter_map(QueuedEntry::growth_bytes).max().unwrap_or(0);
+        let growth_bytes = entries
+            .iter()
+            .filter_map(QueuedEntry::growth_bytes)
+            .max()
+            .unwrap_or(0);
         let mut candidates: Vec<ChunkId> = Vec::new();
         let mut hosted_files: BTreeMap<KeepHosted, Vec<HostedFile>> = BTreeMap::new();
         let mut read_error = None;
         for manifest_root in entries.iter().flat_map(QueuedEntry::manifest_roots) {
             let content = self.hosted_content(manifest_root)?;
             self.add_chunks(manifest_root, content.is_some(), &mut candidates)?;
-            if let Some(HostedContent { keep, hosts, hash, .. }) = content {
+            if let Some(HostedContent {
+                keep, hosts, hash, ..
+            }) = content
+            {
                 let files = hosts.iter().map(|host| HostedFile {
                     node: host.node,
                     root: manifest_root.clone(),
@@ -105,7 +120,9 @@ impl ChunkUploader {
         }
         self.send_missing(&mut candidates, growth_bytes, &mut read_error)?;
         for (keep, files) in hosted_files {
-            files.chunks(MAX_HOSTED_FILES).try_for_each(|files| self.origin.register_hosted(files, keep))?;
+            files
+                .chunks(MAX_HOSTED_FILES)
+                .try_for_each(|files| self.origin.register_hosted(files, keep))?;
         }
         read_error.map_or(Ok(()), Err)
     }
@@ -185,7 +202,8 @@ impl ChunkUploader {
         for id in ids {
             let body = match self.drive.chunks().get(id) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    let description = format!("chunk {id} is neither on this device nor on the server");
+                    let description =
+                        format!("chunk {id} is neither on this device nor on the server");
                     read_error.get_or_insert_with(|| Error::corrupt(description));
                     continue;
                 }

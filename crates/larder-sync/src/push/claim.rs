@@ -32,8 +32,11 @@ impl Uploader {
         if uploaded.is_err() && batch.is_last {
             // The server has not received the entries that were open until now, so reopen them. Later changes
             // can then still be coalesced into them.
-            let newly_claimed: Vec<QueuedEntry> =
-                claimed.iter().filter(|entry| open.contains(entry.number)).cloned().collect();
+            let newly_claimed: Vec<QueuedEntry> = claimed
+                .iter()
+                .filter(|entry| open.contains(entry.number))
+                .cloned()
+                .collect();
             self.mirror.reopen(&newly_claimed)?;
             self.report(PushEvent::Reopened);
         }

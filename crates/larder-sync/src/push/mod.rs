@@ -107,7 +107,10 @@ impl Pusher {
             mirror: uploader.mirror.clone(),
             chunk_upload: uploader.chunk_upload.clone(),
             resolutions: uploader.resolutions.clone(),
-            state: Mutex::new(PushState { has_new_entries: true, ..PushState::default() }),
+            state: Mutex::new(PushState {
+                has_new_entries: true,
+                ..PushState::default()
+            }),
             wakeup: Condvar::new(),
         });
         let weak = Arc::downgrade(&shared);
@@ -129,13 +132,33 @@ impl Pusher {
     /// Returns the state of the outbox.
     pub fn status(&self) -> Result<PushStatus> {
         let sent_bytes = self.shared.chunk_upload.sent_bytes();
-        let Resolutions { resolved, conflicts, .. } = *self.shared.resolutions.lock();
+        let Resolutions {
+            resolved,
+            conflicts,
+            ..
+        } = *self.shared.resolutions.lock();
         let recovered = self.shared.mirror.recovered_count();
         let (entries, mut state) = self.shared.update_queue_times()?;
-        let first = self.shared.mirror.store.queued(0, 1)?.first().map(|entry| entry.number);
-        let oldest_age = first.and_then(|first| state.queue_times.arrival_time(first)).map(|at| at.elapsed());
+        let first = self
+            .shared
+            .mirror
+            .store
+            .queued(0, 1)?
+            .first()
+            .map(|entry| entry.number);
+        let oldest_age = first
+            .and_then(|first| state.queue_times.arrival_time(first))
+            .map(|at| at.elapsed());
         let stall_reason = state.stall_reason.clone();
-        Ok(PushStatus { entries, oldest_age, stall_reason, sent_bytes, resolved, conflicts, recovered })
+        Ok(PushStatus {
+            entries,
+            oldest_age,
+            stall_reason,
+            sent_bytes,
+            resolved,
+            conflicts,
+            recovered,
+        })
     }
 
     /// Waits up to `timeout` for the outbox to drain. Returns true if the outbox is empty and all files are
@@ -155,7 +178,8 @@ impl Pusher {
             if is_sent && drive.unsaved().is_empty() {
                 return Ok(true);
             }
-            if state.stopped || Instant::now() >= deadline || (is_sent && retries.next().is_none()) {
+            if state.stopped || Instant::now() >= deadline || (is_sent && retries.next().is_none())
+            {
                 return Ok(false);
             }
             if is_sent {
@@ -164,7 +188,11 @@ impl Pusher {
                 drive.unsaved().retry();
                 state = self.shared.state.lock();
             }
-            let wake_at = if is_sent { deadline.min(Instant::now() + UNSAVED_RETRY_DELAY) } else { deadline };
+            let wake_at = if is_sent {
+                deadline.min(Instant::now() + UNSAVED_RETRY_DELAY)
+            } else {
+                deadline
+            };
             self.shared.wakeup.wait_until(&mut state, wake_at);
         }
     }
@@ -181,7 +209,12 @@ impl Pusher {
             if is_sent || state.stopped || state.stall_reason.is_some() {
                 return Ok(false);
             }
-            if self.shared.wakeup.wait_until(&mut state, deadline).timed_out() {
+            if self
+                .shared
+                .wakeup
+                .wait_until(&mut state, deadline)
+                .timed_out()
+            {
                 return Ok(true);
             }
         }
@@ -294,8 +327,12 @@ impl PushTask {
     fn update_queue_times(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
         // Lock before reading the outbox, so that an entry added afterward reports its arrival later.
         let mut state = self.state.lock();
-        let QueueState { len, next_number, .. } = self.mirror.queue_state()?;
-        state.queue_times.record_next_number(next_number, Instant::now());
+        let QueueState {
+            len, next_number, ..
+        } = self.mirror.queue_state()?;
+        state
+            .queue_times
+            .record_next_number(next_number, Instant::now());
         Ok((len, state))
     }
 
@@ -313,10 +350,16 @@ impl PushTask {
     /// Waits up to `pause` for new entries, and then briefly for more to accumulate.
     fn wait_for_change(&self, pause: Duration) {
         let mut state = self.state.lock();
-        let is_urgent = |state: &PushState| state.stopped || state.retry_requested || state.flush_requested;
-        self.wakeup.wait_while_for(&mut state, |state| !state.has_new_entries && !is_urgent(state), pause);
+        let is_urgent =
+            |state: &PushState| state.stopped || state.retry_requested || state.flush_requested;
+        self.wakeup.wait_while_for(
+            &mut state,
+            |state| !state.has_new_entries && !is_urgent(state),
+            pause,
+        );
         if state.has_new_entries && state.waiters == 0 {
-            self.wakeup.wait_while_for(&mut state, |state| !is_urgent(state), BATCH_WINDOW);
+            self.wakeup
+                .wait_while_for(&mut state, |state| !is_urgent(state), BATCH_WINDOW);
         }
         // Clear this flag last, so that entries added during the wait above do not wake this thread.
         state.has_new_entries = false;

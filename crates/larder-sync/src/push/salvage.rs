@@ -17,8 +17,8 @@ use super::uploader::Uploader;
 use crate::RetryStage;
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, ErrorKind, LocatedExtent, ManifestBuilder, ManifestCursor, ManifestEntry, ManifestRoot,
-    NodeId, QueuedEntry, Result,
+    ChunkId, Error, ErrorKind, LocatedExtent, ManifestBuilder, ManifestCursor, ManifestEntry,
+    ManifestRoot, NodeId, QueuedEntry, Result,
 };
 use larder_device_proto::{
     Cancel, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_SOURCES, PushRejection,
@@ -53,7 +53,9 @@ impl Uploader {
             .map(|other| other.number)
             .take_while(|other| *other < entry.number)
             .collect();
-        let Some(entry) = self.mirror.claim(slice::from_ref(entry), &skipped)?.pop() else { return Ok(true) };
+        let Some(entry) = self.mirror.claim(slice::from_ref(entry), &skipped)?.pop() else {
+            return Ok(true);
+        };
         let response = match sources {
             Some(sources) => self.mirror.push_hosted(slice::from_ref(&entry), sources)?,
             None => self.mirror.push(slice::from_ref(&entry))?,
@@ -101,8 +103,9 @@ impl Uploader {
             lost_bytes,
             "content lost on this device; the rest is saved as a recovered file"
         );
-        let rewrite =
-            self.with_options(RetryStage::Recover, |options| self.mirror.recover_salvaged(&entry, options))?;
+        let rewrite = self.with_options(RetryStage::Recover, |options| {
+            self.mirror.recover_salvaged(&entry, options)
+        })?;
         self.mirror.rewrite(rewrite, Vec::new()).map(|()| true)
     }
 
@@ -117,7 +120,8 @@ impl Uploader {
                 Ok(())
             })?;
         }
-        let changed_nodes: Vec<NodeId> = entry.steps.iter().filter_map(OutboxStep::subject).collect();
+        let changed_nodes: Vec<NodeId> =
+            entry.steps.iter().filter_map(OutboxStep::subject).collect();
         let mut sources = Vec::new();
         let mut folders = vec![NodeId::ROOT];
         while let Some(folder) = folders.pop() {
@@ -125,7 +129,9 @@ impl Uploader {
             for entry in entries(self.mirror.local(), folder) {
                 let node = entry?.node;
                 folders.extend(node.is_folder().then_some(node.id));
-                let Some(manifest_root) = node.manifest_root().filter(|_| !changed_nodes.contains(&node.id))
+                let Some(manifest_root) = node
+                    .manifest_root()
+                    .filter(|_| !changed_nodes.contains(&node.id))
                 else {
                     continue;
                 };
@@ -149,14 +155,28 @@ impl ChunkUploader {
     ///
     /// # Errors
     /// Any error from the store or the server, after which the entry must not be used.
-    fn remove_lost(&self, entry: &mut QueuedEntry, sources: &[NodeId], lease: &Lease) -> Result<u64> {
+    fn remove_lost(
+        &self,
+        entry: &mut QueuedEntry,
+        sources: &[NodeId],
+        lease: &Lease,
+    ) -> Result<u64> {
         let mut lost_bytes = 0;
         for step in &mut entry.steps {
             // Only an existing file can be searched for chunks on the server, which does not have a new file
             // yet.
-            let existing_file = if let OutboxStep::Content { node, .. } = step { Some(*node) } else { None };
-            let Some(manifest_root) = step.manifest_root_mut() else { continue };
-            let files: Vec<NodeId> = existing_file.into_iter().chain(sources.iter().copied()).collect();
+            let existing_file = if let OutboxStep::Content { node, .. } = step {
+                Some(*node)
+            } else {
+                None
+            };
+            let Some(manifest_root) = step.manifest_root_mut() else {
+                continue;
+            };
+            let files: Vec<NodeId> = existing_file
+                .into_iter()
+                .chain(sources.iter().copied())
+                .collect();
             let salvaged = self.without_lost(&files, manifest_root, lease)?;
             lost_bytes += manifest_root.allocated_bytes - salvaged.allocated_bytes;
             *manifest_root = salvaged;
@@ -187,12 +207,18 @@ impl ChunkUploader {
             if pending_extents.len() == MAX_MISSING_QUERY_IDS || next.is_none() || is_lost_page {
                 let lost_chunks = self.lost_chunks(files, &pending_extents, lease)?;
                 for LocatedExtent { extent, .. } in pending_extents.drain(..) {
-                    let id = if lost_chunks.contains(&extent.id) { ChunkId::HOLE } else { extent.id };
+                    let id = if lost_chunks.contains(&extent.id) {
+                        ChunkId::HOLE
+                    } else {
+                        extent.id
+                    };
                     salvaged.push(id, extent.len_bytes, put)?;
                 }
             }
             match located {
-                Some(page) if is_lost_page => salvaged.push(ChunkId::HOLE, page.extent.len_bytes, put)?,
+                Some(page) if is_lost_page => {
+                    salvaged.push(ChunkId::HOLE, page.extent.len_bytes, put)?
+                }
                 Some(_) => {}
                 None => return salvaged.finish(put),
             }
@@ -206,8 +232,11 @@ impl ChunkUploader {
     /// `Unavailable` if the server has the page but not in any of `files`, or any error from the store or the
     /// server.
     fn load_page(&self, files: &[NodeId], id: &ChunkId) -> Result<Option<Bytes>> {
-        let local =
-            self.drive.contents().try_chunk_uncached(id).map_or_else(|| self.drive.chunks().get(id), Ok);
+        let local = self
+            .drive
+            .contents()
+            .try_chunk_uncached(id)
+            .map_or_else(|| self.drive.chunks().get(id), Ok);
         match local {
             Err(error) if is_absent(error.kind()) => self.drive.chunks().check_index()?,
             page => return page.map(Some),
@@ -234,7 +263,11 @@ impl ChunkUploader {
     ) -> Result<HashSet<ChunkId>> {
         let store = self.drive.chunks();
         let mut unreadable = Vec::new();
-        for id in pending_extents.iter().map(|located| located.extent.id).filter(|id| !id.is_hole()) {
+        for id in pending_extents
+            .iter()
+            .map(|located| located.extent.id)
+            .filter(|id| !id.is_hole())
+        {
             match store.get(&id) {
                 Err(error) if is_absent(error.kind()) => unreadable.push(id),
                 body => drop(body?),
@@ -248,7 +281,10 @@ impl ChunkUploader {
         store.check_index()?;
         let missing = self.origin.missing(&unreadable)?;
         let mut keep = |id: &ChunkId, body: Bytes| store.put(lease, id, &body).map(drop);
-        Ok(self.fetch_from_files(files, missing, &mut keep)?.into_iter().collect())
+        Ok(self
+            .fetch_from_files(files, missing, &mut keep)?
+            .into_iter()
+            .collect())
     }
 
     /// Looks for the chunks `ids` in `files` on the server. Passes each chunk that it finds to `on_chunk`,
@@ -286,7 +322,11 @@ impl ChunkUploader {
                     }
                     response => response?,
                 }
-                absent.extend((0..wanted.len()).filter(|index| !is_found[*index]).map(|index| wanted[index]));
+                absent.extend(
+                    (0..wanted.len())
+                        .filter(|index| !is_found[*index])
+                        .map(|index| wanted[index]),
+                );
             }
             ids = absent;
         }

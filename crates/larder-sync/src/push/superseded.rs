@@ -24,7 +24,9 @@ impl Uploader {
             if !self.is_superseded(entry)? {
                 continue;
             }
-            if self.push_without_chunks(entry, None)? || self.mirror.claimed(entry.number)?.is_none() {
+            if self.push_without_chunks(entry, None)?
+                || self.mirror.claimed(entry.number)?.is_none()
+            {
                 return Ok(true);
             }
         }
@@ -34,8 +36,12 @@ impl Uploader {
     /// Returns true if the entry's file has since been overwritten or deleted, the server may have applied
     /// the entry, and the entry can be sent ahead of the others.
     fn is_superseded(&self, entry: &QueuedEntry) -> Result<bool> {
-        let [step] = &entry.steps[..] else { return Ok(false) };
-        let Some((id, manifest_root)) = step.subject().zip(step.manifest_root()) else { return Ok(false) };
+        let [step] = &entry.steps[..] else {
+            return Ok(false);
+        };
+        let Some((id, manifest_root)) = step.subject().zip(step.manifest_root()) else {
+            return Ok(false);
+        };
         if manifest_root.size_bytes < MIN_PROBE_BYTES {
             return Ok(false);
         }

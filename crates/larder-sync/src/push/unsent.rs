@@ -34,11 +34,16 @@ impl Pusher {
             number = last.number + 1;
             let steps = page.iter().flat_map(|entry| &entry.steps);
             let size_of_content = |manifest_root: &ManifestRoot| manifest_root.size_bytes;
-            sizes.extend(
-                steps.filter_map(|step| step.subject().zip(step.manifest_root().map(size_of_content))),
-            );
+            sizes.extend(steps.filter_map(|step| {
+                step.subject()
+                    .zip(step.manifest_root().map(size_of_content))
+            }));
         }
         let changes = outbox.queue_state()?.len;
-        Ok(UnsentFiles { changes, files: sizes.len() as u64, bytes: sizes.values().sum() })
+        Ok(UnsentFiles {
+            changes,
+            files: sizes.len() as u64,
+            bytes: sizes.values().sum(),
+        })
     }
 }

@@ -96,12 +96,21 @@ pub struct Uploader {
 impl Uploader {
     /// Creates an uploader whose clock starts at `started_at`.
     pub fn new(deps: SyncDeps, settings: ConflictSettings, started_at: Instant) -> Self {
-        let SyncDeps { drive, mirror, origin, recovery_folder, .. } = deps;
+        let SyncDeps {
+            drive,
+            mirror,
+            origin,
+            recovery_folder,
+            ..
+        } = deps;
         let ConflictSettings { label, policy } = settings;
         Self {
             chunk_upload: Arc::new(ChunkUploader::new(drive, origin)),
             mirror,
-            resolutions: Arc::new(Mutex::new(Resolutions { policy, ..Resolutions::default() })),
+            resolutions: Arc::new(Mutex::new(Resolutions {
+                policy,
+                ..Resolutions::default()
+            })),
             schedule: PushSchedule::default(),
             label,
             recovery_folder,
@@ -160,7 +169,9 @@ impl Uploader {
                 // Pushing takes priority. Once the outbox is idle, this is retried and its error is reported.
                 Err(error) => tracing::debug!(%error, "reconciling failed; retrying later"),
             },
-            StepOutcome::Idle | StepOutcome::Deferred(_) if !reconcile()? => return Ok(StepOutcome::Sent),
+            StepOutcome::Idle | StepOutcome::Deferred(_) if !reconcile()? => {
+                return Ok(StepOutcome::Sent);
+            }
             StepOutcome::Idle => {
                 self.rejections.clear();
                 self.report(PushEvent::Emptied);
@@ -172,15 +183,23 @@ impl Uploader {
 
     /// Returns the time until the schedule has something to do.
     fn time_until_wake(&self) -> Duration {
-        self.schedule.wake_at().map_or(BASE_DELAY, |at| at.since(self.now))
+        self.schedule
+            .wake_at()
+            .map_or(BASE_DELAY, |at| at.since(self.now))
     }
 
     fn report_new_entries(&mut self) -> Result<()> {
         let end = self.mirror.store.queue_state()?.next_number;
         while self.first_unreported < end {
-            let page = self.mirror.store.queued(self.first_unreported, MAX_PUSH_ENTRIES)?;
+            let page = self
+                .mirror
+                .store
+                .queued(self.first_unreported, MAX_PUSH_ENTRIES)?;
             for entry in &page {
-                self.report(PushEvent::Queued(entry, &changed_folders(entry, &self.mirror.store)?));
+                self.report(PushEvent::Queued(
+                    entry,
+                    &changed_folders(entry, &self.mirror.store)?,
+                ));
             }
             self.first_unreported = page.last().map_or(end, |last| last.number + 1);
         }
@@ -188,7 +207,12 @@ impl Uploader {
     }
 
     pub(super) fn next_batch(&mut self) -> Result<Batch> {
-        Batch::next(&self.mirror.store, &mut self.schedule, self.now, self.max_batch_len)
+        Batch::next(
+            &self.mirror.store,
+            &mut self.schedule,
+            self.now,
+            self.max_batch_len,
+        )
     }
 
     fn send_batch(&mut self) -> Result<StepOutcome> {
@@ -220,10 +244,16 @@ impl Uploader {
         if batch.is_last && response.applied == entries.len() {
             self.report(PushEvent::CutFinished);
         }
-        let accepted = if response.rejected.is_some() { response.applied } else { self.max_batch_len };
+        let accepted = if response.rejected.is_some() {
+            response.applied
+        } else {
+            self.max_batch_len
+        };
         self.max_batch_len = (2 * accepted).clamp(1, MAX_PUSH_ENTRIES);
         self.on_acknowledged(&entries[..response.applied]);
-        let Some((rejection, changes)) = response.rejected else { return Ok(StepOutcome::Sent) };
+        let Some((rejection, changes)) = response.rejected else {
+            return Ok(StepOutcome::Sent);
+        };
         let entry = &entries[response.applied];
         match rejection {
             // The entry may be accepted in a batch of its own.
@@ -248,11 +278,17 @@ impl Uploader {
     }
 
     /// Uploads the missing chunks that caused the server to reject an entry.
-    fn upload_missing_chunks(&mut self, entry: &QueuedEntry, ids: &[ChunkId]) -> Result<StepOutcome> {
+    fn upload_missing_chunks(
+        &mut self,
+        entry: &QueuedEntry,
+        ids: &[ChunkId],
+    ) -> Result<StepOutcome> {
         let rejections = self.rejections_mut(entry);
         rejections.missing_chunks += 1;
         if rejections.missing_chunks >= MAX_MISSING_CHUNK_REJECTIONS {
-            return Err(Error::unavailable("the server repeatedly lost chunks that it had received"));
+            return Err(Error::unavailable(
+                "the server repeatedly lost chunks that it had received",
+            ));
         }
         let attempted_bytes = self.chunk_upload.attempted_bytes();
         match self.chunk_upload.upload_for_rejected(entry, ids) {
@@ -292,24 +328,32 @@ impl Uploader {
         changes: Vec<RemoteChange>,
     ) -> Result<StepOutcome> {
         let max_rewrites = MAX_REWRITES.saturating_add(entry.steps.len() as u32);
-        let Rejections { unresolved, rewrites, .. } = *self.rejections_mut(entry);
+        let Rejections {
+            unresolved,
+            rewrites,
+            ..
+        } = *self.rejections_mut(entry);
         let stage = match unresolved {
             _ if rewrites >= max_rewrites => RetryStage::Recover,
             MAX_UNRESOLVED_RETRIES.. => RetryStage::GiveUp,
             _ => RetryStage::Retry,
         };
         let mut conflict_count = 0;
-        let rewritten =
-            match self.with_options(stage, |options| self.mirror.resolve(entry, error, &changes, options)) {
-                Ok(Some(rewrite)) => {
-                    tracing::info!(entry = entry.number, %error, ?rewrite, "resolving a conflict");
-                    conflict_count =
-                        rewrite.records.iter().filter(|op| Conflict::is_record_op(op)).count() as u64;
-                    self.mirror.rewrite(rewrite, changes)
-                }
-                Ok(None) => Err(Error::new(error.kind(), error.message())),
-                Err(error) => Err(error),
-            };
+        let rewritten = match self.with_options(stage, |options| {
+            self.mirror.resolve(entry, error, &changes, options)
+        }) {
+            Ok(Some(rewrite)) => {
+                tracing::info!(entry = entry.number, %error, ?rewrite, "resolving a conflict");
+                conflict_count = rewrite
+                    .records
+                    .iter()
+                    .filter(|op| Conflict::is_record_op(op))
+                    .count() as u64;
+                self.mirror.rewrite(rewrite, changes)
+            }
+            Ok(None) => Err(Error::new(error.kind(), error.message())),
+            Err(error) => Err(error),
+        };
         match rewritten {
             Ok(()) => {}
             // The entry may be resolved later. Others do not have to wait for it.
@@ -326,7 +370,11 @@ impl Uploader {
         drop(resolutions);
         // Even the recovery folder was rejected. From now on, retry the entry like any other failure.
         let is_exhausted = rewrites >= max_rewrites.saturating_mul(2);
-        Ok(if is_exhausted { self.defer(entry, error) } else { StepOutcome::Sent })
+        Ok(if is_exhausted {
+            self.defer(entry, error)
+        } else {
+            StepOutcome::Sent
+        })
     }
 
     /// Calls `resolve` with the options for a conflict found at the current time.
@@ -365,7 +413,8 @@ impl Uploader {
         if !is_specific_to_entry(error.kind()) {
             return Err(error);
         }
-        let with_content: Vec<&QueuedEntry> = entries.iter().filter(|entry| entry.has_content()).collect();
+        let with_content: Vec<&QueuedEntry> =
+            entries.iter().filter(|entry| entry.has_content()).collect();
         if let [only_entry] = with_content[..] {
             self.defer_content(only_entry, &error, attempted_bytes)?;
             return Ok(StepOutcome::Skipped);
@@ -384,12 +433,21 @@ impl Uploader {
                 outcome => outcome?,
             }
         }
-        if found_culprit { Ok(StepOutcome::Skipped) } else { Err(error) }
+        if found_culprit {
+            Ok(StepOutcome::Skipped)
+        } else {
+            Err(error)
+        }
     }
 
     /// Defers an entry whose chunks cannot be uploaded. If the server has no space for them, the entry is
     /// reopened, so that later writes are merged into it and a deletion cancels it.
-    fn defer_content(&mut self, entry: &QueuedEntry, error: &Error, attempted_bytes: u64) -> Result<()> {
+    fn defer_content(
+        &mut self,
+        entry: &QueuedEntry,
+        error: &Error,
+        attempted_bytes: u64,
+    ) -> Result<()> {
         if !error.kind().is_full() {
             if error.kind() == ErrorKind::Corrupt && self.push_without_chunks(entry, Some(&[]))? {
                 return Ok(());
@@ -398,7 +456,10 @@ impl Uploader {
                 return self.mirror.rewrite(rewrite, Vec::new());
             }
             self.rejections_mut(entry).unresolved += 1;
-            let should_salvage = self.rejections_mut(entry).unresolved.is_multiple_of(RETRIES_BEFORE_SALVAGE);
+            let should_salvage = self
+                .rejections_mut(entry)
+                .unresolved
+                .is_multiple_of(RETRIES_BEFORE_SALVAGE);
             if error.kind() == ErrorKind::Corrupt && should_salvage && self.salvage(entry)? {
                 return Ok(());
             }
@@ -418,7 +479,11 @@ impl Uploader {
             }
             self.mirror.reopen(slice::from_ref(&claimed))?;
         }
-        self.report(PushEvent::NoSpace(entry, self.with_path(entry, error), wasted_bytes));
+        self.report(PushEvent::NoSpace(
+            entry,
+            self.with_path(entry, error),
+            wasted_bytes,
+        ));
         Ok(())
     }
 
@@ -429,7 +494,9 @@ impl Uploader {
             ErrorKind::Conflict | ErrorKind::Exists => {
                 "it conflicts with a newer change on the server".to_owned()
             }
-            kind if kind.is_full() => format!("the server has no space for it: {}", error.message()),
+            kind if kind.is_full() => {
+                format!("the server has no space for it: {}", error.message())
+            }
             _ => error.to_string(),
         };
         let description = match self.mirror.entry_path(entry) {
@@ -452,7 +519,9 @@ fn affects_all(kind: ErrorKind) -> bool {
 
 /// Returns true for errors that are transient, or that a user has to correct.
 fn is_temporary(kind: ErrorKind) -> bool {
-    use ErrorKind::{Corrupt, Internal, Locked, OutOfMemory, RateLimited, Unavailable, Unsupported};
+    use ErrorKind::{
+        Corrupt, Internal, Locked, OutOfMemory, RateLimited, Unavailable, Unsupported,
+    };
     let is_transient = matches!(kind, Unavailable | RateLimited | OutOfMemory | Locked);
     is_transient || affects_all(kind) || matches!(kind, Corrupt | Internal | Unsupported)
 }

@@ -38,14 +38,17 @@ fn download_to_completion(download: &Download<'_>, file: &File) -> u64 {
         if download.find_missing(file).expect("the file is readable") {
             return download.received_bytes();
         }
-        download.fetch(file, 3, &|| Ok(Cancel::new())).expect("the server responds");
+        download
+            .fetch(file, 3, &|| Ok(Cancel::new()))
+            .expect("the server responds");
     }
     panic!("the content is still wrong after three rounds");
 }
 
 fn read_all(file: &File) -> Vec<u8> {
     let mut content = vec![0; file.metadata().expect("the file exists").len() as usize];
-    file.read_exact_at(&mut content, 0).expect("the file is read");
+    file.read_exact_at(&mut content, 0)
+        .expect("the file is read");
     content
 }
 
@@ -64,20 +67,29 @@ fn an_interrupted_download_receives_only_the_rest() {
         0 => Ok(Cancel::new()),
         _ => Err(Error::unavailable("the connection is lost")),
     };
-    let error = download.fetch(&file, 1, &fail_after_first).expect_err("the second request fails");
+    let error = download
+        .fetch(&file, 1, &fail_after_first)
+        .expect_err("the second request fails");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     let first_bytes = download.received_bytes();
     assert!(first_bytes > 0 && download.done_bytes() == first_bytes);
 
     // A new process resumes with no state except the file, part of which was corrupted in the meantime.
-    file.write_all_at(b"damage", 5).expect("the file is written");
+    file.write_all_at(b"damage", 5)
+        .expect("the file is written");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
     let rest_bytes = download_to_completion(&download, &file);
     assert!(read_all(&file) == content);
     let size_bytes = content.len() as u64;
     let refetched_bytes = first_bytes + rest_bytes - size_bytes;
-    assert!((1..=MIB as u64).contains(&refetched_bytes), "{refetched_bytes}: the damaged chunk");
-    assert_eq!((download.done_bytes(), download.size_bytes()), (size_bytes, size_bytes));
+    assert!(
+        (1..=MIB as u64).contains(&refetched_bytes),
+        "{refetched_bytes}: the damaged chunk"
+    );
+    assert_eq!(
+        (download.done_bytes(), download.size_bytes()),
+        (size_bytes, size_bytes)
+    );
 }
 
 #[test]
@@ -96,7 +108,9 @@ fn canceled_request_is_retried() {
         }
         Ok(cancel)
     };
-    download.fetch(&file, 1, &admit).expect("the second request gets all");
+    download
+        .fetch(&file, 1, &admit)
+        .expect("the second request gets all");
     assert!(read_all(&file) == content);
     assert_eq!(requests.into_inner(), 2);
 }
@@ -112,11 +126,20 @@ fn one_changed_byte_downloads_only_a_few_chunks() {
     let file = tempfile::tempfile().expect("the temporary file is created");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
     assert!(!download.find_missing(&file).expect("the file is readable"));
-    download.reuse_chunks_from(&old, &file).expect("the copy is readable");
-    download.fetch(&file, 2, &|| Ok(Cancel::new())).expect("the server responds");
-    assert!(download.find_missing(&file).expect("the file is readable") && read_all(&file) == content);
+    download
+        .reuse_chunks_from(&old, &file)
+        .expect("the copy is readable");
+    download
+        .fetch(&file, 2, &|| Ok(Cancel::new()))
+        .expect("the server responds");
+    assert!(
+        download.find_missing(&file).expect("the file is readable") && read_all(&file) == content
+    );
     let received_bytes = download.received_bytes();
-    assert!((1..=3 * MIB as u64).contains(&received_bytes), "{received_bytes}");
+    assert!(
+        (1..=3 * MIB as u64).contains(&received_bytes),
+        "{received_bytes}"
+    );
 }
 
 #[test]
@@ -129,7 +152,8 @@ fn holes_overwrite_existing_data_with_zeros() {
     manifest.push(ChunkId::HOLE, 5);
     let root = store_manifest(&server, &manifest);
     let file = tempfile::tempfile().expect("the temporary file is created");
-    file.write_all_at(&vec![7; 4 * MIB], 0).expect("the file is written");
+    file.write_all_at(&vec![7; 4 * MIB], 0)
+        .expect("the file is written");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
     download_to_completion(&download, &file);
     assert!(read_all(&file) == [vec![0; 3 * MIB], data, vec![0; 5]].concat());
@@ -141,7 +165,8 @@ fn long_runs_of_zeros_are_not_received_and_take_no_space() {
     let content = [vec![0; 32 * MIB], Random::seeded().bytes(100_000)].concat();
     let root = store_content(&server, &content);
     let file = tempfile::tempfile().expect("the temporary file is created");
-    file.write_all_at(&vec![7; 4 * MIB], 0).expect("the file is written");
+    file.write_all_at(&vec![7; 4 * MIB], 0)
+        .expect("the file is written");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
     assert_eq!(download_to_completion(&download, &file), 100_000);
     assert!(read_all(&file) == content);
@@ -158,6 +183,8 @@ fn a_version_that_is_gone_is_a_conflict() {
     let file = tempfile::tempfile().expect("the temporary file is created");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
     assert!(!download.find_missing(&file).expect("the file is readable"));
-    let gone = download.fetch(&file, 1, &|| Ok(Cancel::new())).expect_err("the chunk is gone");
+    let gone = download
+        .fetch(&file, 1, &|| Ok(Cancel::new()))
+        .expect_err("the chunk is gone");
     assert_eq!(gone.kind(), ErrorKind::Conflict);
 }

@@ -25,22 +25,41 @@ pub(crate) fn open_mirror(
     trace: Option<Arc<IoTrace>>,
 ) -> Maintenance {
     let random: fn(&mut [u8]) = |bytes| bytes.fill(7);
-    let deps = log::LogDeps { boot_id: String::new(), random, key: None, trace };
+    let deps = log::LogDeps {
+        boot_id: String::new(),
+        random,
+        key: None,
+        trace,
+    };
     let store = LogStore::open(folder, settings, &deps).expect("the store opens");
     let clock = Clock::manual(Timestamp(1));
     let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("the catalog opens");
     let catalog = Arc::new(catalog);
     let projects = Projects::open(catalog.clone(), store.clone(), store.leases().clone());
     let projects = Arc::new(projects.expect("the projects open"));
-    let deps = DriveDeps { chunks: store.clone(), catalog: catalog.clone(), clock, random };
+    let deps = DriveDeps {
+        chunks: store.clone(),
+        catalog: catalog.clone(),
+        clock,
+        random,
+    };
     let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
-    Maintenance { drive, store, catalog, projects, lock: Arc::default() }
+    Maintenance {
+        drive,
+        store,
+        catalog,
+        projects,
+        lock: Arc::default(),
+    }
 }
 
 /// Returns a chunk of 64 KiB that does not compress.
 fn chunk(number: u32) -> (ChunkId, Bytes) {
     let mut body = vec![0; 64 << 10];
-    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut body);
+    blake3::Hasher::new()
+        .update(&number.to_le_bytes())
+        .finalize_xof()
+        .fill(&mut body);
     (ChunkId::from_body(&body), body.into())
 }
 
@@ -48,7 +67,10 @@ fn wait_until_within_limit(store: &LogStore) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while store.log_bytes().expect("the length is known") > LIMIT {
         assert!(Instant::now() < deadline, "the log stays above its limit");
-        #[expect(clippy::disallowed_methods, reason = "polls for the evictor, which sends no event")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "polls for the evictor, which sends no event"
+        )]
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -56,7 +78,11 @@ fn wait_until_within_limit(store: &LogStore) {
 #[test]
 fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let settings = log::LogSettings { segment_bytes: 1 << 20, is_cache: true, ..Default::default() };
+    let settings = log::LogSettings {
+        segment_bytes: 1 << 20,
+        is_cache: true,
+        ..Default::default()
+    };
     let jobs = open_mirror(folder.path(), settings, None);
     let capacity = Arc::new(Capacity::new(LIMIT));
     let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
@@ -67,7 +93,9 @@ fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
         let chunks: Vec<_> = batch.map(chunk).collect();
         // Leased chunks cannot be evicted, so keep the evictor out until the lease has ended.
         let no_eviction = jobs.lock.acquire();
-        fetches.put_all(&fetches.lease(), &chunks).expect("the chunks are stored");
+        fetches
+            .put_all(&fetches.lease(), &chunks)
+            .expect("the chunks are stored");
         drop(no_eviction);
         wait_until_within_limit(&jobs.store);
     }
@@ -77,15 +105,24 @@ fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
 fn nothing_is_evicted_while_files_are_recovered_after_a_restore() {
     let deps = interrupted_recovery();
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let settings = log::LogSettings { segment_bytes: 1 << 20, is_cache: true, ..Default::default() };
-    let jobs = Maintenance { drive: deps.drive.clone(), ..open_mirror(folder.path(), settings, None) };
+    let settings = log::LogSettings {
+        segment_bytes: 1 << 20,
+        is_cache: true,
+        ..Default::default()
+    };
+    let jobs = Maintenance {
+        drive: deps.drive.clone(),
+        ..open_mirror(folder.path(), settings, None)
+    };
     let capacity = Arc::new(Capacity::new(LIMIT));
     let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
     let fetches = CapacityStore::for_fetches(jobs.store.clone(), capacity);
     // The second batch finds the log far above its limit, so it waits for the evictor's decision.
     for batch in [0..80, 80..81] {
         let chunks: Vec<_> = batch.map(chunk).collect();
-        fetches.put_all(&fetches.lease(), &chunks).expect("the chunks are stored");
+        fetches
+            .put_all(&fetches.lease(), &chunks)
+            .expect("the chunks are stored");
     }
     assert!(jobs.store.log_bytes().expect("the length is known") > 81 * (64 << 10));
 
@@ -97,7 +134,11 @@ fn nothing_is_evicted_while_files_are_recovered_after_a_restore() {
 fn a_write_on_a_full_disk_waits_for_another_job() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let trace = Arc::new(IoTrace::default());
-    let jobs = open_mirror(folder.path(), log::LogSettings::default(), Some(trace.clone()));
+    let jobs = open_mirror(
+        folder.path(),
+        log::LogSettings::default(),
+        Some(trace.clone()),
+    );
     let capacity = Arc::new(Capacity::new(1 << 30));
     let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
     let local_writes = CapacityStore::for_local_writes(jobs.store.clone(), capacity);
@@ -114,9 +155,15 @@ fn a_write_on_a_full_disk_waits_for_another_job() {
                 b"bytes",
             ))
         });
-        assert!(result_receiver.recv_timeout(SHORT_WAIT).is_err(), "the writer did not wait");
+        assert!(
+            result_receiver.recv_timeout(SHORT_WAIT).is_err(),
+            "the writer did not wait"
+        );
         trace.clear_faults();
         drop(other_job);
-        result_receiver.recv().expect("the writer finishes").expect("there is space again");
+        result_receiver
+            .recv()
+            .expect("the writer finishes")
+            .expect("there is space again");
     });
 }

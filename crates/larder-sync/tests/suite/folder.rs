@@ -76,7 +76,11 @@ fn node(server: &Server, text: &str) -> Node {
 fn counter(bytes: &mut [u8]) {
     static LAST: AtomicU64 = AtomicU64::new(1);
     let counter = LAST.fetch_add(1, Ordering::Relaxed).to_le_bytes();
-    bytes.iter_mut().rev().zip(counter).for_each(|(byte, part)| *byte = part);
+    bytes
+        .iter_mut()
+        .rev()
+        .zip(counter)
+        .for_each(|(byte, part)| *byte = part);
 }
 
 impl Device {
@@ -86,7 +90,13 @@ impl Device {
         settings.options.device = "laptop".to_owned();
         settings.options.sync_deletions = true;
         settings.max_delete.percent = Some(100);
-        Self { server: server.clone(), local: folder(), data_dir: folder(), settings, clock: Clock::system() }
+        Self {
+            server: server.clone(),
+            local: folder(),
+            data_dir: folder(),
+            settings,
+            clock: Clock::system(),
+        }
     }
 
     fn open(&self) -> FolderSync {
@@ -111,7 +121,10 @@ impl Device {
     /// Runs a full sync and asserts that no item failed or is left waiting.
     fn sync(&self) -> SyncSummary {
         let summary = self.try_sync().expect("the folder syncs");
-        assert!(summary.failed.is_empty() && summary.waiting.is_empty(), "{summary:?}");
+        assert!(
+            summary.failed.is_empty() && summary.waiting.is_empty(),
+            "{summary:?}"
+        );
         summary
     }
 
@@ -122,7 +135,8 @@ impl Device {
     /// Writes a file, creating its parent directories as needed.
     fn write(&self, path: &str, text: impl AsRef<[u8]>) {
         let path = self.path(path);
-        std::fs::create_dir_all(path.parent().expect("there is a parent")).expect("the folders are created");
+        std::fs::create_dir_all(path.parent().expect("there is a parent"))
+            .expect("the folders are created");
         std::fs::write(path, text).expect("the file is written");
     }
 
@@ -145,7 +159,10 @@ impl Device {
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).expect("the folder is listed") {
                 let path = entry.expect("the entry is readable").path();
-                let name = path.strip_prefix(self.local.path()).expect("below the folder").to_owned();
+                let name = path
+                    .strip_prefix(self.local.path())
+                    .expect("below the folder")
+                    .to_owned();
                 if name.starts_with(".larder-sync") || name.starts_with(".larder-trash") {
                     continue;
                 }

@@ -2,7 +2,9 @@
 //! space.
 
 use super::salvage::Device;
-use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestRoot, Name, NodeId, NodeKind, Timestamp};
+use larder_core::{
+    ChunkId, Error, ErrorKind, Extent, ManifestRoot, Name, NodeId, NodeKind, Timestamp,
+};
 use larder_store::catalog::{Attrs, OutboxStep, Unlink};
 use larder_store::{Catalog, Op};
 use larder_sync::StepOutcome;
@@ -27,14 +29,26 @@ fn name(text: &str) -> Name {
 
 /// Returns the manifest root of a single-chunk file whose chunk the server already has.
 fn manifest_root(bytes: u64) -> ManifestRoot {
-    let extents = vec![Extent { id: ChunkId([1; 32]), len_bytes: bytes }];
-    ManifestRoot { size_bytes: bytes, allocated_bytes: bytes, depth: 0, extents }
+    let extents = vec![Extent {
+        id: ChunkId([1; 32]),
+        len_bytes: bytes,
+    }];
+    ManifestRoot {
+        size_bytes: bytes,
+        allocated_bytes: bytes,
+        depth: 0,
+        extents,
+    }
 }
 
 /// Returns the number of bytes by which the step grows a file.
 fn growth_bytes(step: &OutboxStep) -> u64 {
-    let new_bytes = step.manifest_root().map_or(0, |manifest_root| manifest_root.size_bytes);
-    let OutboxStep::Content { was: Some(was), .. } = step else { return new_bytes };
+    let new_bytes = step
+        .manifest_root()
+        .map_or(0, |manifest_root| manifest_root.size_bytes);
+    let OutboxStep::Content { was: Some(was), .. } = step else {
+        return new_bytes;
+    };
     new_bytes.saturating_sub(was.size_bytes)
 }
 
@@ -61,7 +75,11 @@ fn create_videos(device: &Device) {
 
 /// Deletes a file on a device.
 fn delete(device: &Device, text: &str) {
-    device.commit(Op::Unlink { parent: ROOT, name: name(text), mode: Unlink::File });
+    device.commit(Op::Unlink {
+        parent: ROOT,
+        name: name(text),
+        mode: Unlink::File,
+    });
 }
 
 /// Uploads everything that the server currently accepts.
@@ -69,7 +87,8 @@ fn delete(device: &Device, text: &str) {
 fn push(device: &Device) {
     let now = Instant::now();
     let mut uploader = device.uploader(now);
-    let is_finished = (0..MAX_STEPS).any(|_| matches!(uploader.step(now), StepOutcome::Deferred(_)));
+    let is_finished =
+        (0..MAX_STEPS).any(|_| matches!(uploader.step(now), StepOutcome::Deferred(_)));
     assert!(is_finished, "the upload never finishes");
 }
 
@@ -79,7 +98,13 @@ fn small_files_overtake_files_that_exceed_the_quota() {
     let shorter = server.create(ROOT, "shorter", NodeKind::File);
     let old_root = manifest_root(2 * VIDEO_BYTES);
     let mtime = Timestamp(1);
-    let write = Op::SetContent { node: shorter, root: old_root, mtime, interim: None, base: None };
+    let write = Op::SetContent {
+        node: shorter,
+        root: old_root,
+        mtime,
+        interim: None,
+        base: None,
+    };
     server.run(write).expect("the change is committed");
     let device = Device::new(&server, &Arc::default());
     let rejections = exhaust_quota(&server);
@@ -87,10 +112,27 @@ fn small_files_overtake_files_that_exceed_the_quota() {
     let letter = device.create("letter", manifest_root(FREE_BYTES));
     device.write(shorter, &manifest_root(VIDEO_BYTES));
     push(&device);
-    assert_eq!(server.catalog.node(letter).expect("the file has arrived").size_bytes(), FREE_BYTES);
-    assert_eq!(server.catalog.node(shorter).expect("the file exists").size_bytes(), VIDEO_BYTES);
+    assert_eq!(
+        server
+            .catalog
+            .node(letter)
+            .expect("the file has arrived")
+            .size_bytes(),
+        FREE_BYTES
+    );
+    assert_eq!(
+        server
+            .catalog
+            .node(shorter)
+            .expect("the file exists")
+            .size_bytes(),
+        VIDEO_BYTES
+    );
     let rejections = rejections.load(Ordering::Relaxed);
-    assert!((1..VIDEO_COUNT).contains(&rejections), "{rejections} videos were offered");
+    assert!(
+        (1..VIDEO_COUNT).contains(&rejections),
+        "{rejections} videos were offered"
+    );
 }
 
 #[test]
@@ -103,10 +145,17 @@ fn deletion_overtakes_content_that_does_not_fit() {
     device.write(old, &manifest_root(VIDEO_BYTES));
     // Simulates a restart. The server may already have applied these entries, so the deletion cannot cancel
     // them.
-    device.deps.mirror.claim_from(0, 2 * VIDEO_COUNT).expect("the outbox is readable");
+    device
+        .deps
+        .mirror
+        .claim_from(0, 2 * VIDEO_COUNT)
+        .expect("the outbox is readable");
     delete(&device, "old");
     push(&device);
-    let listed = server.catalog.list(ROOT, None, 9).expect("the folder is listed");
+    let listed = server
+        .catalog
+        .list(ROOT, None, 9)
+        .expect("the folder is listed");
     assert!(listed.is_empty(), "{listed:?}");
 }
 
@@ -121,10 +170,22 @@ fn deletion_overtakes_other_changes_on_a_full_disk() {
         }
         _ => Ok(()),
     }));
-    let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
-    device.commit(Op::SetAttrs { node: changed, attrs });
+    let attrs = Attrs {
+        mode: Some(0o600),
+        ..Attrs::default()
+    };
+    device.commit(Op::SetAttrs {
+        node: changed,
+        attrs,
+    });
     delete(&device, "old");
     push(&device);
-    let listed = server.catalog.list(ROOT, None, 9).expect("the folder is listed");
-    assert_eq!(listed.iter().map(|entry| entry.node.id).collect::<Vec<_>>(), [changed]);
+    let listed = server
+        .catalog
+        .list(ROOT, None, 9)
+        .expect("the folder is listed");
+    assert_eq!(
+        listed.iter().map(|entry| entry.node.id).collect::<Vec<_>>(),
+        [changed]
+    );
 }

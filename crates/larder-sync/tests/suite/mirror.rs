@@ -70,8 +70,9 @@ fn commit(mirror: &Mirror, ops: Vec<Op>) -> Result<Committed> {
 
 /// Applies a change to the mirror as if it came from the server, although the server never sent it.
 fn apply_remote(mirror: &Mirror, change: RemoteChange) {
-    let stored =
-        mirror.store.edit(Timestamp(1), Durability::Process, |txn| outbox::apply_remote(txn, change));
+    let stored = mirror.store.edit(Timestamp(1), Durability::Process, |txn| {
+        outbox::apply_remote(txn, change)
+    });
     stored.expect("the change is committed");
 }
 
@@ -88,7 +89,9 @@ fn follow(mirror: &Mirror) -> Vec<CatalogChange> {
 
 fn reconcile(mirror: &Mirror) -> Vec<CatalogChange> {
     let mut all_changes = Vec::new();
-    mirror.reconcile(|changes| all_changes.extend_from_slice(changes)).expect("the trees are compared");
+    mirror
+        .reconcile(|changes| all_changes.extend_from_slice(changes))
+        .expect("the trees are compared");
     all_changes
 }
 
@@ -99,7 +102,9 @@ fn tree(catalog: &dyn Catalog) -> BTreeMap<String, NodeWithXattrs> {
     while let Some((folder, path)) = folders.pop() {
         let mut after = None;
         loop {
-            let page = catalog.list(folder, after.as_ref(), 7).expect("the folder is listed");
+            let page = catalog
+                .list(folder, after.as_ref(), 7)
+                .expect("the folder is listed");
             for entry in &page {
                 let path = format!("{path}/{}", entry.name);
                 if entry.node.is_folder() {
@@ -107,8 +112,12 @@ fn tree(catalog: &dyn Catalog) -> BTreeMap<String, NodeWithXattrs> {
                 }
                 let id = entry.node.id;
                 let names = catalog.xattrs(id).expect("the names are readable");
-                let value =
-                    |name: Vec<u8>| (name.clone(), catalog.xattr(id, &name).expect("the attribute exists"));
+                let value = |name: Vec<u8>| {
+                    (
+                        name.clone(),
+                        catalog.xattr(id, &name).expect("the attribute exists"),
+                    )
+                };
                 let xattrs = names.into_iter().map(value).collect();
                 nodes.insert(path, NodeWithXattrs::new(entry.node.clone(), xattrs));
             }
@@ -130,7 +139,13 @@ fn folders_are_listed_once_and_then_cached() {
     }
     let mirror = new_mirror(&server);
     assert_eq!(server.request_count(), 1);
-    assert_eq!(mirror.lookup(ROOT, &name("folder")).expect("node exists").id, folder);
+    assert_eq!(
+        mirror
+            .lookup(ROOT, &name("folder"))
+            .expect("node exists")
+            .id,
+        folder
+    );
     assert_eq!(server.request_count(), 2);
     assert_eq!(tree(&mirror), tree(&server.catalog));
     // The root takes one page and the folder takes three.
@@ -138,11 +153,18 @@ fn folders_are_listed_once_and_then_cached() {
     assert_eq!(tree(&mirror).len(), 2501);
     for missing in ["0", "zz", "0001x"] {
         assert_eq!(
-            mirror.lookup(folder, &name(missing)).expect_err("the name does not exist").kind(),
+            mirror
+                .lookup(folder, &name(missing))
+                .expect_err("the name does not exist")
+                .kind(),
             ErrorKind::NotFound
         );
     }
-    assert_eq!(server.request_count(), 6, "a fully listed folder needs no request");
+    assert_eq!(
+        server.request_count(),
+        6,
+        "a fully listed folder needs no request"
+    );
 }
 
 #[test]
@@ -152,10 +174,28 @@ fn listing_the_start_of_a_large_folder_fetches_one_page() {
         server.create(ROOT, &format!("{i:04}"), NodeKind::File);
     }
     let mirror = new_mirror(&server);
-    assert_eq!(mirror.list(ROOT, None, 64).expect("the folder is listed").len(), 64);
+    assert_eq!(
+        mirror
+            .list(ROOT, None, 64)
+            .expect("the folder is listed")
+            .len(),
+        64
+    );
     assert_eq!(server.request_count(), 2);
-    assert_eq!(mirror.lookup(ROOT, &name("4999")).expect("node exists").name, Some(name("4999")));
-    assert_eq!(mirror.list(ROOT, Some(&name("0063")), 900).expect("the folder is listed").len(), 900);
+    assert_eq!(
+        mirror
+            .lookup(ROOT, &name("4999"))
+            .expect("node exists")
+            .name,
+        Some(name("4999"))
+    );
+    assert_eq!(
+        mirror
+            .list(ROOT, Some(&name("0063")), 900)
+            .expect("the folder is listed")
+            .len(),
+        900
+    );
     assert_eq!(server.request_count(), 3);
 }
 
@@ -169,13 +209,31 @@ fn changes_to_known_nodes_are_reported_once() {
     tree(&mirror);
     let from = (folder, name("old"));
     let to = (ROOT, name("new"));
-    server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the change is committed");
     server
-        .run(Op::Unlink { parent: folder, name: name("gone"), mode: Unlink::File })
+        .run(Op::Rename {
+            from,
+            to,
+            replace: Replace::Nothing,
+        })
+        .expect("the change is committed");
+    server
+        .run(Op::Unlink {
+            parent: folder,
+            name: name("gone"),
+            mode: Unlink::File,
+        })
         .expect("the change is committed");
     let changes = follow(&mirror);
-    assert!(changes.contains(&CatalogChange::Unlinked { parent: folder, name: name("old"), node: file }));
-    assert!(changes.contains(&CatalogChange::Linked { parent: ROOT, name: name("new"), node: file }));
+    assert!(changes.contains(&CatalogChange::Unlinked {
+        parent: folder,
+        name: name("old"),
+        node: file
+    }));
+    assert!(changes.contains(&CatalogChange::Linked {
+        parent: ROOT,
+        name: name("new"),
+        node: file
+    }));
     assert_eq!(tree(&mirror), tree(&server.catalog));
     assert_eq!(follow(&mirror), [], "no change is reported twice");
 }
@@ -187,7 +245,11 @@ fn deleted_files_can_be_found_while_they_are_open() {
     let mirror = new_mirror(&server);
     tree(&mirror);
     server
-        .run(Op::Unlink { parent: ROOT, name: name("file"), mode: Unlink::File })
+        .run(Op::Unlink {
+            parent: ROOT,
+            name: name("file"),
+            mode: Unlink::File,
+        })
         .expect("the change is committed");
     follow(&mirror);
     assert_eq!(mirror.node(file).expect("the node is still known").nlink, 0);
@@ -200,16 +262,27 @@ fn listen(
 ) -> (Arc<Mutex<Vec<CatalogChange>>>, impl Sized + use<>) {
     let chunks = Arc::new(MemoryChunks::default());
     let clock = Clock::manual(Timestamp(1));
-    let deps = DriveDeps { chunks, catalog: mirror.clone(), clock, random: |bytes| bytes.fill(7) };
+    let deps = DriveDeps {
+        chunks,
+        catalog: mirror.clone(),
+        clock,
+        random: |bytes| bytes.fill(7),
+    };
     let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
     let reported = Arc::new(Mutex::new(Vec::new()));
     let sink = reported.clone();
-    let subscription = drive
-        .subscribers()
-        .subscribe(Box::new(move |event| sink.lock().extend_from_slice(event.changes)), None);
+    let subscription = drive.subscribers().subscribe(
+        Box::new(move |event| sink.lock().extend_from_slice(event.changes)),
+        None,
+    );
     let actor = Actor::new(Frontend::Api, 0, 0, "larder");
-    let deps =
-        SyncDeps::new(drive, mirror.clone(), server.clone(), actor, Arc::new(|_| "Recovered".to_owned()));
+    let deps = SyncDeps::new(
+        drive,
+        mirror.clone(),
+        server.clone(),
+        actor,
+        Arc::new(|_| "Recovered".to_owned()),
+    );
     (reported, (deps, subscription))
 }
 
@@ -217,7 +290,14 @@ fn listen(
 fn purge(mirror: &Mirror) {
     let before = Timestamp(9);
     let interim_before = Timestamp(9);
-    let committed = commit(mirror, vec![Op::PurgeHistory { before, interim_before, limit: 9 }]);
+    let committed = commit(
+        mirror,
+        vec![Op::PurgeHistory {
+            before,
+            interim_before,
+            limit: 9,
+        }],
+    );
     assert_eq!(committed.expect("the history is purged").changes, []);
 }
 
@@ -228,14 +308,25 @@ fn listings_report_differences_from_earlier_lookups() {
     let mirror = Arc::new(new_mirror(&server));
     let (reported, _drive) = listen(&mirror, &server);
     mirror.lookup(ROOT, &name("seen")).expect("node exists");
-    mirror.lookup(ROOT, &name("missed")).expect_err("the name does not exist");
+    mirror
+        .lookup(ROOT, &name("missed"))
+        .expect_err("the name does not exist");
     assert_eq!(*reported.lock(), []);
-    let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
-    server.run(Op::SetAttrs { node: seen, attrs }).expect("the change is committed");
+    let attrs = Attrs {
+        mode: Some(0o600),
+        ..Attrs::default()
+    };
+    server
+        .run(Op::SetAttrs { node: seen, attrs })
+        .expect("the change is committed");
     let missed = server.create(ROOT, "missed", NodeKind::File);
     server.create(ROOT, "simply new", NodeKind::File);
     tree(&*mirror);
-    let named = CatalogChange::Linked { parent: ROOT, name: name("missed"), node: missed };
+    let named = CatalogChange::Linked {
+        parent: ROOT,
+        name: name("missed"),
+        node: missed,
+    };
     assert_eq!(*reported.lock(), [named, CatalogChange::Attrs(seen)]);
     follow(&mirror);
     assert_eq!(tree(&*mirror), tree(&server.catalog));
@@ -250,9 +341,25 @@ fn new_links_in_unlisted_folders_update_the_known_node() {
     let mirror = new_mirror(&server);
     mirror.lookup(ROOT, &name("seen")).expect("node exists");
     mirror.lookup(seen, &name("a")).expect("node exists");
-    server.run(Op::Link { node: file, parent: other, name: name("b") }).expect("the change is committed");
-    let node = server.lookup(other, &name("b")).expect("server responds").map(Box::new);
-    apply_remote(&mirror, RemoteChange::Name { parent: other, name: name("b"), node });
+    server
+        .run(Op::Link {
+            node: file,
+            parent: other,
+            name: name("b"),
+        })
+        .expect("the change is committed");
+    let node = server
+        .lookup(other, &name("b"))
+        .expect("server responds")
+        .map(Box::new);
+    apply_remote(
+        &mirror,
+        RemoteChange::Name {
+            parent: other,
+            name: name("b"),
+            node,
+        },
+    );
     assert_eq!(mirror.node(file).expect("the file is kept").nlink, 2);
 }
 
@@ -265,11 +372,18 @@ fn nodes_found_only_by_lookup_are_reconciled_too() {
     mirror.lookup(ROOT, &name("folder")).expect("node exists");
     mirror.lookup(folder, &name("goes")).expect("node exists");
     server
-        .run(Op::Unlink { parent: folder, name: name("goes"), mode: Unlink::File })
+        .run(Op::Unlink {
+            parent: folder,
+            name: name("goes"),
+            mode: Unlink::File,
+        })
         .expect("the change is committed");
     reconcile(&mirror);
     assert_eq!(
-        mirror.lookup(folder, &name("goes")).expect_err("the file is gone").kind(),
+        mirror
+            .lookup(folder, &name("goes"))
+            .expect_err("the file is gone")
+            .kind(),
         ErrorKind::NotFound
     );
 }
@@ -278,18 +392,34 @@ fn nodes_found_only_by_lookup_are_reconciled_too() {
 fn files_that_lost_all_names_are_deleted() {
     let server = Server::new();
     let file = server.create(ROOT, "a", NodeKind::File);
-    server.run(Op::Link { node: file, parent: ROOT, name: name("b") }).expect("the change is committed");
+    server
+        .run(Op::Link {
+            node: file,
+            parent: ROOT,
+            name: name("b"),
+        })
+        .expect("the change is committed");
     let mirror = new_mirror(&server);
     tree(&mirror);
     for gone in ["b", "a"] {
         server
-            .run(Op::Unlink { parent: ROOT, name: name(gone), mode: Unlink::File })
+            .run(Op::Unlink {
+                parent: ROOT,
+                name: name(gone),
+                mode: Unlink::File,
+            })
             .expect("the change is committed");
     }
     follow(&mirror);
-    assert_eq!(mirror.node(file).expect("the node is in the history").nlink, 0);
+    assert_eq!(
+        mirror.node(file).expect("the node is in the history").nlink,
+        0
+    );
     purge(&mirror);
-    assert_eq!(mirror.node(file).expect_err("the file was purged").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        mirror.node(file).expect_err("the file was purged").kind(),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
@@ -298,24 +428,42 @@ fn files_that_lose_their_newest_name_keep_the_others() {
     let file = server.create(ROOT, "a", NodeKind::File);
     for alias in ["b", "z"] {
         server
-            .run(Op::Link { node: file, parent: ROOT, name: name(alias) })
+            .run(Op::Link {
+                node: file,
+                parent: ROOT,
+                name: name(alias),
+            })
             .expect("the change is committed");
     }
     let mirror = new_mirror(&server);
     tree(&mirror);
     for gone in ["z", "b"] {
         server
-            .run(Op::Unlink { parent: ROOT, name: name(gone), mode: Unlink::File })
+            .run(Op::Unlink {
+                parent: ROOT,
+                name: name(gone),
+                mode: Unlink::File,
+            })
             .expect("the change is committed");
     }
     reconcile(&mirror);
-    assert_eq!(mirror.lookup(ROOT, &name("a")).expect("node exists").nlink, 1);
+    assert_eq!(
+        mirror.lookup(ROOT, &name("a")).expect("node exists").nlink,
+        1
+    );
     assert_eq!(tree(&mirror), tree(&server.catalog));
     server
-        .run(Op::Unlink { parent: ROOT, name: name("a"), mode: Unlink::File })
+        .run(Op::Unlink {
+            parent: ROOT,
+            name: name("a"),
+            mode: Unlink::File,
+        })
         .expect("the change is committed");
     follow(&mirror);
-    assert_eq!(mirror.node(file).expect("the node is in the history").nlink, 0);
+    assert_eq!(
+        mirror.node(file).expect("the node is in the history").nlink,
+        0
+    );
 }
 
 #[test]
@@ -328,10 +476,22 @@ fn purged_folders_are_listed_again_when_they_return() {
     let mirror = new_mirror(&server);
     mirror.lookup(ROOT, &name("here")).expect("node exists");
     mirror.lookup(here, &name("folder")).expect("node exists");
-    assert_eq!(mirror.list(folder, None, 9).expect("the folder is listed").len(), 1);
+    assert_eq!(
+        mirror
+            .list(folder, None, 9)
+            .expect("the folder is listed")
+            .len(),
+        1
+    );
     let from = (here, name("folder"));
     let to = (there, name("folder"));
-    server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the change is committed");
+    server
+        .run(Op::Rename {
+            from,
+            to,
+            replace: Replace::Nothing,
+        })
+        .expect("the change is committed");
     follow(&mirror);
     purge(&mirror);
     assert_eq!(tree(&mirror), tree(&server.catalog));
@@ -343,7 +503,9 @@ fn names_stay_known_offline_after_drafts_are_removed() {
     let device = Device::new(&server);
     assert!(tree(&device.mirror).is_empty());
     for draft in ["first", "second"] {
-        device.create_draft(ROOT, draft).expect("the draft is created");
+        device
+            .create_draft(ROOT, draft)
+            .expect("the draft is created");
         // The server's file stays hidden while the device has a draft with the same name.
         server.create(ROOT, draft, NodeKind::File);
     }
@@ -352,8 +514,14 @@ fn names_stay_known_offline_after_drafts_are_removed() {
         device.remove(ROOT, draft).expect("the name is removed");
     }
     server.is_unreachable.store(true, Ordering::Relaxed);
-    let missing = device.mirror.lookup(ROOT, &name("other")).expect_err("it does not exist");
-    assert_eq!((missing.kind(), tree(&device.mirror).len()), (ErrorKind::NotFound, 0));
+    let missing = device
+        .mirror
+        .lookup(ROOT, &name("other"))
+        .expect_err("it does not exist");
+    assert_eq!(
+        (missing.kind(), tree(&device.mirror).len()),
+        (ErrorKind::NotFound, 0)
+    );
     server.is_unreachable.store(false, Ordering::Relaxed);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
 }
@@ -367,16 +535,30 @@ fn reconciling_replaces_an_expired_change_feed() {
     tree(&mirror);
     *server.expired_cursor.lock() = Some(mirror.cursor().expect("the cursor is readable"));
     server
-        .run(Op::Unlink { parent: folder, name: name("old"), mode: Unlink::File })
+        .run(Op::Unlink {
+            parent: folder,
+            name: name("old"),
+            mode: Unlink::File,
+        })
         .expect("the change is committed");
     server.create(folder, "new", NodeKind::File);
     server
-        .run(Op::SetAttrs { node: folder, attrs: Attrs { mode: Some(0o700), ..Attrs::default() } })
+        .run(Op::SetAttrs {
+            node: folder,
+            attrs: Attrs {
+                mode: Some(0o700),
+                ..Attrs::default()
+            },
+        })
         .expect("the change is committed");
     let error = mirror.follow(100).expect_err("the cursor is too old");
     assert_eq!(error.kind(), ErrorKind::Conflict);
     let changes = reconcile(&mirror);
-    assert!(changes.contains(&CatalogChange::Unlinked { parent: folder, name: name("old"), node: old }));
+    assert!(changes.contains(&CatalogChange::Unlinked {
+        parent: folder,
+        name: name("old"),
+        node: old
+    }));
     assert_eq!(tree(&mirror), tree(&server.catalog));
     assert_eq!(follow(&mirror), []);
 }
@@ -385,11 +567,20 @@ fn reconciling_replaces_an_expired_change_feed() {
 fn mirror_rejects_changes_while_access_is_read_only() {
     let server = Server::new();
     let device = Device::new(&server);
-    let rejection = |text: &str| device.create_node(ROOT, text, Some(1)).err().map(|error| error.kind());
+    let rejection = |text: &str| {
+        device
+            .create_node(ROOT, text, Some(1))
+            .err()
+            .map(|error| error.kind())
+    };
     assert_eq!(rejection("sent"), None);
     device.settle();
     server.is_read_only.store(true, Ordering::Relaxed);
-    assert_eq!(rejection("kept"), None, "the server has not rejected anything yet");
+    assert_eq!(
+        rejection("kept"),
+        None,
+        "the server has not rejected anything yet"
+    );
     device.mirror.check_permission();
     assert_eq!(rejection("refused"), Some(ErrorKind::ReadOnly));
 
@@ -408,7 +599,12 @@ fn mirror_rejects_changes_while_access_is_read_only() {
 fn polling_an_unchanged_feed_writes_nothing() {
     let (mirror, store) = open_mirror(MemoryKv::default(), &Server::new());
     follow(&mirror);
-    let next_position = || store.kv().apply(WriteBatch::default()).expect("the batch is applied");
+    let next_position = || {
+        store
+            .kv()
+            .apply(WriteBatch::default())
+            .expect("the batch is applied")
+    };
     let before = next_position();
     follow(&mirror);
     assert_eq!(next_position(), before + 1);

@@ -2,7 +2,9 @@
 
 use larder_core::{Manifest, NodeId, NodeKind, Timestamp};
 use larder_device_proto::RulesRecord;
-use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Placements, fetch};
+use larder_drive::{
+    Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Placements, fetch,
+};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, KvCatalog, Op};
 use larder_sync::{Mirror, Pinner};
@@ -26,21 +28,36 @@ fn unlistable_folder_does_not_delay_other_pins() {
     server.create(ROOT, "unknown", NodeKind::Folder);
     let file = server.create(listed_folder, "file", NodeKind::File);
     let mut manifest = Manifest::default();
-    manifest.push(server.chunks.add(vec![7; FILE_BYTES].into()), FILE_BYTES as u64);
-    let root = manifest.to_root(|_, _| Ok(())).expect("the manifest is valid");
-    let write = Op::SetContent { node: file, root, mtime: Timestamp(1), interim: None, base: None };
+    manifest.push(
+        server.chunks.add(vec![7; FILE_BYTES].into()),
+        FILE_BYTES as u64,
+    );
+    let root = manifest
+        .to_root(|_, _| Ok(()))
+        .expect("the manifest is valid");
+    let write = Op::SetContent {
+        node: file,
+        root,
+        mtime: Timestamp(1),
+        interim: None,
+        base: None,
+    };
     server.run(write).expect("the change is committed");
 
     let clock = Clock::manual(Timestamp(1));
     let store = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
-    let mirror = Mirror::open(Arc::new(store), server.clone(), || Timestamp(1), 1).expect("mirror opens");
+    let mirror =
+        Mirror::open(Arc::new(store), server.clone(), || Timestamp(1), 1).expect("mirror opens");
     for folder in [ROOT, listed_folder] {
         mirror.list(folder, None, 9).expect("the folder is listed");
     }
     server.is_unreachable.store(true, Ordering::Relaxed);
 
     let text = "pin /known\npin /unknown".to_owned();
-    let placements = Arc::new(Placements::fixed(RulesRecord { text, ..RulesRecord::default() }));
+    let placements = Arc::new(Placements::fixed(RulesRecord {
+        text,
+        ..RulesRecord::default()
+    }));
     let catalog = Arc::new(FilteredCatalog::new(Arc::new(mirror), placements.clone()));
     let chunks = Arc::<MemoryChunks>::default();
     let deps = || DriveDeps {
@@ -49,13 +66,25 @@ fn unlistable_folder_does_not_delay_other_pins() {
         clock: clock.clone(),
         random: |bytes| bytes.fill(7),
     };
-    let settings = fetch::FetchSettings { deadline: TIMEOUT, pause_blocks_readers: false };
+    let settings = fetch::FetchSettings {
+        deadline: TIMEOUT,
+        pause_blocks_readers: false,
+    };
     let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
-    let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements).expect("drive opens");
-    let pinner = Pinner::start(drive.clone()).expect("a thread starts").expect("the drive has rules");
+    let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
+        .expect("drive opens");
+    let pinner = Pinner::start(drive.clone())
+        .expect("a thread starts")
+        .expect("the drive has rules");
     let node = drive.catalog().node(file).expect("node exists");
     let deadline = Instant::now() + TIMEOUT;
-    while drive.contents().residency(&node).expect("the index is readable").bytes < FILE_BYTES as u64 {
+    while drive
+        .contents()
+        .residency(&node)
+        .expect("the index is readable")
+        .bytes
+        < FILE_BYTES as u64
+    {
         assert!(Instant::now() < deadline, "the pinned file was not fetched");
         thread::yield_now();
     }

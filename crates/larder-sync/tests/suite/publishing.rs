@@ -2,7 +2,9 @@
 //! unmounted, which files it reports to the server, and how it handles a file that the project rejects.
 
 use super::salvage::Device;
-use larder_core::{ChunkId, DrivePath, ErrorKind, KeepHosted, Manifest, Name, NodeId, NodeKind, Timestamp};
+use larder_core::{
+    ChunkId, DrivePath, ErrorKind, KeepHosted, Manifest, Name, NodeId, NodeKind, Timestamp,
+};
 use larder_device_proto::HostedFile;
 use larder_policy::folder_sync::MaxDelete;
 use larder_store::Op;
@@ -22,7 +24,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Creates a directory with the given files.
 fn create_dir_with(dir: &Path, files: &[&str]) {
     fs::create_dir(dir).expect("the folder is created");
-    files.iter().for_each(|name| fs::write(dir.join(name), name).expect("the file is written"));
+    files
+        .iter()
+        .for_each(|name| fs::write(dir.join(name), name).expect("the file is written"));
 }
 
 /// Publishes a folder until its scan finishes. Returns the reason if the scan failed.
@@ -62,14 +66,25 @@ fn wait_for_scan(publication: &Publication) -> PublishStatus {
 
 /// Returns the names in the project.
 fn listed(device: &Device) -> Vec<String> {
-    let listed = device.deps.drive.catalog().list(NodeId::ROOT, None, 9).expect("the folder is listed");
-    listed.into_iter().map(|entry| entry.name.to_string()).collect()
+    let listed = device
+        .deps
+        .drive
+        .catalog()
+        .list(NodeId::ROOT, None, 9)
+        .expect("the folder is listed");
+    listed
+        .into_iter()
+        .map(|entry| entry.name.to_string())
+        .collect()
 }
 
 #[test]
 fn possibly_unmounted_folder_withdraws_nothing() {
     let temp = tempfile::tempdir().expect("the temporary folder is created");
-    if fs::metadata(temp.path()).and_then(|metadata| metadata.created()).is_err() {
+    if fs::metadata(temp.path())
+        .and_then(|metadata| metadata.created())
+        .is_err()
+    {
         // Without creation times, a folder is identified only by its disk, and the test has no second disk.
         larder_testkit::skip("the file system does not record creation times");
         return;
@@ -86,7 +101,10 @@ fn possibly_unmounted_folder_withdraws_nothing() {
     for files in [&["stray"][..], &[]] {
         create_dir_with(&dir, files);
         let error = publish(&device, &dir, None).expect("all files are missing");
-        assert!(error.starts_with("3 of 3") && error.contains("--max-delete 100"), "{error}");
+        assert!(
+            error.starts_with("3 of 3") && error.contains("--max-delete 100"),
+            "{error}"
+        );
         assert_eq!(listed(&device), file_names);
         fs::remove_dir_all(&dir).expect("the folder is deleted");
     }
@@ -118,9 +136,17 @@ fn file_already_in_the_project_is_reported_once() {
     let node = server.create(NodeId::ROOT, "a", NodeKind::File);
     let mut manifest = Manifest::default();
     manifest.push(ChunkId::from_body(b"a"), 1);
-    let manifest_root = manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages");
+    let manifest_root = manifest
+        .to_root(|_, _| Ok(()))
+        .expect("the manifest needs no pages");
     let mtime = Timestamp(1);
-    let write = Op::SetContent { node, root: manifest_root.clone(), mtime, interim: None, base: None };
+    let write = Op::SetContent {
+        node,
+        root: manifest_root.clone(),
+        mtime,
+        interim: None,
+        base: None,
+    };
     server.run(write).expect("the change is committed");
     let device = Device::new(&server, &Arc::default());
     let temp = tempfile::tempdir().expect("the temporary folder is created");
@@ -130,10 +156,23 @@ fn file_already_in_the_project_is_reported_once() {
         assert_eq!(publish(&device, &dir, None), None);
         assert_eq!(
             *server.hosted_files.lock(),
-            [HostedFile { node, root: manifest_root.clone(), hash: None }]
+            [HostedFile {
+                node,
+                root: manifest_root.clone(),
+                hash: None
+            }]
         );
     }
-    assert_eq!(device.deps.mirror.queue_state().expect("the outbox is readable").len, 0, "nothing is sent");
+    assert_eq!(
+        device
+            .deps
+            .mirror
+            .queue_state()
+            .expect("the outbox is readable")
+            .len,
+        0,
+        "nothing is sent"
+    );
 }
 
 #[test]
@@ -166,14 +205,28 @@ fn project_folder_maps_to_only_one_local_folder() {
 
     // Another user moves the published folder, and the host creates an empty local folder at the new path.
     let name = |text: &str| Name::new(text).expect("the name is valid");
-    let find = |folder, text| device.deps.drive.catalog().lookup(folder, &name(text)).map(|node| node.id);
+    let find = |folder, text| {
+        device
+            .deps
+            .drive
+            .catalog()
+            .lookup(folder, &name(text))
+            .map(|node| node.id)
+    };
     let [new, old] = ["new", "old"].map(|text| find(NodeId::ROOT, text).expect("it is published"));
     let [from, to] = [NodeId::ROOT, new].map(|folder| (folder, name("old")));
-    device.commit(Op::Rename { from, to, replace: Replace::Nothing });
+    device.commit(Op::Rename {
+        from,
+        to,
+        replace: Replace::Nothing,
+    });
     create_dir_with(&dir.join("new/old"), &[]);
     let status = publish_status(&device, &dir, None);
     assert_eq!((status.last_error, status.skipped_count), (None, 1));
-    assert!(find(old, "film").is_ok(), "the other local folder still has it");
+    assert!(
+        find(old, "film").is_ok(),
+        "the other local folder still has it"
+    );
 
     // Once the first local folder is gone, the second takes over.
     fs::remove_dir_all(dir.join("old")).expect("the folder is deleted");

@@ -1,7 +1,9 @@
 //! Tests that a device keeps the cached files that its server lost in a restore from a backup.
 
 use crate::salvage::Device;
-use larder_core::{ChunkId, DrivePath, Error, Manifest, ManifestRoot, Name, NodeId, NodeKind, Timestamp};
+use larder_core::{
+    ChunkId, DrivePath, Error, Manifest, ManifestRoot, Name, NodeId, NodeKind, Timestamp,
+};
 use larder_drive::RestorePoint;
 use larder_store::catalog::{Attrs, CatalogFeed, PAGE_SIZE, Replace, entries};
 use larder_store::memory::MemoryChunks;
@@ -29,7 +31,11 @@ impl World {
         server.stores_chunks.store(true, Ordering::Relaxed);
         let cache = Arc::default();
         let device = Device::new(&server, &cache);
-        Self { server, cache, device }
+        Self {
+            server,
+            cache,
+            device,
+        }
     }
 
     /// Creates a file on the server, without storing its chunks anywhere.
@@ -40,7 +46,9 @@ impl World {
     }
 
     fn write(&self, node: NodeId, text: &str) {
-        self.server.run(set_content(node, text)).expect("the file is written");
+        self.server
+            .run(set_content(node, text))
+            .expect("the file is written");
     }
 
     /// Stores the chunks of `backed_up` on the server, and the chunks of `cached` on the device.
@@ -68,11 +76,19 @@ impl World {
         let deps = self.device.deps.clone();
         catch_up(&deps).expect("the device catches up");
         self.device.push();
-        let expected = expected.iter().map(|(path, text)| ((*path).to_owned(), content(text))).collect();
+        let expected = expected
+            .iter()
+            .map(|(path, text)| ((*path).to_owned(), content(text)))
+            .collect();
         assert_eq!(files(&self.server.catalog, ROOT, ""), expected);
         assert_eq!(files(&*deps.mirror, ROOT, ""), expected);
         for (path, root) in expected {
-            assert!(root.extents.iter().all(|extent| self.server.chunks.has(&extent.id)), "{path}");
+            assert!(
+                root.extents
+                    .iter()
+                    .all(|extent| self.server.chunks.has(&extent.id)),
+                "{path}"
+            );
         }
     }
 }
@@ -102,11 +118,19 @@ fn content(text: &str) -> ManifestRoot {
     for word in text.split_whitespace() {
         manifest.push(ChunkId::from_body(word.as_bytes()), word.len() as u64);
     }
-    manifest.to_root(|_, _| Ok(())).expect("the manifest is valid")
+    manifest
+        .to_root(|_, _| Ok(()))
+        .expect("the manifest is valid")
 }
 
 fn set_content(node: NodeId, text: &str) -> Op {
-    Op::SetContent { node, root: content(text), mtime: Timestamp(7), interim: None, base: None }
+    Op::SetContent {
+        node,
+        root: content(text),
+        mtime: Timestamp(7),
+        interim: None,
+        base: None,
+    }
 }
 
 fn files(catalog: &dyn Catalog, folder: NodeId, prefix: &str) -> BTreeMap<String, ManifestRoot> {
@@ -169,15 +193,26 @@ fn pushing_before_the_feed_is_read_loses_nothing() {
     world.write(edited, "old");
     // The response to this rename contains the old content.
     let [from, to] = ["edited", "renamed"].map(|text| (ROOT, name(text)));
-    world.device.commit(Op::Rename { from, to, replace: Replace::Posix });
+    world.device.commit(Op::Rename {
+        from,
+        to,
+        replace: Replace::Posix,
+    });
     world.device.create("unsent", content("offline"));
     let started = Instant::now();
     let mut uploader = world.device.uploader(started);
     for minutes in 0..5 {
         let outcome = uploader.step(started + Duration::from_mins(minutes));
-        assert!(matches!(outcome, StepOutcome::Deferred(_) | StepOutcome::Failed(..)), "{outcome:?}");
+        assert!(
+            matches!(outcome, StepOutcome::Deferred(_) | StepOutcome::Failed(..)),
+            "{outcome:?}"
+        );
     }
-    world.assert_syncs_to(&[("/Recovered/renamed", "new"), ("/renamed", "old"), ("/unsent", "offline")]);
+    world.assert_syncs_to(&[
+        ("/Recovered/renamed", "new"),
+        ("/renamed", "old"),
+        ("/unsent", "offline"),
+    ]);
 }
 
 #[test]
@@ -186,7 +221,8 @@ fn an_interrupted_recovery_copies_each_file_once() {
     for failing_request in 0..20 {
         let world = World::new();
         world.store("", "a b");
-        let folders = ["a", "b"].map(|name| (world.server.create(ROOT, name, NodeKind::Folder), name));
+        let folders =
+            ["a", "b"].map(|name| (world.server.create(ROOT, name, NodeKind::Folder), name));
         for (folder, text) in folders {
             world.create(folder, "file", text);
         }
@@ -205,7 +241,10 @@ fn an_interrupted_recovery_copies_each_file_once() {
         *world.server.fault.lock() = None;
         world.assert_syncs_to(&[("/Recovered/a/file", "a"), ("/Recovered/b/file", "b")]);
     }
-    assert!((4..20).contains(&interruptions), "each request has failed once: {interruptions}");
+    assert!(
+        (4..20).contains(&interruptions),
+        "each request has failed once: {interruptions}"
+    );
 }
 
 #[test]
@@ -223,9 +262,11 @@ fn a_damaged_folder_on_the_server_blocks_neither_the_recovery_nor_uploads() {
     catch_up(&world.device.deps).expect_err("the damaged folder cannot be reconciled");
     world.device.push();
     let stored = files(&world.server.catalog, ROOT, "");
-    for (path, text) in
-        [("/Recovered/damaged/file", "a"), ("/Recovered/intact/file", "b"), ("/unsent", "offline")]
-    {
+    for (path, text) in [
+        ("/Recovered/damaged/file", "a"),
+        ("/Recovered/intact/file", "b"),
+        ("/unsent", "offline"),
+    ] {
         assert_eq!(stored.get(path), Some(&content(text)), "{path}");
     }
 }
@@ -238,10 +279,13 @@ fn a_restore_is_noticed_in_the_middle_of_a_reconciliation() {
     world.create(folder, "file", "new");
     world.begin_restore();
     *world.server.expired_cursor.lock() = world.server.lost_cursor.lock().take();
-    world.server.create(ROOT, "advances the feed", NodeKind::Folder);
+    world
+        .server
+        .create(ROOT, "advances the feed", NodeKind::Folder);
     world.server.tree_page_entries.store(2, Ordering::Relaxed);
-    *world.server.after_listing.lock() =
-        Some(Box::new(|server| server.is_unreachable.store(true, Ordering::Relaxed)));
+    *world.server.after_listing.lock() = Some(Box::new(|server| {
+        server.is_unreachable.store(true, Ordering::Relaxed)
+    }));
     catch_up(&world.device.deps).expect_err("the server fails after listing the root");
     *world.server.lost_cursor.lock() = world.server.catalog.latest_cursor().ok();
     world.server.remove(folder, "file");
@@ -269,7 +313,9 @@ fn a_listing_from_a_restored_server_reverts_nothing() {
             Ok(())
         }));
         let mirror = &*world.device.deps.mirror;
-        mirror.reconcile(|_| ()).expect_err("the file has not been recovered yet");
+        mirror
+            .reconcile(|_| ())
+            .expect_err("the file has not been recovered yet");
         assert_eq!(files(mirror, ROOT, "")["/file"], content("new"));
     }
 }
@@ -279,7 +325,9 @@ fn a_file_that_moves_during_the_search_is_recovered() {
     let world = World::new();
     world.store("old same", "new same");
     // These files fill a batch, so the root is compared before the folder is searched.
-    let unchanged: Vec<String> = (0..2 * PAGE_SIZE).map(|number| format!("/unchanged {number}")).collect();
+    let unchanged: Vec<String> = (0..2 * PAGE_SIZE)
+        .map(|number| format!("/unchanged {number}"))
+        .collect();
     for path in &unchanged {
         world.create(ROOT, &path[1..], "same");
     }
@@ -289,8 +337,11 @@ fn a_file_that_moves_during_the_search_is_recovered() {
     world.write(file, "old");
     let deps = world.device.deps.clone();
     *world.server.after_listing.lock() = Some(Box::new(move |_| {
-        let rename =
-            Op::Rename { from: (folder, name("file")), to: (ROOT, name("file")), replace: Replace::Posix };
+        let rename = Op::Rename {
+            from: (folder, name("file")),
+            to: (ROOT, name("file")),
+            replace: Replace::Posix,
+        };
         deps.drive
             .commit(&deps.actor, Vec::new(), vec![rename], Durability::Process)
             .expect("the file moves");
@@ -306,18 +357,34 @@ fn recovered_folders_keep_their_owner_and_mode() {
     world.store("", "new");
     let private = world.server.create(ROOT, "private", NodeKind::Folder);
     for (node, uid, mode) in [(ROOT, 1000, 0o775), (private, 1001, 0o700)] {
-        let attrs = Attrs { uid: Some(uid), mode: Some(mode), ..Attrs::default() };
-        world.server.run(Op::SetAttrs { node, attrs }).expect("the attributes are set");
+        let attrs = Attrs {
+            uid: Some(uid),
+            mode: Some(mode),
+            ..Attrs::default()
+        };
+        world
+            .server
+            .run(Op::SetAttrs { node, attrs })
+            .expect("the attributes are set");
     }
     world.create(private, "file", "new");
     world.begin_restore();
     world.server.remove(private, "file");
     catch_up(&world.device.deps).expect("the device catches up");
-    let lookup =
-        |folder, text| world.device.deps.mirror.lookup(folder, &name(text)).expect("the item exists");
+    let lookup = |folder, text| {
+        world
+            .device
+            .deps
+            .mirror
+            .lookup(folder, &name(text))
+            .expect("the item exists")
+    };
     let top = lookup(ROOT, "Recovered");
     let copy = lookup(top.id, "private");
-    assert_eq!([(top.uid, top.mode), (copy.uid, copy.mode)], [(1000, 0o775), (1001, 0o700)]);
+    assert_eq!(
+        [(top.uid, top.mode), (copy.uid, copy.mode)],
+        [(1000, 0o775), (1001, 0o700)]
+    );
     assert_eq!(lookup(copy.id, "file").mtime, Timestamp(7));
 }
 
@@ -330,10 +397,16 @@ fn a_recovered_file_is_listed_until_it_is_moved_back() {
     world.server.remove(ROOT, "file");
     let deps = &world.device.deps;
     catch_up(deps).expect("the device catches up");
-    let listed =
-        || conflicts_below(&deps.drive, &DrivePath::from(Vec::new())).expect("the records are readable");
+    let listed = || {
+        conflicts_below(&deps.drive, &DrivePath::from(Vec::new()))
+            .expect("the records are readable")
+    };
     assert_eq!(listed().len(), 1);
-    let folder = deps.mirror.lookup(ROOT, &name("Recovered")).expect("the folder exists").id;
+    let folder = deps
+        .mirror
+        .lookup(ROOT, &name("Recovered"))
+        .expect("the folder exists")
+        .id;
     world.device.commit(Op::Rename {
         from: (folder, name("file")),
         to: (ROOT, name("file")),
@@ -352,8 +425,14 @@ fn restoring_a_lost_folder_says_that_the_server_lacks_it() {
     let deps = &world.device.deps;
     catch_up(deps).expect("the device catches up");
     let path = DrivePath::from(vec![name("lost")]);
-    let restored = deps.drive.history().restore(&deps.actor, &path, RestorePoint::Latest, None);
-    assert_eq!(restored.expect_err("it is gone").message(), "the server no longer has the folder /lost");
+    let restored = deps
+        .drive
+        .history()
+        .restore(&deps.actor, &path, RestorePoint::Latest, None);
+    assert_eq!(
+        restored.expect_err("it is gone").message(),
+        "the server no longer has the folder /lost"
+    );
 }
 
 #[test]
@@ -371,7 +450,9 @@ fn recovered_files_survive_a_second_restore() {
 #[test]
 fn only_the_lost_files_of_a_large_folder_are_recovered() {
     let world = World::new();
-    let names: Vec<String> = (0..PAGE_SIZE + 10).map(|number| format!("{number:05}")).collect();
+    let names: Vec<String> = (0..PAGE_SIZE + 10)
+        .map(|number| format!("{number:05}"))
+        .collect();
     for name in &names {
         world.store(name, name);
         world.create(ROOT, name, name);
@@ -383,9 +464,20 @@ fn only_the_lost_files_of_a_large_folder_are_recovered() {
     }
     let requests = world.server.request_count();
     catch_up(&world.device.deps).expect("the device catches up");
-    assert!(world.server.request_count() - requests < 20, "files are compared in batches");
-    let conflicts = world.device.deps.mirror.conflicts().expect("the records are readable");
-    let old_paths: Vec<String> = conflicts.into_iter().filter_map(|conflict| conflict.old).collect();
+    assert!(
+        world.server.request_count() - requests < 20,
+        "files are compared in batches"
+    );
+    let conflicts = world
+        .device
+        .deps
+        .mirror
+        .conflicts()
+        .expect("the records are readable");
+    let old_paths: Vec<String> = conflicts
+        .into_iter()
+        .filter_map(|conflict| conflict.old)
+        .collect();
     assert_eq!(old_paths, lost.map(|name| format!("/{name}")));
 }
 
@@ -393,13 +485,20 @@ fn only_the_lost_files_of_a_large_folder_are_recovered() {
 fn requests_do_not_grow_with_the_number_of_folders() {
     let requests = [5, 50].map(|count| {
         let world = World::new();
-        world.server.tree_page_entries.store(4096, Ordering::Relaxed);
+        world
+            .server
+            .tree_page_entries
+            .store(4096, Ordering::Relaxed);
         world.store("head", "tail");
-        let [old, new] = ["old", "new"].map(|name| world.server.create(ROOT, name, NodeKind::Folder));
+        let [old, new] =
+            ["old", "new"].map(|name| world.server.create(ROOT, name, NodeKind::Folder));
         let mut appended = Vec::new();
         for number in 0..count {
-            let [old, new] =
-                [old, new].map(|parent| world.server.create(parent, &number.to_string(), NodeKind::Folder));
+            let [old, new] = [old, new].map(|parent| {
+                world
+                    .server
+                    .create(parent, &number.to_string(), NodeKind::Folder)
+            });
             appended.push(world.create(old, "file", "head tail"));
             world.create(new, "file", "tail");
         }

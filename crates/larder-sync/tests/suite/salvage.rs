@@ -2,11 +2,13 @@
 //! Another device may be hosting that content.
 
 use larder_core::{
-    ChunkId, Error, ErrorKind, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Timestamp,
+    ChunkId, Error, ErrorKind, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind,
+    Timestamp,
 };
 use larder_device_proto::{MAX_FETCH_CHUNKS, RulesRecord};
 use larder_drive::{
-    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Placements, fetch,
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Placements,
+    fetch,
 };
 use larder_store::catalog::NewNode;
 use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -31,20 +33,28 @@ const CHUNK_COUNT: usize = MAX_FETCH_CHUNKS + 1;
 /// Creates a file with [`CHUNK_COUNT`] chunks on the server. Returns the file, the manifest root of a longer
 /// version that contains the same chunks, and the ids of those shared chunks. `device` gets only the manifest
 /// pages, as if it had written the longer version.
-fn create_remote_file(server: &Server, device: &MemoryChunks) -> (NodeId, ManifestRoot, Vec<ChunkId>) {
+fn create_remote_file(
+    server: &Server,
+    device: &MemoryChunks,
+) -> (NodeId, ManifestRoot, Vec<ChunkId>) {
     let file = server.create(ROOT, "file", NodeKind::File);
     let mut manifest = Manifest::default();
     let add = |manifest: &mut Manifest, number: usize| {
-        let id = server.chunks.add(number.to_be_bytes().repeat(CHUNK_BYTES / 8).into());
+        let id = server
+            .chunks
+            .add(number.to_be_bytes().repeat(CHUNK_BYTES / 8).into());
         manifest.push(id, CHUNK_BYTES as u64);
         id
     };
-    let shared = (0..CHUNK_COUNT).map(|number| add(&mut manifest, number)).collect();
+    let shared = (0..CHUNK_COUNT)
+        .map(|number| add(&mut manifest, number))
+        .collect();
     let store_page = |id: ChunkId, page: &[u8]| {
         server.chunks.add(page.to_vec().into());
         device.put(&device.lease(), &id, page).map(drop)
     };
-    let to_root = |manifest: &Manifest| manifest.to_root(store_page).expect("the manifest is valid");
+    let to_root =
+        |manifest: &Manifest| manifest.to_root(store_page).expect("the manifest is valid");
     let write = Op::SetContent {
         node: file,
         root: to_root(&manifest),
@@ -70,7 +80,8 @@ impl Device {
     /// Returns a new device of `server` that uses the store `chunks`.
     pub fn new(server: &Arc<Server>, chunks: &Arc<MemoryChunks>) -> Self {
         let clock = Clock::manual(Timestamp(1));
-        let store = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let store =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let faults = Faults::default();
         let store = Arc::new(Faulty::new(store, faults.clone()));
         let mirror = Mirror::open(store, server.clone(), || Timestamp(1), 1).expect("mirror opens");
@@ -84,26 +95,47 @@ impl Device {
             clock: clock.clone(),
             random: |bytes| bytes.fill(7),
         };
-        let settings = fetch::FetchSettings { deadline: TIMEOUT, pause_blocks_readers: false };
+        let settings = fetch::FetchSettings {
+            deadline: TIMEOUT,
+            pause_blocks_readers: false,
+        };
         let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
-        let drive =
-            Drive::open_remote(deps(), DriveSettings::default(), fetch, placements).expect("drive opens");
+        let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
+            .expect("drive opens");
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
         let recovery_folder = Arc::new(|_| "Recovered".to_owned());
-        let deps = SyncDeps::new(drive.clone(), mirror, server.clone(), actor, recovery_folder);
-        Self { drive, deps, faults }
+        let deps = SyncDeps::new(
+            drive.clone(),
+            mirror,
+            server.clone(),
+            actor,
+            recovery_folder,
+        );
+        Self {
+            drive,
+            deps,
+            faults,
+        }
     }
 
     /// Commits an operation as the device's user.
     pub fn commit(&self, op: Op) {
-        let committed = self.drive.commit(&self.deps.actor, Vec::new(), vec![op], Durability::Process);
+        let committed =
+            self.drive
+                .commit(&self.deps.actor, Vec::new(), vec![op], Durability::Process);
         committed.expect("the change is committed");
     }
 
     /// Sets the content of a file.
     pub fn write(&self, node: NodeId, manifest_root: &ManifestRoot) {
         let root = manifest_root.clone();
-        self.commit(Op::SetContent { node, root, mtime: Timestamp(2), interim: None, base: None });
+        self.commit(Op::SetContent {
+            node,
+            root,
+            mtime: Timestamp(2),
+            interim: None,
+            base: None,
+        });
     }
 
     /// Creates a file with the content `manifest_root`.
@@ -111,16 +143,32 @@ impl Device {
         let id = self.drive.catalog().new_id().expect("an id is reserved");
         let content = NodeContent::File(manifest_root);
         let kind = NodeKind::File;
-        let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
+        let node = NewNode {
+            id,
+            kind,
+            mode: 0o644,
+            uid: 0,
+            gid: 0,
+            content,
+            mtime: None,
+            draft: false,
+        };
         let name = Name::new(name).expect("the name is valid");
-        self.commit(Op::Create { parent: ROOT, name, node: Box::new(node) });
+        self.commit(Op::Create {
+            parent: ROOT,
+            name,
+            node: Box::new(node),
+        });
         id
     }
 
     /// Returns an uploader for the device's changes that starts at `now`.
     pub fn uploader(&self, now: Instant) -> Uploader {
         let label = Arc::new(|_| "conflict".into());
-        let conflicts = ConflictSettings { label, policy: ConflictPolicy::KeepBoth };
+        let conflicts = ConflictSettings {
+            label,
+            policy: ConflictPolicy::KeepBoth,
+        };
         Uploader::new(self.deps.clone(), conflicts, now)
     }
 
@@ -146,7 +194,12 @@ impl Device {
 
 /// Returns the manifest root of a file on the server.
 fn remote_content(server: &Server, file: NodeId) -> Option<ManifestRoot> {
-    server.catalog.node(file).expect("node exists").manifest_root().cloned()
+    server
+        .catalog
+        .node(file)
+        .expect("node exists")
+        .manifest_root()
+        .cloned()
 }
 
 /// Makes `file` device-hosted, so that the server accepts content derived from it without the `shared`
@@ -166,8 +219,16 @@ fn chunks_in_a_remote_file_are_not_treated_as_lost() {
     let device = Device::new(&server, &chunks);
     device.write(file, &longer);
     device.push();
-    assert_eq!(remote_content(&server, file), Some(longer), "no chunk was replaced by a hole");
-    assert_eq!(*server.missing_chunks.lock(), [], "the device has sent the chunks again");
+    assert_eq!(
+        remote_content(&server, file),
+        Some(longer),
+        "no chunk was replaced by a hole"
+    );
+    assert_eq!(
+        *server.missing_chunks.lock(),
+        [],
+        "the device has sent the chunks again"
+    );
 }
 
 #[test]
@@ -184,17 +245,27 @@ fn failed_batch_request_does_not_count_as_chunk_loss() {
         let counter = calls.clone();
         *server.chunks.fault.lock() = Some(Box::new(move || {
             let call = counter.fetch_add(1, Ordering::Relaxed) + 1;
-            if is_rejected(call) { Err(Error::new(kind, "a fault that passes")) } else { Ok(()) }
+            if is_rejected(call) {
+                Err(Error::new(kind, "a fault that passes"))
+            } else {
+                Ok(())
+            }
         }));
         // During these calls, the user has no access to the project.
         *server.fault.lock() = Some(Box::new(move |request: Request<'_>| match request {
-            Request::Names if kind == ErrorKind::NotFound && is_rejected(calls.load(Ordering::Relaxed)) => {
+            Request::Names
+                if kind == ErrorKind::NotFound && is_rejected(calls.load(Ordering::Relaxed)) =>
+            {
                 Err(Error::not_found("there is no such project"))
             }
             _ => Ok(()),
         }));
         device.push();
-        assert_eq!(remote_content(&server, file), Some(longer), "{kind:?}: no chunk was replaced by a hole");
+        assert_eq!(
+            remote_content(&server, file),
+            Some(longer),
+            "{kind:?}: no chunk was replaced by a hole"
+        );
     }
 }
 
@@ -206,7 +277,11 @@ fn editing_a_hosted_file_does_not_need_its_chunks() {
     make_hosted(&server, file, &shared);
     let device = Device::new(&server, &chunks);
     device.write(file, &longer);
-    assert_eq!(device.push(), Duration::ZERO, "the upload does not wait for another device");
+    assert_eq!(
+        device.push(),
+        Duration::ZERO,
+        "the upload does not wait for another device"
+    );
     assert_eq!(remote_content(&server, file), Some(longer));
 }
 
@@ -230,14 +305,23 @@ fn copy_of_a_purged_file_is_recovered_and_does_not_block_the_outbox() {
     let device = Device::new(&server, &Arc::default());
     let mut manifest = Manifest::default();
     manifest.push(purged, CHUNK_BYTES as u64);
-    let root = manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages");
+    let root = manifest
+        .to_root(|_, _| Ok(()))
+        .expect("the manifest needs no pages");
     for name in ["copy", "second copy"] {
         device.create(name, root.clone());
     }
     device.push();
-    let entries = server.catalog.list(ROOT, None, 10).expect("the root is listed");
+    let entries = server
+        .catalog
+        .list(ROOT, None, 10)
+        .expect("the root is listed");
     let is_folder: Vec<bool> = entries.iter().map(|entry| entry.node.is_folder()).collect();
-    assert_eq!(is_folder, [true], "only the recovery folder exists, and no copy looks intact");
+    assert_eq!(
+        is_folder,
+        [true],
+        "only the recovery folder exists, and no copy looks intact"
+    );
 }
 
 #[test]
@@ -248,8 +332,16 @@ fn recovered_copy_can_combine_chunks_from_several_files() {
         let id = server.chunks.add(name.repeat(CHUNK_BYTES).into());
         let mut manifest = Manifest::default();
         manifest.push(id, CHUNK_BYTES as u64);
-        let root = manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages");
-        let write = Op::SetContent { node: file, root, mtime: Timestamp(1), interim: None, base: None };
+        let root = manifest
+            .to_root(|_, _| Ok(()))
+            .expect("the manifest needs no pages");
+        let write = Op::SetContent {
+            node: file,
+            root,
+            mtime: Timestamp(1),
+            interim: None,
+            base: None,
+        };
         server.run(write).expect("the change is committed");
         server.chunk_files.lock().insert(id, file);
         id
@@ -258,13 +350,25 @@ fn recovered_copy_can_combine_chunks_from_several_files() {
     server.missing_chunks.lock().extend(all);
     let device = Device::new(&server, &Arc::default());
     let mut manifest = Manifest::default();
-    all.into_iter().for_each(|id| manifest.push(id, CHUNK_BYTES as u64));
-    device.create("copy", manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages"));
+    all.into_iter()
+        .for_each(|id| manifest.push(id, CHUNK_BYTES as u64));
+    device.create(
+        "copy",
+        manifest
+            .to_root(|_, _| Ok(()))
+            .expect("the manifest needs no pages"),
+    );
     device.push();
     let created = server.created.lock().clone();
     let is_recovered = |manifest_root: ManifestRoot| {
-        manifest_root.extents.iter().map(|extent| extent.id).eq([ids[0], ids[1], ChunkId::HOLE])
+        manifest_root
+            .extents
+            .iter()
+            .map(|extent| extent.id)
+            .eq([ids[0], ids[1], ChunkId::HOLE])
     };
-    let mut contents = created.into_iter().filter_map(|node| remote_content(&server, node));
+    let mut contents = created
+        .into_iter()
+        .filter_map(|node| remote_content(&server, node));
     assert!(contents.any(is_recovered), "only the lost chunk is missing");
 }

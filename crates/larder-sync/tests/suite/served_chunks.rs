@@ -19,14 +19,24 @@ fn a_chunk_is_advertised_once_its_lease_has_ended() {
             if served.is_refresh_due(0) {
                 served.refresh();
             }
-            assert!(!served.is_refresh_due(0), "an idle device keeps rebuilding the list");
+            assert!(
+                !served.is_refresh_due(0),
+                "an idle device keeps rebuilding the list"
+            );
             let filter = served.bloom_filter().expect("the list is built");
-            BloomFilter::from_bytes(&filter).expect("the filter is valid").may_contain(&id)
+            BloomFilter::from_bytes(&filter)
+                .expect("the filter is valid")
+                .may_contain(&id)
         };
 
         let lease = jobs.store.lease();
-        jobs.store.put(&lease, &id, b"fetched").expect("the chunk is stored");
-        assert!(!is_advertised(), "a leased chunk may belong to an unsent change");
+        jobs.store
+            .put(&lease, &id, b"fetched")
+            .expect("the chunk is stored");
+        assert!(
+            !is_advertised(),
+            "a leased chunk may belong to an unsent change"
+        );
         if is_sweeping {
             jobs.store.leases().begin_sweep();
         }

@@ -70,7 +70,10 @@ fn tree(catalog: &dyn Catalog) -> BTreeMap<String, String> {
     let mut paths = BTreeMap::new();
     let mut folders = vec![(ROOT, String::new())];
     while let Some((folder, path)) = folders.pop() {
-        for entry in catalog.list(folder, None, 10_000).expect("the folder is listed") {
+        for entry in catalog
+            .list(folder, None, 10_000)
+            .expect("the folder is listed")
+        {
             let path = format!("{path}/{}", entry.name);
             let node = entry.node;
             if node.is_folder() {
@@ -80,7 +83,12 @@ fn tree(catalog: &dyn Catalog) -> BTreeMap<String, String> {
             let draft = if node.draft { " draft" } else { "" };
             paths.insert(
                 path,
-                format!("{:?} {:o} {times:?} {:?}{draft}", node.id, node.mode, node.manifest_root()),
+                format!(
+                    "{:?} {:o} {times:?} {:?}{draft}",
+                    node.id,
+                    node.mode,
+                    node.manifest_root()
+                ),
             );
         }
     }
@@ -174,15 +182,24 @@ impl History {
     fn advance(&mut self, time: Duration) {
         self.now += time;
         NOW.set(1 + self.now.as_nanos() as i64);
-        self.devices.iter().for_each(|device| device.clock.advance(time.as_nanos() as i64));
+        self.devices
+            .iter()
+            .for_each(|device| device.clock.advance(time.as_nanos() as i64));
     }
 
     fn step(&mut self, number: u64) {
         let pause = Duration::from_millis(self.rng.below(400));
         self.advance(pause);
-        let index = if self.scenario == Scenario::SingleDevice { 0 } else { self.rng.below(2) as usize };
+        let index = if self.scenario == Scenario::SingleDevice {
+            0
+        } else {
+            self.rng.below(2) as usize
+        };
         let is_offline = number < self.offline_until[index];
-        self.devices[index].link.is_offline.store(is_offline, Ordering::Relaxed);
+        self.devices[index]
+            .link
+            .is_offline
+            .store(is_offline, Ordering::Relaxed);
         let action_count = match self.scenario {
             Scenario::ServerChanges => 26,
             Scenario::ChunkLoss | Scenario::TwoDevices | Scenario::Restores => 24,
@@ -191,7 +208,9 @@ impl History {
         if self.rng.one_in(4) {
             let user = self.devices[index].user.clone();
             let mut rng = Random::new(self.rng.next());
-            self.devices[index].link.during_request(move || user.touch(&mut rng));
+            self.devices[index]
+                .link
+                .during_request(move || user.touch(&mut rng));
         }
         let outcome = match self.rng.below(action_count) {
             0..7 => self.act(index, number),
@@ -223,7 +242,8 @@ impl History {
             _ => server_actions::act(&self.server, &mut self.rng),
         };
         self.devices[index].link.during_request(|| ());
-        self.trace.push(format!("{number} {:?} {index} {outcome}", self.now));
+        self.trace
+            .push(format!("{number} {:?} {index} {outcome}", self.now));
     }
 
     fn act(&mut self, index: usize, number: u64) -> String {
@@ -237,7 +257,13 @@ impl History {
         self.accepted.retain(|number, (_, owner)| {
             *owner != index || !before.contains(number) || after.contains(number)
         });
-        self.accepted.extend(outcome.accepted.iter().flatten().map(|(number, id)| (*number, (*id, index))));
+        self.accepted.extend(
+            outcome
+                .accepted
+                .iter()
+                .flatten()
+                .map(|(number, id)| (*number, (*id, index))),
+        );
     }
 
     /// Has both users save the same file the way many applications do, by writing it under a temporary name
@@ -246,14 +272,18 @@ impl History {
         let mut outcomes = Vec::new();
         for index in 0..2 {
             let temporary = name(&format!("{IDENTICAL_PREFIX}{number}.{index}"));
-            let written = self.devices[index].user.write(ROOT, temporary.clone(), number);
+            let written = self.devices[index]
+                .user
+                .write(ROOT, temporary.clone(), number);
             if self.rng.one_in(3) {
                 // The temporary name sometimes reaches the server.
                 self.devices[index].upload(self.now);
             }
             let to = name(&format!("{IDENTICAL_PREFIX}{number}"));
-            let saved = written.and_then(|id| self.devices[index].user.rename(temporary, to).map(|()| id));
-            self.accepted.extend(saved.iter().map(|id| (number, (*id, index))));
+            let saved =
+                written.and_then(|id| self.devices[index].user.rename(temporary, to).map(|()| id));
+            self.accepted
+                .extend(saved.iter().map(|id| (number, (*id, index))));
             outcomes.push(saved);
         }
         format!("both users save a file: {outcomes:?}")
@@ -272,8 +302,13 @@ impl History {
         let is_uploading = device.upload(self.now);
         device.clear_upload_hook();
         let outcome = receiver.try_recv().ok();
-        outcome.iter().for_each(|outcome| self.record_outcome(index, outcome));
-        format!("uploads: {is_uploading}, meanwhile user acts: {:?}", outcome.map(|outcome| outcome.accepted))
+        outcome
+            .iter()
+            .for_each(|outcome| self.record_outcome(index, outcome));
+        format!(
+            "uploads: {is_uploading}, meanwhile user acts: {:?}",
+            outcome.map(|outcome| outcome.accepted)
+        )
     }
 
     fn crash(&mut self, index: usize) -> String {
@@ -293,7 +328,9 @@ impl History {
 
     /// Restores a device from its backup. Content that exists nowhere else is no longer expected to survive.
     fn restore(&mut self, index: usize) -> String {
-        let Some(backup) = &self.backups[index] else { return "has no backup".into() };
+        let Some(backup) = &self.backups[index] else {
+            return "has no backup".into();
+        };
         self.sessions += 1;
         let restored = self.devices.remove(index).restore(backup, self.sessions);
         self.devices.insert(index, restored);
@@ -322,27 +359,50 @@ impl History {
         }
         for _ in 0..SETTLE_SECS {
             self.advance(Duration::from_secs(1));
-            let latest_cursor = || self.server.catalog.latest_cursor().expect("the catalog is readable");
+            let latest_cursor = || {
+                self.server
+                    .catalog
+                    .latest_cursor()
+                    .expect("the catalog is readable")
+            };
             let before = latest_cursor();
-            let is_uploading =
-                self.devices.iter_mut().map(|device| device.upload(self.now)).filter(|sent| *sent).count();
-            self.devices.iter().for_each(|device| device.follow().expect("changes were applied"));
+            let is_uploading = self
+                .devices
+                .iter_mut()
+                .map(|device| device.upload(self.now))
+                .filter(|sent| *sent)
+                .count();
+            self.devices
+                .iter()
+                .for_each(|device| device.follow().expect("changes were applied"));
             let is_empty =
                 |device: &Device| device.mirror.queue_state().expect("outbox is readable").len == 0;
             if is_uploading == 0 && self.devices.iter().all(is_empty) && latest_cursor() == before {
                 return;
             }
         }
-        let pending: Vec<_> =
-            self.devices.iter().map(|d| d.mirror.claim_from(0, 9).expect("outbox is readable")).collect();
-        panic!("changes remain in an outbox: {pending:#?} {:#?}", self.trace);
+        let pending: Vec<_> = self
+            .devices
+            .iter()
+            .map(|d| d.mirror.claim_from(0, 9).expect("outbox is readable"))
+            .collect();
+        panic!(
+            "changes remain in an outbox: {pending:#?} {:#?}",
+            self.trace
+        );
     }
 
     /// Returns the numbers of all contents that exist anywhere.
     fn existing_contents(&self) -> BTreeSet<u64> {
         let nodes: Vec<NodeId> = self.accepted.values().map(|(id, _)| *id).collect();
-        let kept = self.devices.iter().flat_map(|device| device.stored_contents(&nodes));
-        server_actions::readable_contents(&self.server, &self.server_chunks).into_iter().chain(kept).collect()
+        let kept = self
+            .devices
+            .iter()
+            .flat_map(|device| device.stored_contents(&nodes));
+        server_actions::readable_contents(&self.server, &self.server_chunks)
+            .into_iter()
+            .chain(kept)
+            .collect()
     }
 
     /// Panics if the final state violates an invariant.
@@ -352,15 +412,30 @@ impl History {
             assert_eq!(tree(&*device.mirror), expected, "{:#?}", self.trace);
         }
         let existing = self.existing_contents();
-        let lost: Vec<_> = self.accepted.keys().filter(|number| !existing.contains(number)).collect();
+        let lost: Vec<_> = self
+            .accepted
+            .keys()
+            .filter(|number| !existing.contains(number))
+            .collect();
         assert!(lost.is_empty(), "{lost:?} lost: {:#?}", self.trace);
         let is_copy = |path: &&String| path.contains("(conflict") || path.starts_with("/Recovered");
         let copies: Vec<_> = expected.keys().filter(is_copy).collect();
         let has_identical_copy = copies.iter().any(|path| path.contains(IDENTICAL_PREFIX));
-        assert!(!has_identical_copy, "conflict copies of identical files: {copies:?}: {:#?}", self.trace);
+        assert!(
+            !has_identical_copy,
+            "conflict copies of identical files: {copies:?}: {:#?}",
+            self.trace
+        );
         if self.scenario == Scenario::SingleDevice {
-            let conflicts = self.devices[0].mirror.conflicts().expect("conflicts are readable");
-            assert!(conflicts.is_empty() && copies.is_empty(), "{conflicts:?} {copies:?}: {:#?}", self.trace);
+            let conflicts = self.devices[0]
+                .mirror
+                .conflicts()
+                .expect("conflicts are readable");
+            assert!(
+                conflicts.is_empty() && copies.is_empty(),
+                "{conflicts:?} {copies:?}: {:#?}",
+                self.trace
+            );
         }
     }
 
@@ -401,7 +476,11 @@ fn each_seed_gives_one_trace() {
     for seed in 0..20 {
         let [one, two] = [seed, seed].map(|seed| {
             let history = History::run(seed);
-            (history.trace, history.accepted, tree(&history.server.catalog))
+            (
+                history.trace,
+                history.accepted,
+                tree(&history.server.catalog),
+            )
         });
         assert_eq!(one, two, "seed {seed}");
     }

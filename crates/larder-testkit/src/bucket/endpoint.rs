@@ -55,7 +55,11 @@ struct Response {
 
 impl Endpoint {
     pub(super) fn new(address: SocketAddr, objects: MemoryObjects) -> Self {
-        let mut endpoint = Self { address, objects, running: None };
+        let mut endpoint = Self {
+            address,
+            objects,
+            running: None,
+        };
         endpoint.start();
         endpoint
     }
@@ -70,11 +74,16 @@ impl BucketServer for Endpoint {
             state: Mutex::default(),
             changed: Condvar::new(),
         });
-        self.running = Some((Arc::clone(&server), std::thread::spawn(move || server.listen(&listener))));
+        self.running = Some((
+            Arc::clone(&server),
+            std::thread::spawn(move || server.listen(&listener)),
+        ));
     }
 
     fn kill(&mut self) {
-        let Some((server, thread)) = self.running.take() else { return };
+        let Some((server, thread)) = self.running.take() else {
+            return;
+        };
         server.state.lock().is_killed = true;
         server.changed.notify_all();
         thread.join().expect("the listener does not panic");
@@ -84,7 +93,9 @@ impl BucketServer for Endpoint {
     }
 
     fn set_paused(&mut self, is_paused: bool) {
-        let Some((server, _)) = &self.running else { return };
+        let Some((server, _)) = &self.running else {
+            return;
+        };
         server.state.lock().is_paused = is_paused;
         server.changed.notify_all();
     }
@@ -98,7 +109,10 @@ impl RunningServer {
                 continue;
             };
             let stream = Arc::new(stream);
-            self.state.lock().connections.insert(peer, Arc::clone(&stream));
+            self.state
+                .lock()
+                .connections
+                .insert(peer, Arc::clone(&stream));
             let server = Arc::clone(&self);
             std::thread::spawn(move || {
                 let _ = server.serve(&stream);
@@ -110,8 +124,13 @@ impl RunningServer {
     /// Waits while the store is paused, and fails if it was killed.
     fn wait_while_paused(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| state.is_paused && !state.is_killed);
-        if state.is_killed { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+        self.changed
+            .wait_while(&mut state, |state| state.is_paused && !state.is_killed);
+        if state.is_killed {
+            Err(io::ErrorKind::ConnectionAborted.into())
+        } else {
+            Ok(())
+        }
     }
 
     fn serve(&self, mut stream: &TcpStream) -> io::Result<()> {
@@ -119,9 +138,16 @@ impl RunningServer {
         let mut reader = BufReader::new(stream);
         while let Some(request) = read_request(&mut reader) {
             self.wait_while_paused()?;
-            let Response { status, headers, body } = self.handle(request);
+            let Response {
+                status,
+                headers,
+                body,
+            } = self.handle(request);
             self.wait_while_paused()?;
-            let head = format!("HTTP/1.1 {status} \r\ncontent-length: {}\r\n{headers}\r\n", body.len());
+            let head = format!(
+                "HTTP/1.1 {status} \r\ncontent-length: {}\r\n{headers}\r\n",
+                body.len()
+            );
             stream.write_all(head.as_bytes())?;
             stream.write_all(&body)?;
         }
@@ -139,20 +165,32 @@ impl RunningServer {
         let Some(name) = path.strip_prefix(&format!("/{}/", Bucket::NAME)) else {
             return rejection(404, "NoSuchBucket");
         };
-        let response_with = |status, body| Response { status, headers: String::new(), body };
+        let response_with = |status, body| Response {
+            status,
+            headers: String::new(),
+            body,
+        };
         let handle = match request.method.as_str() {
-            "PUT" => self.objects.put(name, request.body.into()).map(|()| response_with(200, Bytes::new())),
-            "DELETE" => self.objects.delete(name).map(|()| response_with(204, Bytes::new())),
-            "GET" => self.objects.get(name, request.range.clone()).map(|body| match (body, request.range) {
-                (None, _) => rejection(404, "NoSuchKey"),
-                (Some(body), None) => response_with(200, body),
-                (Some(body), Some(_)) if body.is_empty() => rejection(416, "InvalidRange"),
-                (Some(body), Some(Range { start, .. })) => {
-                    let last = start + body.len() as u64 - 1;
-                    Response {
-                        status: 206,
-                        headers: format!("content-range: bytes {start}-{last}/*\r\n"),
-                        body,
+            "PUT" => self
+                .objects
+                .put(name, request.body.into())
+                .map(|()| response_with(200, Bytes::new())),
+            "DELETE" => self
+                .objects
+                .delete(name)
+                .map(|()| response_with(204, Bytes::new())),
+            "GET" => self.objects.get(name, request.range.clone()).map(|body| {
+                match (body, request.range) {
+                    (None, _) => rejection(404, "NoSuchKey"),
+                    (Some(body), None) => response_with(200, body),
+                    (Some(body), Some(_)) if body.is_empty() => rejection(416, "InvalidRange"),
+                    (Some(body), Some(Range { start, .. })) => {
+                        let last = start + body.len() as u64 - 1;
+                        Response {
+                            status: 206,
+                            headers: format!("content-range: bytes {start}-{last}/*\r\n"),
+                            body,
+                        }
                     }
                 }
             }),
@@ -167,7 +205,11 @@ fn read_request(reader: &mut impl BufRead) -> Option<Request> {
     let mut lines = reader.by_ref().lines();
     let first = lines.next()?.ok()?;
     let mut fields = first.split(' ').map(str::to_owned);
-    let mut request = Request { method: fields.next()?, target: fields.next()?, ..Request::default() };
+    let mut request = Request {
+        method: fields.next()?,
+        target: fields.next()?,
+        ..Request::default()
+    };
     while let Some((name, value)) = lines.next()?.ok()?.to_ascii_lowercase().split_once(": ") {
         if name == "content-length" {
             request.body = vec![0; value.parse().ok()?];
@@ -181,6 +223,13 @@ fn read_request(reader: &mut impl BufRead) -> Option<Request> {
 }
 
 fn rejection(status: u16, code: &str) -> Response {
-    let body = format!("<Error><Code>{code}</Code><Region>{}</Region></Error>", Bucket::REGION);
-    Response { status, headers: String::new(), body: body.into() }
+    let body = format!(
+        "<Error><Code>{code}</Code><Region>{}</Region></Error>",
+        Bucket::REGION
+    );
+    Response {
+        status,
+        headers: String::new(),
+        body: body.into(),
+    }
 }

@@ -43,8 +43,10 @@ impl Bucket {
     /// The secret access key.
     pub const SECRET: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2";
     /// The environment variables that pass the access key to a process.
-    pub const ENV: [(&str, &str); 2] =
-        [("AWS_ACCESS_KEY_ID", Self::KEY_ID), ("AWS_SECRET_ACCESS_KEY", Self::SECRET)];
+    pub const ENV: [(&str, &str); 2] = [
+        ("AWS_ACCESS_KEY_ID", Self::KEY_ID),
+        ("AWS_SECRET_ACCESS_KEY", Self::SECRET),
+    ];
 
     /// Starts a store on the loopback address.
     pub fn start() -> Self {
@@ -72,7 +74,11 @@ impl Bucket {
 
     fn spawn(server: S3Server, ip: IpAddr) -> Self {
         let address = SocketAddr::new(ip, free_port());
-        Self { address, server: Mutex::new(Box::new(ServerProcess::new(server, address))), objects: None }
+        Self {
+            address,
+            server: Mutex::new(Box::new(ServerProcess::new(server, address))),
+            objects: None,
+        }
     }
 
     /// Starts a store that serves `objects`, including their fault injection and counters. Object names
@@ -80,7 +86,11 @@ impl Bucket {
     pub fn in_memory(ip: IpAddr, objects: MemoryObjects) -> Self {
         let address = SocketAddr::new(ip, free_port());
         let server = Box::new(Endpoint::new(address, objects.clone()));
-        Self { address, server: Mutex::new(server), objects: Some(objects) }
+        Self {
+            address,
+            server: Mutex::new(server),
+            objects: Some(objects),
+        }
     }
 
     /// Returns where the store listens.
@@ -95,7 +105,11 @@ impl Bucket {
 
     /// Like `url`, but for reaching the store through another address, such as a relay's address.
     pub fn url_at(address: SocketAddr, prefix: &str) -> String {
-        format!("s3://{}/{prefix}?endpoint=http://{address}&region={}", Self::NAME, Self::REGION)
+        format!(
+            "s3://{}/{prefix}?endpoint=http://{address}&region={}",
+            Self::NAME,
+            Self::REGION
+        )
     }
 
     /// Returns the objects of an in-memory store, or `None` if the store is a real server.

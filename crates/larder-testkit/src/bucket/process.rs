@@ -38,7 +38,10 @@ impl S3Server {
 
     /// Returns true if the server is on the `PATH`.
     pub fn is_installed(self) -> bool {
-        Command::new(self.binary()).arg("--version").output().is_ok_and(|output| output.status.success())
+        Command::new(self.binary())
+            .arg("--version")
+            .output()
+            .is_ok_and(|output| output.status.success())
     }
 }
 
@@ -53,8 +56,14 @@ pub(super) struct ServerProcess {
 impl ServerProcess {
     /// Starts a new store, and creates its bucket and access key.
     pub(super) fn new(server: S3Server, address: SocketAddr) -> Self {
-        let folder = TempDir::with_prefix(server.binary()).expect("the temporary folder is created");
-        let mut process = Self { server, address, folder, running: None };
+        let folder =
+            TempDir::with_prefix(server.binary()).expect("the temporary folder is created");
+        let mut process = Self {
+            server,
+            address,
+            folder,
+            running: None,
+        };
         match server {
             S3Server::Garage => process.set_up_garage(),
             S3Server::Minio => {
@@ -78,7 +87,8 @@ impl ServerProcess {
             "1".repeat(64),
             Bucket::REGION,
         );
-        std::fs::write(self.folder.path().join("garage.toml"), settings).expect("the folder can be written");
+        std::fs::write(self.folder.path().join("garage.toml"), settings)
+            .expect("the folder can be written");
         self.start();
         let node = self.run_garage("node id -q");
         self.run_garage(&format!(
@@ -86,33 +96,56 @@ impl ServerProcess {
             node.split('@').next().unwrap_or_default()
         ));
         self.run_garage("layout apply --version 1");
-        self.run_garage(&format!("key import --yes {} {}", Bucket::KEY_ID, Bucket::SECRET));
+        self.run_garage(&format!(
+            "key import --yes {} {}",
+            Bucket::KEY_ID,
+            Bucket::SECRET
+        ));
         self.run_garage(&format!("bucket create {}", Bucket::NAME));
-        self.run_garage(&format!("bucket allow --read --write {} --key {}", Bucket::NAME, Bucket::KEY_ID));
+        self.run_garage(&format!(
+            "bucket allow --read --write {} --key {}",
+            Bucket::NAME,
+            Bucket::KEY_ID
+        ));
     }
 
     fn garage_command(&self, args: &str) -> Command {
         let mut command = Command::new("garage");
-        command.current_dir(&self.folder).args(["-c", "garage.toml"]).args(args.split(' '));
+        command
+            .current_dir(&self.folder)
+            .args(["-c", "garage.toml"])
+            .args(args.split(' '));
         command
     }
 
     /// Runs a Garage command and returns its output.
     fn run_garage(&self, args: &str) -> String {
-        let output = self.garage_command(args).output().expect("garage is installed");
-        assert!(output.status.success(), "garage {args}: {}", String::from_utf8_lossy(&output.stderr));
+        let output = self
+            .garage_command(args)
+            .output()
+            .expect("garage is installed");
+        assert!(
+            output.status.success(),
+            "garage {args}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     fn is_ready(&self) -> bool {
-        let Ok(mut stream) = TcpStream::connect(self.address) else { return false };
+        let Ok(mut stream) = TcpStream::connect(self.address) else {
+            return false;
+        };
         match self.server {
-            S3Server::Garage => {
-                self.garage_command("status").output().is_ok_and(|output| output.status.success())
-            }
+            S3Server::Garage => self
+                .garage_command("status")
+                .output()
+                .is_ok_and(|output| output.status.success()),
             S3Server::Minio => {
                 let mut status = String::new();
-                stream.write_all(b"GET /minio/health/cluster HTTP/1.0\r\nHost: localhost\r\n\r\n").is_ok()
+                stream
+                    .write_all(b"GET /minio/health/cluster HTTP/1.0\r\nHost: localhost\r\n\r\n")
+                    .is_ok()
                     && BufReader::new(stream).read_line(&mut status).is_ok()
                     && status.contains(" 200 ")
             }
@@ -123,11 +156,14 @@ impl ServerProcess {
 impl BucketServer for ServerProcess {
     fn start(&mut self) {
         let mut supervisor = Command::new("sh");
-        supervisor.args(["-c", SUPERVISOR]).arg(self.folder.path()).current_dir(&self.folder);
+        supervisor
+            .args(["-c", SUPERVISOR])
+            .arg(self.folder.path())
+            .current_dir(&self.folder);
         match self.server {
-            S3Server::Garage => {
-                supervisor.args(["garage", "-c", "garage.toml", "server"]).env("RUST_LOG", "warn")
-            }
+            S3Server::Garage => supervisor
+                .args(["garage", "-c", "garage.toml", "server"])
+                .env("RUST_LOG", "warn"),
             S3Server::Minio => supervisor
                 .args([
                     "minio",
@@ -138,7 +174,10 @@ impl BucketServer for ServerProcess {
                     "--address",
                     &self.address.to_string(),
                 ])
-                .envs([("MINIO_ROOT_USER", Bucket::KEY_ID), ("MINIO_ROOT_PASSWORD", Bucket::SECRET)])
+                .envs([
+                    ("MINIO_ROOT_USER", Bucket::KEY_ID),
+                    ("MINIO_ROOT_PASSWORD", Bucket::SECRET),
+                ])
                 .envs([
                     ("MINIO_SITE_REGION", Bucket::REGION),
                     ("MINIO_BROWSER", "off"),
@@ -148,11 +187,18 @@ impl BucketServer for ServerProcess {
                 .env("MINIO_CI_CD", "on"),
         };
         // Use a separate process group, because a test that times out is killed along with its whole group.
-        supervisor.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let (supervisor, id) =
-            self.running.insert((supervisor.spawn().expect("a shell starts"), String::new()));
+        supervisor
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        let (supervisor, id) = self
+            .running
+            .insert((supervisor.spawn().expect("a shell starts"), String::new()));
         let output = supervisor.stdout.take().expect("the output is a pipe");
-        BufReader::new(output).read_line(id).expect("the shell prints the process id");
+        BufReader::new(output)
+            .read_line(id)
+            .expect("the shell prints the process id");
         let started = Instant::now();
         while !self.is_ready() {
             let log = self.folder.path().join("log");
@@ -168,7 +214,10 @@ impl BucketServer for ServerProcess {
     fn kill(&mut self) {
         if let Some((mut supervisor, _)) = self.running.take() {
             // This fails only if the shell has already exited.
-            let _ = supervisor.stdin.as_mut().map(|input| input.write_all(b"kill\n"));
+            let _ = supervisor
+                .stdin
+                .as_mut()
+                .map(|input| input.write_all(b"kill\n"));
             supervisor.wait().expect("the shell is a child");
         }
     }
@@ -176,8 +225,13 @@ impl BucketServer for ServerProcess {
     fn set_paused(&mut self, is_paused: bool) {
         let Some((_, id)) = &self.running else { return };
         let signal = if is_paused { "STOP" } else { "CONT" };
-        let sent = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
-        assert!(sent.is_ok_and(|status| status.success()), "the server exited unexpectedly");
+        let sent = Command::new("sh")
+            .args(["-c", &format!("kill -{signal} {id}")])
+            .status();
+        assert!(
+            sent.is_ok_and(|status| status.success()),
+            "the server exited unexpectedly"
+        );
         // Threads stop some time after the signal was sent, and may serve a request until then.
         let started = Instant::now();
         while is_paused && !is_stopped(id.trim()) {
@@ -191,7 +245,8 @@ impl BucketServer for ServerProcess {
 fn is_stopped(process: &str) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).expect("the process exists");
     threads.flatten().all(|thread| {
-        std::fs::read_to_string(thread.path().join("status")).is_ok_and(|text| text.contains("State:\tT"))
+        std::fs::read_to_string(thread.path().join("status"))
+            .is_ok_and(|text| text.contains("State:\tT"))
     })
 }
 

@@ -62,14 +62,21 @@ impl OneShotHook {
 
 impl std::fmt::Debug for OneShotHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("OneShotHook").field(&self.0.lock().is_some()).finish()
+        f.debug_tuple("OneShotHook")
+            .field(&self.0.lock().is_some())
+            .finish()
     }
 }
 
 impl Faults {
     /// Lets the next `passes` calls succeed and the following `fails` calls fail with `kind`.
     pub fn fail(&self, call: StoreCall, passes: u64, fails: u64, kind: ErrorKind) {
-        self.rules.lock().push(Rule { call, passes, fails, kind });
+        self.rules.lock().push(Rule {
+            call,
+            passes,
+            fails,
+            kind,
+        });
     }
 
     /// Runs `hook` once, right after a mirror has next read its outbox. Simulates a concurrent change between
@@ -96,16 +103,25 @@ impl Faults {
     }
 
     pub(super) fn add_items_read(&self, items_read: usize) {
-        self.items_read.fetch_add(items_read as u64, Ordering::Relaxed);
+        self.items_read
+            .fetch_add(items_read as u64, Ordering::Relaxed);
     }
 
     pub(super) fn check(&self, call: StoreCall) -> Result<()> {
-        for rule in self.rules.lock().iter_mut().filter(|rule| rule.call == call) {
+        for rule in self
+            .rules
+            .lock()
+            .iter_mut()
+            .filter(|rule| rule.call == call)
+        {
             if rule.passes > 0 {
                 rule.passes -= 1;
             } else if rule.fails > 0 {
                 rule.fails -= 1;
-                return Err(Error::new(rule.kind, format!("injected failure of {call:?}")));
+                return Err(Error::new(
+                    rule.kind,
+                    format!("injected failure of {call:?}"),
+                ));
             }
         }
         Ok(())

@@ -10,10 +10,10 @@ pub use faults::{Faults, StoreCall};
 use bytes::Bytes;
 use larder_core::{ChunkId, Name, Node, NodeId, Result, Timestamp};
 use larder_store::catalog::{
-    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
-    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location, OldVersion, Op, Outbox,
-    PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, SizeEstimate,
-    VersionedRecord,
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview,
+    CatalogRecords, Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location,
+    OldVersion, Op, Outbox, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan,
+    RecordTable, SizeEstimate, VersionedRecord,
 };
 use larder_store::chunks::{ChunkStore, Lease, PutOutcome};
 use larder_store::kv::KeyValue;
@@ -114,7 +114,9 @@ impl<S: ChunkStore> ChunkStore for Faulty<S> {
 
 impl<S: Catalog> Catalog for Faulty<S> {
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
-        self.read()?.list(parent, after, limit).map(|page| self.counted(page))
+        self.read()?
+            .list(parent, after, limit)
+            .map(|page| self.counted(page))
     }
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
@@ -129,8 +131,15 @@ impl<S: Catalog> Catalog for Faulty<S> {
 }
 
 impl<S: Catalog> CatalogRecords for Faulty<S> {
-    fn records_page(&self, table: RawTable, after: Option<&[u8]>, limit: usize) -> Result<Vec<RawRecord>> {
-        self.read()?.records_page(table, after, limit).map(|page| self.counted(page))
+    fn records_page(
+        &self,
+        table: RawTable,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<RawRecord>> {
+        self.read()?
+            .records_page(table, after, limit)
+            .map(|page| self.counted(page))
     }
 
     fn versioned_records_page(
@@ -139,7 +148,9 @@ impl<S: Catalog> CatalogRecords for Faulty<S> {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<Vec<(RecordCursor, VersionedRecord)>> {
-        self.read()?.versioned_records_page(scan, after, limit).map(|page| self.counted(page))
+        self.read()?
+            .versioned_records_page(scan, after, limit)
+            .map(|page| self.counted(page))
     }
 
     larder_store::forward_catalog!(this => this.read()?; record, versioned_record);
@@ -160,7 +171,9 @@ impl<S: Catalog> CatalogFeed for Faulty<S> {
 
 impl<S: Catalog> CatalogOverview for Faulty<S> {
     fn all_names(&self, after: Option<&Location>, limit: usize) -> Result<Vec<Location>> {
-        self.read()?.all_names(after, limit).map(|page| self.counted(page))
+        self.read()?
+            .all_names(after, limit)
+            .map(|page| self.counted(page))
     }
 
     larder_store::forward_catalog!(this => this.read()?;
@@ -171,7 +184,12 @@ impl<S: Catalog> CatalogOverview for Faulty<S> {
 }
 
 impl<S: Transactional> Transactional for Faulty<S> {
-    fn transact(&self, commit: Commit, hooks: &dyn TxnHooks, apply: &mut ApplyOps<'_>) -> Result<Committed> {
+    fn transact(
+        &self,
+        commit: Commit,
+        hooks: &dyn TxnHooks,
+        apply: &mut ApplyOps<'_>,
+    ) -> Result<Committed> {
         self.commit_with_faults(|| self.inner.transact(commit, hooks, apply))
     }
 
@@ -202,31 +220,58 @@ mod tests {
         let index = MemoryKv::default();
         let inner_faults = Faults::default();
         let catalog = KvCatalog::open(index, Timestamp(0), (0, 0)).expect("the catalog opens");
-        let catalog = Faulty::new(Faulty::new(catalog, inner_faults.clone()), Faults::default());
+        let catalog = Faulty::new(
+            Faulty::new(catalog, inner_faults.clone()),
+            Faults::default(),
+        );
         inner_faults.fail(StoreCall::Read, 0, 1, ErrorKind::Unavailable);
-        assert_eq!(catalog.prepare(&[]).expect_err("the inner catalog fails").kind(), ErrorKind::Unavailable);
+        assert_eq!(
+            catalog
+                .prepare(&[])
+                .expect_err("the inner catalog fails")
+                .kind(),
+            ErrorKind::Unavailable
+        );
     }
 
     #[test]
     fn forwards_available_bytes() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let settings = LogSettings { reserve_bytes: 1 << 20, ..LogSettings::default() };
-        let deps = LogDeps { boot_id: String::new(), random: |buf| buf.fill(7), key: None, trace: None };
+        let settings = LogSettings {
+            reserve_bytes: 1 << 20,
+            ..LogSettings::default()
+        };
+        let deps = LogDeps {
+            boot_id: String::new(),
+            random: |buf| buf.fill(7),
+            key: None,
+            trace: None,
+        };
         let store = LogStore::open(folder.path(), settings, &deps).expect("the store opens");
         let store = Faulty::new(
             CapacityStore::for_local_writes(store, Arc::new(Capacity::new(u64::MAX))),
             Faults::default(),
         );
-        assert!(store.available_bytes().expect("the free space is known").is_some());
+        assert!(
+            store
+                .available_bytes()
+                .expect("the free space is known")
+                .is_some()
+        );
     }
 
     #[test]
     fn counts_entries_and_chunk_lookups() {
         let faults = Faults::default();
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
         let catalog = Faulty::new(catalog, faults.clone());
         let table = RawTable::Settings;
-        let record = |key| Op::SetRecord { table, key: vec![key], value: Some(Vec::new()) };
+        let record = |key| Op::SetRecord {
+            table,
+            key: vec![key],
+            value: Some(Vec::new()),
+        };
         let ops = (0..3).map(record).collect();
         let at = Timestamp(1);
         catalog
@@ -239,9 +284,17 @@ mod tests {
             })
             .expect("the records are written");
         let before = faults.items_read();
-        assert_eq!(catalog.records_page(table, None, 9).expect("the records are readable").len(), 3);
+        assert_eq!(
+            catalog
+                .records_page(table, None, 9)
+                .expect("the records are readable")
+                .len(),
+            3
+        );
         let chunks = Faulty::new(MemoryChunks::default(), faults.clone());
-        chunks.missing(&[ChunkId([1; 32]), ChunkId([2; 32])]).expect("the index lookup succeeds");
+        chunks
+            .missing(&[ChunkId([1; 32]), ChunkId([2; 32])])
+            .expect("the index lookup succeeds");
         // The call itself counts, too.
         assert_eq!(faults.items_read() - before, 1 + 3 + 2);
     }

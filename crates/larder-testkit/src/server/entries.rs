@@ -11,10 +11,21 @@ impl Server {
     /// Applies entries until one is rejected. Returns the number applied, and the error if there was one.
     pub(super) fn apply_entries(&self, entries: &[OutboxEntry]) -> (usize, Option<Error>) {
         // A server does not recheck an entry that it has already applied, so a retry cannot be rejected.
-        let is_applied = |entry: &OutboxEntry| self.catalog.is_applied(entry.op_id).unwrap_or(false);
-        let fault = |entry| if is_applied(entry) { None } else { self.check(Request::Entry(entry)).err() };
-        let failed = entries.iter().enumerate().find_map(|(index, entry)| Some((index, fault(entry)?)));
-        let (count, error) = failed.map_or((entries.len(), None), |(index, error)| (index, Some(error)));
+        let is_applied =
+            |entry: &OutboxEntry| self.catalog.is_applied(entry.op_id).unwrap_or(false);
+        let fault = |entry| {
+            if is_applied(entry) {
+                None
+            } else {
+                self.check(Request::Entry(entry)).err()
+            }
+        };
+        let failed = entries
+            .iter()
+            .enumerate()
+            .find_map(|(index, entry)| Some((index, fault(entry)?)));
+        let (count, error) =
+            failed.map_or((entries.len(), None), |(index, error)| (index, Some(error)));
         if count > 0 && self.apply(&entries[..count]).is_ok() {
             return (count, error);
         }
@@ -41,19 +52,36 @@ impl Server {
         }
         let locked = self.locked.lock().clone();
         let steps = || entries.iter().flat_map(|entry| &entry.steps);
-        if steps().any(|step| step.touched().nodes.iter().any(|node| locked.contains(node))) {
+        if steps().any(|step| {
+            step.touched()
+                .nodes
+                .iter()
+                .any(|node| locked.contains(node))
+        }) {
             return Err(Error::unavailable("locked"));
         }
         let at = Timestamp(self.time.fetch_add(1, Ordering::Relaxed) as i64 + 1);
         let op_id = Some(entries[0].op_id);
         let mut ops = entries_to_ops(entries);
-        ops.extend(entries[1..].iter().map(|entry| Op::MarkApplied(entry.op_id)));
+        ops.extend(
+            entries[1..]
+                .iter()
+                .map(|entry| Op::MarkApplied(entry.op_id)),
+        );
         let durability = Durability::Process;
-        self.catalog.commit(Commit { at, op_id, preconditions: Vec::new(), ops, durability })?;
-        self.created.lock().extend(steps().filter_map(|step| match step {
-            OutboxStep::Create { node, .. } => Some(node.node.id),
-            _ => None,
-        }));
+        self.catalog.commit(Commit {
+            at,
+            op_id,
+            preconditions: Vec::new(),
+            ops,
+            durability,
+        })?;
+        self.created
+            .lock()
+            .extend(steps().filter_map(|step| match step {
+                OutboxStep::Create { node, .. } => Some(node.node.id),
+                _ => None,
+            }));
         let removed: Vec<NodeId> = steps().filter_map(removed_by).collect();
         let is_reachable = |step: &OutboxStep| match step {
             OutboxStep::Create { node, .. } => self.is_reachable(node.node.id, &removed),
@@ -61,7 +89,10 @@ impl Server {
             _ => true,
         };
         // Content written into a deleted folder would be invisible, and a purge would delete it.
-        assert!(steps().all(is_reachable), "content for a deleted folder: {entries:?}");
+        assert!(
+            steps().all(is_reachable),
+            "content for a deleted folder: {entries:?}"
+        );
         if let Some(observer) = &mut *self.on_commit.lock() {
             observer(&self.catalog);
         }
@@ -71,14 +102,20 @@ impl Server {
     /// Returns true if a node is in the tree, or was deleted only because it or an ancestor is in `removed`.
     fn is_reachable(&self, id: NodeId, removed: &[NodeId]) -> bool {
         let parent = || self.catalog.node(id).map_or(ROOT, |node| node.parent);
-        self.is_alive(id) || removed.contains(&id) || (id != ROOT && self.is_reachable(parent(), removed))
+        self.is_alive(id)
+            || removed.contains(&id)
+            || (id != ROOT && self.is_reachable(parent(), removed))
     }
 }
 
 /// Returns the node that loses a name in this step, if any.
 fn removed_by(step: &OutboxStep) -> Option<NodeId> {
     match step {
-        OutboxStep::Unlink { node, .. } | OutboxStep::Rename { over: Some((node, _)), .. } => Some(*node),
+        OutboxStep::Unlink { node, .. }
+        | OutboxStep::Rename {
+            over: Some((node, _)),
+            ..
+        } => Some(*node),
         _ => None,
     }
 }

@@ -4,12 +4,12 @@ mod entries;
 
 use crate::ServedChunks;
 use larder_core::{
-    ChunkId, Error, ErrorCode, ErrorKind, Location, Name, NodeContent, NodeId, NodeKind, NodeWithXattrs,
-    Result, Timestamp,
+    ChunkId, Error, ErrorCode, ErrorKind, Location, Name, NodeContent, NodeId, NodeKind,
+    NodeWithXattrs, Result, Timestamp,
 };
 use larder_device_proto::{
-    FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome, PushRejection,
-    RemoteChange, RemoteProject, RulesRecord, TreePage, WaitOutcome,
+    FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome,
+    PushRejection, RemoteChange, RemoteProject, RulesRecord, TreePage, WaitOutcome,
 };
 use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink};
 use larder_store::memory::MemoryKv;
@@ -94,7 +94,8 @@ pub struct Server {
 impl Server {
     /// Returns a server with an empty project.
     pub fn new() -> Arc<Self> {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
         Arc::new(Self {
             catalog,
             time: AtomicU64::new(1),
@@ -132,39 +133,68 @@ impl Server {
         let at = Timestamp(self.time.fetch_add(1, Ordering::Relaxed) as i64 + 1);
         let durability = Durability::Process;
         self.catalog
-            .commit(Commit { at, op_id: None, preconditions: vec![], ops: vec![op], durability })
+            .commit(Commit {
+                at,
+                op_id: None,
+                preconditions: vec![],
+                ops: vec![op],
+                durability,
+            })
             .map(drop)
     }
 
     /// Creates a file or folder on the server.
     pub fn create(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
-        let content =
-            if kind == NodeKind::File { NodeContent::File(Default::default()) } else { NodeContent::None };
+        let content = if kind == NodeKind::File {
+            NodeContent::File(Default::default())
+        } else {
+            NodeContent::None
+        };
         let id = self.catalog.new_id().expect("an id is reserved");
-        let node =
-            Box::new(NewNode { id, kind, mode: 0o644, uid: 1, gid: 2, content, mtime: None, draft: false });
+        let node = Box::new(NewNode {
+            id,
+            kind,
+            mode: 0o644,
+            uid: 1,
+            gid: 2,
+            content,
+            mtime: None,
+            draft: false,
+        });
         let name = Name::new(text).expect("the name is valid");
-        self.run(Op::Create { parent, name, node }).expect("the name is free");
+        self.run(Op::Create { parent, name, node })
+            .expect("the name is free");
         id
     }
 
     /// Deletes a file, or a folder with its contents, on the server.
     pub fn remove(&self, parent: NodeId, text: &str) {
         let name = Name::new(text).expect("the name is valid");
-        self.run(Op::Unlink { parent, name, mode: Unlink::Tree }).expect("the change is committed");
+        self.run(Op::Unlink {
+            parent,
+            name,
+            mode: Unlink::Tree,
+        })
+        .expect("the change is committed");
     }
 
     /// Purges up to `limit` old versions and deleted nodes: the versions first, then the deepest nodes.
     pub fn purge(&self, limit: usize) {
         let before = Timestamp(i64::MAX);
-        let purge = Op::PurgeHistory { before, interim_before: before, limit };
+        let purge = Op::PurgeHistory {
+            before,
+            interim_before: before,
+            limit,
+        };
         self.run(purge).expect("the change is committed");
     }
 
     fn node_with_xattrs(&self, id: NodeId) -> Result<NodeWithXattrs> {
         let node = self.catalog.node(id)?;
         let names = self.catalog.xattrs(id)?;
-        let xattrs = names.into_iter().map(|name| Ok((name.clone(), self.catalog.xattr(id, &name)?)));
+        let xattrs = names
+            .into_iter()
+            .map(|name| Ok((name.clone(), self.catalog.xattr(id, &name)?)));
         Ok(NodeWithXattrs::new(node, xattrs.collect::<Result<_>>()?))
     }
 
@@ -175,16 +205,28 @@ impl Server {
         let mut listed = self.catalog.list(folder, after, limit + 1)?;
         let more = listed.len() > limit;
         listed.truncate(limit);
-        let next = listed.last().filter(|_| more).map(|entry| entry.name.clone());
-        let entries = listed.into_iter().map(|entry| Ok((entry.name, self.node_with_xattrs(entry.node.id)?)));
-        Ok(FolderPage { entries: entries.collect::<Result<_>>()?, next })
+        let next = listed
+            .last()
+            .filter(|_| more)
+            .map(|entry| entry.name.clone());
+        let entries = listed
+            .into_iter()
+            .map(|entry| Ok((entry.name, self.node_with_xattrs(entry.node.id)?)));
+        Ok(FolderPage {
+            entries: entries.collect::<Result<_>>()?,
+            next,
+        })
     }
 
     /// Looks up a name on the server.
     pub fn lookup(&self, parent: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
         match self.catalog.lookup(parent, name) {
             Ok(node) => self.node_with_xattrs(node.id).map(Some),
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
@@ -221,7 +263,10 @@ impl Server {
     }
 
     fn check(&self, request: Request<'_>) -> Result<()> {
-        self.fault.lock().as_mut().map_or(Ok(()), |fault| fault(request))
+        self.fault
+            .lock()
+            .as_mut()
+            .map_or(Ok(()), |fault| fault(request))
     }
 
     fn count_request(&self) {
@@ -271,7 +316,9 @@ impl Origin for Server {
             if *self.damaged_folder.lock() == Some(folder) {
                 tree.damaged.push(folder);
             }
-            let Ok(page) = self.page(folder, None, limit) else { continue };
+            let Ok(page) = self.page(folder, None, limit) else {
+                continue;
+            };
             limit -= page.entries.len();
             let nodes = page.entries.iter().map(|(_, entry)| &entry.node);
             queue.extend(nodes.filter(|node| node.is_folder()).map(|node| node.id));
@@ -299,7 +346,9 @@ impl Origin for Server {
         }
         let chunk_files = self.chunk_files.lock().clone();
         self.chunks.send(ids, cancel, &mut |index, body| {
-            let belongs_to_file = chunk_files.get(&ids[index]).is_none_or(|file| *file == file_id);
+            let belongs_to_file = chunk_files
+                .get(&ids[index])
+                .is_none_or(|file| *file == file_id);
             on_chunk(index, body.filter(|_| belongs_to_file))
         })
     }
@@ -317,7 +366,10 @@ impl Origin for Server {
         // These chunks stand for device-hosted content, which needs a request for its own file.
         let chunk_files = self.chunk_files.lock().clone();
         self.chunks.send(&ids, cancel, &mut |index, body| {
-            on_chunk(index, body.filter(|_| !chunk_files.contains_key(&ids[index])))
+            on_chunk(
+                index,
+                body.filter(|_| !chunk_files.contains_key(&ids[index])),
+            )
         })
     }
 
@@ -331,9 +383,8 @@ impl Origin for Server {
             return Err(Error::conflict("the cursor is older than the feed"));
         }
         if self.lost_cursor.lock().as_ref() == Some(after) {
-            return Err(
-                Error::conflict("the cursor is newer than the backup").with_code(ErrorCode::ServerRestored)
-            );
+            return Err(Error::conflict("the cursor is newer than the backup")
+                .with_code(ErrorCode::ServerRestored));
         }
         let (changes, cursor) = self.catalog.changes(after, limit)?;
         let more = changes.len() == limit;
@@ -351,7 +402,12 @@ impl Origin for Server {
                 CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
             }
         }
-        Ok(FeedPage { changes: self.current_state(names, nodes)?, cursor, more, space: None })
+        Ok(FeedPage {
+            changes: self.current_state(names, nodes)?,
+            cursor,
+            more,
+            space: None,
+        })
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
@@ -367,7 +423,9 @@ impl Origin for Server {
 
     fn upload(&self, bodies: &[bytes::Bytes]) -> Result<()> {
         self.check(Request::Chunks)?;
-        self.missing_chunks.lock().retain(|id| bodies.iter().all(|body| ChunkId::from_body(body) != *id));
+        self.missing_chunks
+            .lock()
+            .retain(|id| bodies.iter().all(|body| ChunkId::from_body(body) != *id));
         if self.stores_chunks.load(Ordering::Relaxed) {
             for body in bodies {
                 self.chunks.add(body.clone());
@@ -386,7 +444,11 @@ impl Origin for Server {
         let (applied, rejected) = self.apply_entries(entries);
         let mut names = BTreeSet::new();
         let mut nodes = BTreeSet::new();
-        for step in entries.iter().take(applied + 1).flat_map(|entry| &entry.steps) {
+        for step in entries
+            .iter()
+            .take(applied + 1)
+            .flat_map(|entry| &entry.steps)
+        {
             let touched = step.touched();
             names.extend(touched.names);
             nodes.extend(touched.nodes);
@@ -398,11 +460,24 @@ impl Origin for Server {
         }
         let mut changes = self.current_state(names, nodes.clone())?;
         // Unlike the change feed, the response also reports nodes whose ancestor folder was deleted.
-        changes.extend(nodes.into_iter().filter(|id| !self.is_alive(*id)).map(RemoteChange::Gone));
+        changes.extend(
+            nodes
+                .into_iter()
+                .filter(|id| !self.is_alive(*id))
+                .map(RemoteChange::Gone),
+        );
         // These cursors do not identify a run of the server, so a device takes each new one for a restart.
-        let cursor =
-            if self.lost_cursor.lock().is_some() { Some(self.catalog.latest_cursor()?) } else { None };
-        Ok(PushOutcome { applied, rejected: rejected.map(PushRejection::Failed), changes, cursor })
+        let cursor = if self.lost_cursor.lock().is_some() {
+            Some(self.catalog.latest_cursor()?)
+        } else {
+            None
+        };
+        Ok(PushOutcome {
+            applied,
+            rejected: rejected.map(PushRejection::Failed),
+            changes,
+            cursor,
+        })
     }
 
     fn push_hosted(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<PushOutcome> {
@@ -412,10 +487,18 @@ impl Origin for Server {
             OutboxStep::Content { node, .. } if hosted_file == Some(*node) => true,
             _ => hosted_file.is_some_and(|file| sources.contains(&file)),
         };
-        if missing.is_empty() || entries.iter().flat_map(|entry| &entry.steps).all(is_derived) {
+        if missing.is_empty()
+            || entries
+                .iter()
+                .flat_map(|entry| &entry.steps)
+                .all(is_derived)
+        {
             return self.push(entries);
         }
-        Ok(PushOutcome { rejected: Some(PushRejection::MissingChunks(missing)), ..PushOutcome::default() })
+        Ok(PushOutcome {
+            rejected: Some(PushRejection::MissingChunks(missing)),
+            ..PushOutcome::default()
+        })
     }
 
     fn reserve_id_range(&self) -> Result<u32> {
@@ -424,7 +507,9 @@ impl Origin for Server {
             return Err(Error::denied("a viewer may only read"));
         }
         if self.is_unreachable.load(Ordering::Relaxed) {
-            return Err(Error::unavailable("the server").with_retry_after(Some(Duration::from_secs(3600))));
+            return Err(
+                Error::unavailable("the server").with_retry_after(Some(Duration::from_secs(3600)))
+            );
         }
         Ok(self.ranges.fetch_add(1, Ordering::Relaxed) + 1)
     }
@@ -434,7 +519,10 @@ impl Origin for Server {
     }
 
     fn wait(&self, after: &Cursor, _: u64, _: Duration) -> Result<WaitOutcome> {
-        Ok(WaitOutcome { has_changes: self.catalog.latest_cursor()? != *after, rules_changed: false })
+        Ok(WaitOutcome {
+            has_changes: self.catalog.latest_cursor()? != *after,
+            rules_changed: false,
+        })
     }
 
     fn rules(&self, _: Option<&str>) -> Result<RulesRecord> {

@@ -12,7 +12,10 @@ const FILE_BYTES: usize = 24 << 20;
 /// Returns a device that has not read the file `video`, and the file's content.
 fn cold_device(world: &World) -> (Device, Vec<u8>) {
     let content = world.random_bytes(FILE_BYTES);
-    world.server().client().ok("PUT", "/dav/home/video", &[], &content);
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/video", &[], &content);
     (world.device(), content)
 }
 
@@ -43,7 +46,10 @@ fn unpushed_copy_survives_a_crash_and_the_deletion_of_its_source() {
     world.proxy.drop_requests_to(Some("/commits"));
     assert!(copy(&world, &device) < 64 << 10);
     fs::remove_file(device.path("video")).expect("the source is removed");
-    world.server().client().ok("DELETE", "/dav/home/video", &[], b"");
+    world
+        .server()
+        .client()
+        .ok("DELETE", "/dav/home/video", &[], b"");
     device.kill();
     device.mount(&world);
     assert!(device.read("copy") == content);
@@ -70,7 +76,10 @@ fn copy_downloads_its_content_if_it_exceeds_the_quota() {
     let Some(world) = World::new() else { return };
     let (device, _) = cold_device(&world);
     let quota = format!(r#"{{"quota":{}}}"#, FILE_BYTES * 3 / 2);
-    world.server().client().ok("PATCH", "/api/projects/home", &[JSON], quota.as_bytes());
+    world
+        .server()
+        .client()
+        .ok("PATCH", "/api/projects/home", &[JSON], quota.as_bytes());
     assert!(copy(&world, &device) >= FILE_BYTES as u64);
 }
 
@@ -84,11 +93,20 @@ fn copy_of_a_published_file_does_not_rely_on_the_servers_cache() {
     let content = world.random_bytes(1 << 20);
     fs::write(folder.join("video"), &content).expect("the file is written");
     let _process = publish(&host, &folder);
-    let get = || world.server().client().send("GET", "/dav/home/shared/video", &[], b"");
-    assert!(eventually(|| get().is_ok_and(|response| response.body == content)));
+    let get = || {
+        world
+            .server()
+            .client()
+            .send("GET", "/dav/home/shared/video", &[], b"")
+    };
+    assert!(eventually(
+        || get().is_ok_and(|response| response.body == content)
+    ));
 
     let device = world.device();
     let [from, to] = ["shared/video", "copy"].map(|name| device.path(name).display().to_string());
     process::ok("cp", &[&from, &to], 120);
-    assert!(eventually(|| device.env.json(&["status", &to], 30)["local_bytes"] == content.len()));
+    assert!(eventually(
+        || device.env.json(&["status", &to], 30)["local_bytes"] == content.len()
+    ));
 }

@@ -37,24 +37,38 @@ fn toolchain_is_listed_instantly_and_fetched_on_demand() {
     if let Some(reason) = missing_requirement(true, &["cp", "find", "rsync", "rustc"]) {
         return skip(&reason);
     }
-    let Some(world) = RemoteWorld::in_own_network() else { return };
+    let Some(world) = RemoteWorld::in_own_network() else {
+        return;
+    };
     let source = path_str(&world.server_env.path("source"));
     copy_toolchain(Path::new(&source));
     let remote = world.server_env.mount_point();
-    ok("cp", &["-a", &source, &path_str(&remote.join("toolchain"))], TIMEOUT_SECS);
+    ok(
+        "cp",
+        &["-a", &source, &path_str(&remote.join("toolchain"))],
+        TIMEOUT_SECS,
+    );
     let big = write_random_file(&world, &remote.join("big"), big_bytes());
     let other = write_random_file(&world, &remote.join("other"), OTHER_BYTES);
 
     let (device, elapsed) = timed_mount(&world);
     assert_within(elapsed, MOUNT_TIMEOUT, "the first mount");
-    assert_eq!(listing(&world.file("toolchain")), listing(Path::new(&source)));
+    assert_eq!(
+        listing(&world.file("toolchain")),
+        listing(Path::new(&source))
+    );
     let stored = world.device.json(&["admin", "stats"], 60);
-    assert_eq!(chunk_count(&stored), 0, "names and attributes only: {stored}");
+    assert_eq!(
+        chunk_count(&stored),
+        0,
+        "names and attributes only: {stored}"
+    );
 
     let before = world.wait_until_idle();
     let mut part = vec![0; MIB as usize];
     let file = File::open(world.file("big")).expect("the file opens");
-    file.read_exact_at(&mut part, big_bytes() / 2).expect("the data is read");
+    file.read_exact_at(&mut part, big_bytes() / 2)
+        .expect("the data is read");
     let transferred = world.proxy.bytes_to_devices() - before;
     assert!(transferred < 4 * MIB, "{transferred} bytes for one MiB");
 
@@ -111,7 +125,10 @@ fn timed_mount(world: &RemoteWorld) -> (Server, Duration) {
 fn timed_mount_once(world: &RemoteWorld) -> (Server, Duration) {
     let started = Instant::now();
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["big", "other", "toolchain"]);
+    assert_eq!(
+        names(&world.device.mount_point()),
+        ["big", "other", "toolchain"]
+    );
     let elapsed = started.elapsed();
     println!("mounted and listed in {elapsed:?}");
     (device, elapsed)
@@ -132,12 +149,17 @@ fn listing(top: &Path) -> Vec<String> {
     };
     let mut lines: Vec<String> = output.lines().map(line).collect();
     lines.sort_unstable();
-    assert!(lines.len() > 300, "the listing is too short for a toolchain");
+    assert!(
+        lines.len() > 300,
+        "the listing is too short for a toolchain"
+    );
     lines
 }
 
 fn chunk_count(stats: &Value) -> u64 {
-    stats["chunks"].as_u64().unwrap_or_else(|| panic!("the stats have no chunk count: {stats}"))
+    stats["chunks"]
+        .as_u64()
+        .unwrap_or_else(|| panic!("the stats have no chunk count: {stats}"))
 }
 
 fn run_command(world: &RemoteWorld, command: &str, name: &str) -> Value {
@@ -148,7 +170,10 @@ fn run_command(world: &RemoteWorld, command: &str, name: &str) -> Value {
 }
 
 fn state(world: &RemoteWorld, name: &str) -> String {
-    run_command(world, "status", name)["state"].as_str().unwrap_or_default().to_owned()
+    run_command(world, "status", name)["state"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Fetches a file until `bytes` have arrived, then runs the command `command`. Traffic is stalled meanwhile,
@@ -156,12 +181,21 @@ fn state(world: &RemoteWorld, name: &str) -> String {
 /// stopped.
 #[track_caller]
 fn fetch_until(world: &RemoteWorld, name: &str, bytes: u64, command: &str) -> u64 {
-    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + bytes));
+    world
+        .proxy
+        .pause_at(Some(world.proxy.bytes_to_devices() + bytes));
     run_command(world, "fetch", name);
-    assert!(within(FETCH_TIMEOUT, || world.proxy.is_paused()), "{}", world.device.log());
+    assert!(
+        within(FETCH_TIMEOUT, || world.proxy.is_paused()),
+        "{}",
+        world.device.log()
+    );
     let closed = world.proxy.closed_connections();
     run_command(world, command, name);
-    assert!(eventually(|| world.proxy.closed_connections() > closed), "the running request was not closed");
+    assert!(
+        eventually(|| world.proxy.closed_connections() > closed),
+        "the running request was not closed"
+    );
     world.proxy.pause_at(None);
     world.wait_until_idle()
 }
@@ -170,29 +204,41 @@ fn check_pause_and_resume(world: &RemoteWorld, hash: &blake3::Hash) {
     let big = big_bytes();
     let before = world.wait_until_idle();
     let paused_at_bytes = fetch_until(world, "big", big / 2, "pause");
-    assert!(paused_at_bytes < before + big, "the fetch was paused before it finished");
     assert!(
-        !within(Duration::from_secs(3), || world.proxy.bytes_to_devices() > paused_at_bytes + MAX_IDLE_BYTES),
+        paused_at_bytes < before + big,
+        "the fetch was paused before it finished"
+    );
+    assert!(
+        !within(Duration::from_secs(3), || world.proxy.bytes_to_devices()
+            > paused_at_bytes + MAX_IDLE_BYTES),
         "bytes moved while the fetch was paused"
     );
     run_command(world, "resume", "big");
     assert!(
-        within(FETCH_TIMEOUT, || state(world, "big") == "Available on this device"),
+        within(FETCH_TIMEOUT, || state(world, "big")
+            == "Available on this device"),
         "{}",
         run_command(world, "status", "big")
     );
     let transferred = world.wait_until_idle() - before;
-    assert!(transferred < big + SLACK_BYTES, "{transferred} bytes for {big}");
+    assert!(
+        transferred < big + SLACK_BYTES,
+        "{transferred} bytes for {big}"
+    );
     assert!(hash_file(&world.file("big")) == *hash);
 }
 
 fn check_cancel_and_refetch(world: &RemoteWorld, hash: &blake3::Hash) {
     let before = world.wait_until_idle();
     let received = fetch_until(world, "other", OTHER_BYTES / 2, "admin cancel") - before;
-    assert!(received < OTHER_BYTES, "the fetch was canceled before it finished");
+    assert!(
+        received < OTHER_BYTES,
+        "the fetch was canceled before it finished"
+    );
     run_command(world, "fetch", "other");
     assert!(
-        within(FETCH_TIMEOUT, || state(world, "other") == "Available on this device"),
+        within(FETCH_TIMEOUT, || state(world, "other")
+            == "Available on this device"),
         "{}",
         run_command(world, "status", "other")
     );
@@ -207,22 +253,40 @@ fn check_cancel_and_refetch(world: &RemoteWorld, hash: &blake3::Hash) {
 fn check_one_byte_edit(world: &RemoteWorld) {
     let down = world.wait_until_idle();
     let up = world.proxy.bytes_to_server();
-    let file = OpenOptions::new().read(true).write(true).open(world.file("big")).expect("the file opens");
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(world.file("big"))
+        .expect("the file opens");
     let mut byte = [0];
     let offset = big_bytes() / 3;
-    file.read_exact_at(&mut byte, offset).expect("the data is read");
-    file.write_all_at(&[!byte[0]], offset).expect("the data is written");
+    file.read_exact_at(&mut byte, offset)
+        .expect("the data is read");
+    file.write_all_at(&[!byte[0]], offset)
+        .expect("the data is written");
     drop(file);
-    world
-        .device
-        .json(&["push", &path_str(&world.device.mount_point()), "--wait", "--timeout", "100"], TIMEOUT_SECS);
-    let transferred = (world.wait_until_idle() - down, world.proxy.bytes_to_server() - up);
+    world.device.json(
+        &[
+            "push",
+            &path_str(&world.device.mount_point()),
+            "--wait",
+            "--timeout",
+            "100",
+        ],
+        TIMEOUT_SECS,
+    );
+    let transferred = (
+        world.wait_until_idle() - down,
+        world.proxy.bytes_to_server() - up,
+    );
     assert!(
         transferred.0.max(transferred.1) < 3 * MIB,
         "{transferred:?} bytes down and up for a one-byte edit"
     );
     let remote = File::open(world.server_env.mount_point().join("big")).expect("the file opens");
     let mut changed = [0];
-    remote.read_exact_at(&mut changed, offset).expect("the data is read");
+    remote
+        .read_exact_at(&mut changed, offset)
+        .expect("the data is read");
     assert_eq!(changed[0], !byte[0]);
 }

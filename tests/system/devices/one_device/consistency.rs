@@ -148,8 +148,13 @@ const DARKTABLE: Application = Application {
 
 fn shell(script: &str, folder: &Path, home: &Path) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-ec", script]).current_dir(folder).env("HOME", home);
-    command.env_remove("XDG_CONFIG_HOME").env_remove("XDG_CACHE_HOME");
+    command
+        .args(["-ec", script])
+        .current_dir(folder)
+        .env("HOME", home);
+    command
+        .env_remove("XDG_CONFIG_HOME")
+        .env_remove("XDG_CACHE_HOME");
     command
 }
 
@@ -158,12 +163,22 @@ fn copy_from(second: &Device, world: &World, copy: &Path) {
     let tree = |top: &Path| snapshot_tree(top, |_| String::new());
     let is_copied = || {
         let _ = fs::remove_dir_all(copy);
-        let copied = run(Command::new("cp").arg("-r").arg(second.path("work")).arg(copy), TIMEOUT_SECS);
+        let copied = run(
+            Command::new("cp")
+                .arg("-r")
+                .arg(second.path("work"))
+                .arg(copy),
+            TIMEOUT_SECS,
+        );
         // Compare the copy with the server, because a request may still have been in flight when the first
         // device was disconnected.
         copied.code() == 0 && tree(copy) == tree(&world.server_env.mount_point().join("work"))
     };
-    assert!(eventually(is_copied), "the second device follows the server\n{}", second.env.log());
+    assert!(
+        eventually(is_copied),
+        "the second device follows the server\n{}",
+        second.env.log()
+    );
 }
 
 fn check_consistent_after_any_disconnect(app: &Application) {
@@ -176,13 +191,20 @@ fn check_consistent_after_any_disconnect(app: &Application) {
     // The second device bypasses the proxy, so it stays connected.
     let env = TestEnv::new().with_mount(timeout_secs);
     env.log_in(world.server().address());
-    let process = Some(env.mount_home(world.server().address()).expect("the device mounts"));
+    let process = Some(
+        env.mount_home(world.server().address())
+            .expect("the device mounts"),
+    );
     let second = Device { env, process };
     let [writer, reader, copy] = ["writer", "reader", "copy"].map(|name| second.env.path(name));
     for folder in [&writer, &reader, &first.path("work")] {
         fs::create_dir(folder).expect("the folder is created");
     }
-    let count = |folder: &Path| run(&mut shell(app.count_script, folder, &reader), TIMEOUT_SECS).ok().stdout;
+    let count = |folder: &Path| {
+        run(&mut shell(app.count_script, folder, &reader), TIMEOUT_SECS)
+            .ok()
+            .stdout
+    };
     let stop = || fs::write(writer.join("stop"), "").expect("the file is written");
     let mut write = shell(app.write_script, &first.path("work"), &writer);
     stop();
@@ -196,15 +218,26 @@ fn check_consistent_after_any_disconnect(app: &Application) {
     let mut max_connected_ms = MAX_CONNECTED_MS;
     let started = Instant::now();
     while (seen.len() as u64) < STATES_PER_ROUND * rounds() {
-        assert!(started.elapsed().as_secs() < timeout_secs, "only {seen:?} arrived\n{}", first.env.log());
+        assert!(
+            started.elapsed().as_secs() < timeout_secs,
+            "only {seen:?} arrived\n{}",
+            first.env.log()
+        );
         // Changes in a busy folder are held back for up to five minutes. Querying the unsent changes makes
         // the device send them sooner.
         first.push_status();
-        within(Duration::from_millis(random.below(max_connected_ms)), || false);
+        within(
+            Duration::from_millis(random.below(max_connected_ms)),
+            || false,
+        );
         world.disconnect();
         copy_from(&second, &world, &copy);
         let is_new = seen.insert(count(&copy));
-        max_connected_ms = if is_new { MAX_CONNECTED_MS } else { 2 * max_connected_ms };
+        max_connected_ms = if is_new {
+            MAX_CONNECTED_MS
+        } else {
+            2 * max_connected_ms
+        };
         world.reconnect();
     }
     stop();
@@ -212,7 +245,17 @@ fn check_consistent_after_any_disconnect(app: &Application) {
 
     // Once the application has exited and the first device has unmounted, all steps must have arrived.
     let steps = count(&first.path("work"));
-    first.env.run(&["umount", "--wait", &first.env.mount_point().display().to_string()], TIMEOUT_SECS).ok();
+    first
+        .env
+        .run(
+            &[
+                "umount",
+                "--wait",
+                &first.env.mount_point().display().to_string(),
+            ],
+            TIMEOUT_SECS,
+        )
+        .ok();
     first.process.take().expect("the device ran").wait();
     copy_from(&second, &world, &copy);
     assert_eq!(count(&second.path("work")), steps);
@@ -221,7 +264,13 @@ fn check_consistent_after_any_disconnect(app: &Application) {
 
 #[test]
 fn leveldb_is_always_consistent_on_a_second_device() {
-    if run(Command::new("sh").args(["-c", "/usr/bin/python3 -c 'import plyvel'"]), TIMEOUT_SECS).code() != 0 {
+    if run(
+        Command::new("sh").args(["-c", "/usr/bin/python3 -c 'import plyvel'"]),
+        TIMEOUT_SECS,
+    )
+    .code()
+        != 0
+    {
         return skip("python3-plyvel is not installed");
     }
     check_consistent_after_any_disconnect(&LEVELDB);

@@ -30,19 +30,22 @@ fn documents_saved_by_renaming_cause_no_conflict_copies() {
             .open(device.path("letter.odt"))
             .expect("the file opens");
         let mut file = File::create(&new).expect("file was created");
-        file.write_all(&world.random_bytes(20_000 + save as usize)).expect("the data is written");
+        file.write_all(&world.random_bytes(20_000 + save as usize))
+            .expect("the data is written");
         if save % 3 == 0 {
             file.sync_all().expect("the file is synced");
         }
         if save % 4 == 1 {
             let _ = fs::remove_file(device.path("letter.bak"));
-            fs::hard_link(device.path("letter.odt"), device.path("letter.bak")).expect("the link is created");
+            fs::hard_link(device.path("letter.odt"), device.path("letter.bak"))
+                .expect("the link is created");
         }
         fs::rename(&new, device.path("letter.odt")).expect("the file is renamed");
         // A program that has the old file open keeps using it. Writes through the handle of the new file
         // still reach it after the rename.
         (&old).write_all(b"late").expect("the data is written");
-        file.write_all_at(b"and more", 5).expect("the data is written");
+        file.write_all_at(b"and more", 5)
+            .expect("the data is written");
         drop((old, file));
         if save % 5 == 0 {
             device.push();
@@ -59,9 +62,13 @@ fn logs_rotated_while_written_cause_no_conflict_copies() {
     let device = world.device();
     let mut writers = Vec::new();
     for round in 0..20 * rounds() {
-        let mut log =
-            OpenOptions::new().append(true).create(true).open(device.path("log")).expect("the file opens");
-        log.write_all(format!("line {round}\n").as_bytes()).expect("the data is written");
+        let mut log = OpenOptions::new()
+            .append(true)
+            .create(true)
+            .open(device.path("log"))
+            .expect("the file opens");
+        log.write_all(format!("line {round}\n").as_bytes())
+            .expect("the data is written");
         log.sync_data().expect("the file is synced");
         if round % 3 == 0 {
             device.push();
@@ -70,8 +77,10 @@ fn logs_rotated_while_written_cause_no_conflict_copies() {
             0 => fs::remove_file(device.path("log")).expect("the file is removed"),
             1 => fs::rename(device.path("log"), device.path("log.1")).expect("the log is rotated"),
             2 => {
-                fs::write(device.path("log.new"), b"from the start\n").expect("the file is written");
-                fs::rename(device.path("log.new"), device.path("log")).expect("the file is replaced");
+                fs::write(device.path("log.new"), b"from the start\n")
+                    .expect("the file is written");
+                fs::rename(device.path("log.new"), device.path("log"))
+                    .expect("the file is replaced");
             }
             _ => {}
         }
@@ -96,7 +105,10 @@ fn git_and_rsync_cause_no_conflict_copies() {
     let device = world.device();
     let run_ok = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(program);
-        command.args(arguments).current_dir(device.env.mount_point()).env("HOME", device.env.path("home"));
+        command
+            .args(arguments)
+            .current_dir(device.env.mount_point())
+            .env("HOME", device.env.path("home"));
         run(&mut command, TIMEOUT_SECS).ok();
     };
     run_ok("git", &["init", "-q", "-b", "main", "one"]);
@@ -110,14 +122,21 @@ fn git_and_rsync_cause_no_conflict_copies() {
             device.write(&format!("one/file{file}"), &world.random_bytes(3000));
         }
         run_ok("git", &["-C", "one", "add", "."]);
-        run_ok("git", &["-C", "one", "commit", "-q", "-m", &format!("round {round}")]);
+        run_ok(
+            "git",
+            &["-C", "one", "commit", "-q", "-m", &format!("round {round}")],
+        );
         if round % 4 == 3 {
             run_ok("git", &["-C", "one", "gc", "-q", "--prune=now"]);
         }
-        fs::write(source.join("image"), world.random_bytes(2_000_000)).expect("the file is written");
+        fs::write(source.join("image"), world.random_bytes(2_000_000))
+            .expect("the file is written");
         fs::write(source.join("notes"), format!("round {round}")).expect("the file is written");
         let from = format!("{}/", source.display());
-        run_ok("rsync", &["-a", "--inplace", "--no-whole-file", &from, "in-place"]);
+        run_ok(
+            "rsync",
+            &["-a", "--inplace", "--no-whole-file", &from, "in-place"],
+        );
         run_ok("rsync", &["-a", &from, "renamed"]);
     }
     run_ok("git", &["clone", "-q", "one", "two"]);

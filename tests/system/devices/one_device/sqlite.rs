@@ -36,36 +36,61 @@ fn world() -> Option<World> {
 
 fn sqlite(file: &Path, statements: &str) -> ProcessOutput {
     let mut command = Command::new("sqlite3");
-    command.args(["-bail", "-cmd", ".timeout 100000"]).arg(file).arg(statements);
+    command
+        .args(["-bail", "-cmd", ".timeout 100000"])
+        .arg(file)
+        .arg(statements);
     run(&mut command, STATEMENT_TIMEOUT_SECS)
 }
 
 #[track_caller]
 fn query(device: &Device, file: &str, sql: &str) -> String {
-    sqlite(&device.path(file), sql).ok().stdout.trim().to_owned()
+    sqlite(&device.path(file), sql)
+        .ok()
+        .stdout
+        .trim()
+        .to_owned()
 }
 
 fn create_table(device: &Device, file: &str, mode: &str) {
-    query(device, file, &format!("pragma journal_mode={mode}; create table t(writer, number, body);"));
+    query(
+        device,
+        file,
+        &format!("pragma journal_mode={mode}; create table t(writer, number, body);"),
+    );
 }
 
 /// Returns the number of rows, after an integrity check.
 #[track_caller]
 fn rows(device: &Device, file: &str) -> usize {
-    assert_eq!(query(device, file, "pragma integrity_check"), "ok", "{file}");
-    query(device, file, "select count(*) from t").parse().expect("the text is a number")
+    assert_eq!(
+        query(device, file, "pragma integrity_check"),
+        "ok",
+        "{file}"
+    );
+    query(device, file, "select count(*) from t")
+        .parse()
+        .expect("the text is a number")
 }
 
 /// Inserts rows with processes that open and close the database for each row, so that the last close removes
 /// its -wal and -shm files. Returns how many inserts were acknowledged.
 fn insert_from_short_lived_processes(file: &Path) -> usize {
     let insert = |writer: usize| {
-        let row = |number| format!("insert into t values({writer}, {number}, hex(randomblob(500)));");
-        (0..ROWS).filter(|number| sqlite(file, &row(*number)).code() == 0).count()
+        let row =
+            |number| format!("insert into t values({writer}, {number}, hex(randomblob(500)));");
+        (0..ROWS)
+            .filter(|number| sqlite(file, &row(*number)).code() == 0)
+            .count()
     };
     thread::scope(|scope| {
-        let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || insert(writer))).collect();
-        writers.into_iter().map(|writer| writer.join().expect("no panic")).sum()
+        let writers: Vec<_> = (0..WRITERS)
+            .map(|writer| scope.spawn(move || insert(writer)))
+            .collect();
+        writers
+            .into_iter()
+            .map(|writer| writer.join().expect("no panic"))
+            .sum()
     })
 }
 
@@ -84,7 +109,11 @@ fn four_sqlite_writers_lose_no_row_and_cause_no_copies() {
                 create_table(&device, &file, mode);
                 let inserted = insert_from_short_lived_processes(&device.path(&file));
                 assert_eq!(inserted, WRITERS * ROWS, "every insert succeeds");
-                assert_eq!(rows(&device, &file), inserted, "database {number} of {mode}");
+                assert_eq!(
+                    rows(&device, &file),
+                    inserted,
+                    "database {number} of {mode}"
+                );
             }
         }
     }
@@ -96,17 +125,23 @@ fn four_sqlite_writers_lose_no_row_and_cause_no_copies() {
 fn writer(device: &Device, file: &str, number: u64) -> RunningProcess {
     let mut script = String::from(".timeout 30000\n");
     for row in 0..3000 {
-        script += &format!("insert into t values({number}, {row}, hex(randomblob(500)));\nselect {row};\n");
+        script += &format!(
+            "insert into t values({number}, {row}, hex(randomblob(500)));\nselect {row};\n"
+        );
     }
-    let acknowledged =
-        fs::File::create(device.env.path(&format!("acknowledged{number}"))).expect("file was created");
+    let acknowledged = fs::File::create(device.env.path(&format!("acknowledged{number}")))
+        .expect("file was created");
     let script_file = device.env.path(&format!("script{number}"));
     fs::write(&script_file, script).expect("the file is written");
     let mut command = Command::new("sh");
     let shell = "exec stdbuf -oL sqlite3 \"$1\" < \"$2\" > \"$3\"";
     drop(acknowledged);
     let out = device.env.path(&format!("acknowledged{number}"));
-    command.args(["-c", shell, "sh"]).arg(device.path(file)).arg(script_file).arg(out);
+    command
+        .args(["-c", shell, "sh"])
+        .arg(device.path(file))
+        .arg(script_file)
+        .arg(out);
     start(&mut command)
 }
 
@@ -129,14 +164,18 @@ fn sqlite_keeps_the_acknowledged_rows_of_a_killed_writer() {
             let before = rows(&device, &file);
             let running = writer(&device, &file, number);
             let wanted = 10 + 7 * (round as usize % 5);
-            assert!(crate::support::within(std::time::Duration::from_secs(60), || {
-                acknowledged(&device, number) >= wanted
-            }));
+            assert!(crate::support::within(
+                std::time::Duration::from_secs(60),
+                || { acknowledged(&device, number) >= wanted }
+            ));
             running.kill();
             drop(running.finish(20));
             let acked = acknowledged(&device, number);
             let stored = rows(&device, &file) - before;
-            assert!(stored >= acked, "{mode}: {stored} rows stored, but {acked} acknowledged");
+            assert!(
+                stored >= acked,
+                "{mode}: {stored} rows stored, but {acked} acknowledged"
+            );
         }
     }
     assert_converged(&world, &device);
@@ -157,12 +196,17 @@ fn many_small_commits_send_at_most_three_times_the_database() {
     let commits = scaled(COMMITS).min(2000);
     // Use `larder status`, because `larder push` would immediately send the changes that are held back.
     let status = || device.env.json(&["status"], 30)["unsent"].clone();
-    let sent = || status()["sent_bytes"].as_u64().expect("the value is a number");
+    let sent = || {
+        status()["sent_bytes"]
+            .as_u64()
+            .expect("the value is a number")
+    };
     // With a write-ahead log, a commit changes that file and not the database.
     for (mode, changed) in [("delete", "delete.db"), ("wal", "wal.db-wal")] {
         let file = format!("{mode}.db");
-        let mut script =
-            format!("pragma journal_mode={mode};\npragma synchronous=full;\ncreate table t(body);\n");
+        let mut script = format!(
+            "pragma journal_mode={mode};\npragma synchronous=full;\ncreate table t(body);\n"
+        );
         (0..commits).for_each(|_| script += "insert into t values(hex(randomblob(100)));\n");
         let before = sent();
         let started = Instant::now();
@@ -170,17 +214,29 @@ fn many_small_commits_send_at_most_three_times_the_database() {
         // sqlite3 waits for more input until `finish`, and keeps its files open until then.
         sqlite.write(script.as_bytes());
         // The device must report held-back changes as pending.
-        let is_reported = || state(&device, changed) == "pending" && status()["changes"].as_u64() > Some(0);
-        assert!(eventually(is_reported), "{changed} is {}, {}", state(&device, changed), status());
+        let is_reported =
+            || state(&device, changed) == "pending" && status()["changes"].as_u64() > Some(0);
+        assert!(
+            eventually(is_reported),
+            "{changed} is {}, {}",
+            state(&device, changed),
+            status()
+        );
         sqlite.finish(COMMITS_TIMEOUT_SECS).ok();
         let elapsed = started.elapsed();
         let sent_during_commits = sent() - before;
         device.push();
         let sent_total = sent() - before;
         // SQLite has removed its journal files, so the database alone is left.
-        let names: Vec<String> = device.names().into_iter().filter(|name| name.starts_with(&file)).collect();
+        let names: Vec<String> = device
+            .names()
+            .into_iter()
+            .filter(|name| name.starts_with(&file))
+            .collect();
         assert_eq!(names, [file.as_str()]);
-        let size = fs::metadata(device.path(&file)).expect("the file exists").len();
+        let size = fs::metadata(device.path(&file))
+            .expect("the file exists")
+            .len();
         let ratio = sent_total as f64 / size as f64;
         println!(
             "{mode}: {ratio:.2} times {size} bytes sent, {sent_during_commits} bytes of them in {elapsed:?}"
@@ -189,7 +245,10 @@ fn many_small_commits_send_at_most_three_times_the_database() {
             ratio <= 3.0,
             "{sent_total} bytes sent for a database of {size}, {sent_during_commits} of them in {elapsed:?}"
         );
-        assert_eq!(query(&device, &file, "select count(*) from t"), commits.to_string());
+        assert_eq!(
+            query(&device, &file, "select count(*) from t"),
+            commits.to_string()
+        );
     }
     assert_converged(&world, &device);
     world.shut_down(vec![device]);

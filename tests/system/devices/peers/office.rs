@@ -32,18 +32,28 @@ impl Office {
     /// Starts a server that has a video. The server's address starts with `network`.
     fn new(network: &str, video_mib: u64) -> Option<Self> {
         let reason = missing_requirement(true, &["ip", "nsenter"]);
-        let Some(mut namespaces) = reason.is_none().then(|| Namespace::bridged(network, 7)).flatten() else {
+        let Some(mut namespaces) = reason
+            .is_none()
+            .then(|| Namespace::bridged(network, 7))
+            .flatten()
+        else {
             skip(&reason.unwrap_or_else(|| "this user cannot create namespaces".to_owned()));
             return None;
         };
-        let server_env = TestEnv::new().with_mount(550).in_namespace(namespaces.remove(0));
+        let server_env = TestEnv::new()
+            .with_mount(550)
+            .in_namespace(namespaces.remove(0));
         let server = server_env.start();
-        let mut video = File::create(server_env.mount_point().join("film")).expect("the file is created");
+        let mut video =
+            File::create(server_env.mount_point().join("film")).expect("the file is created");
         let mut random = Random::seeded();
         let mut hasher = blake3::Hasher::new();
         let mut buffer = random.bytes(MIB);
         for _ in 0..video_mib {
-            blake3::Hasher::new().update(&random.bytes(16)).finalize_xof().fill(&mut buffer);
+            blake3::Hasher::new()
+                .update(&random.bytes(16))
+                .finalize_xof()
+                .fill(&mut buffer);
             hasher.update(&buffer);
             video.write_all(&buffer).expect("the video is written");
         }
@@ -70,12 +80,18 @@ impl Office {
             .in_namespace(namespace);
         env.log_in(self.address);
         let running = self.mount(&env);
-        assert_eq!(fs::read_dir(env.mount_point()).expect("the folder is listed").count(), 1);
+        assert_eq!(
+            fs::read_dir(env.mount_point())
+                .expect("the folder is listed")
+                .count(),
+            1
+        );
         (running, env)
     }
 
     fn mount(&self, env: &TestEnv) -> Server {
-        env.mount_home(self.address).unwrap_or_else(|reason| panic!("{reason}\n{}", env.log()))
+        env.mount_home(self.address)
+            .unwrap_or_else(|reason| panic!("{reason}\n{}", env.log()))
     }
 
     /// Reads the video, and returns the speed in MiB/s.
@@ -85,7 +101,10 @@ impl Office {
         let speed = self.video_bytes as f64 / MIB as f64 / started.elapsed().as_secs_f64();
         let video = File::open(device.mount_point().join("film")).expect("the video opens");
         assert_eq!(
-            blake3::Hasher::new().update_reader(video).expect("the chunk is readable").finalize(),
+            blake3::Hasher::new()
+                .update_reader(video)
+                .expect("the chunk is readable")
+                .finalize(),
             self.video_hash
         );
         speed
@@ -96,7 +115,8 @@ impl Office {
         let (running, lone_device) = self.device(&[]);
         let started = Instant::now();
         read(&lone_device, 0..SAMPLE_BYTES);
-        let speed = server_bytes(&lone_device) as f64 / MIB as f64 / started.elapsed().as_secs_f64();
+        let speed =
+            server_bytes(&lone_device) as f64 / MIB as f64 / started.elapsed().as_secs_f64();
         running.stop();
         speed
     }
@@ -104,7 +124,9 @@ impl Office {
 
 fn read(device: &TestEnv, part: Range<u64>) {
     let mut video = File::open(device.mount_point().join("film")).expect("the video opens");
-    video.seek(SeekFrom::Start(part.start)).expect("the seek succeeds");
+    video
+        .seek(SeekFrom::Start(part.start))
+        .expect("the seek succeeds");
     let mut part = io::BufReader::with_capacity(MIB, video.take(part.end - part.start));
     io::copy(&mut part, &mut io::sink()).unwrap_or_else(|e| panic!("{e}\n{}", device.log()));
 }
@@ -116,7 +138,9 @@ fn wait_for_filters(device: &TestEnv, mut ends: [u64; 2]) {
     let is_served_by_peers = eventually(|| {
         let before = server_bytes(device);
         for end in &mut ends {
-            *end = end.checked_sub(MIB as u64).expect("the peers advertise the video");
+            *end = end
+                .checked_sub(MIB as u64)
+                .expect("the peers advertise the video");
             read(device, *end..*end + 1);
         }
         server_bytes(device) == before
@@ -127,11 +151,14 @@ fn wait_for_filters(device: &TestEnv, mut ends: [u64; 2]) {
 #[test]
 fn two_peers_with_half_a_file_each_outrun_a_slow_server() {
     let video_mib = scaled(64).min(1024);
-    let Some(mut office) = Office::new("10.9.0.", video_mib) else { return };
+    let Some(mut office) = Office::new("10.9.0.", video_mib) else {
+        return;
+    };
     let total_bytes = office.video_bytes;
     let is_measured = is_scaled_up();
-    let server_speed =
-        is_measured.then(|| office.device(&["--peers", "false"])).map(|(running, lone_device)| {
+    let server_speed = is_measured
+        .then(|| office.device(&["--peers", "false"]))
+        .map(|(running, lone_device)| {
             let speed = office.read_all(&lone_device);
             running.stop();
             speed
@@ -141,7 +168,10 @@ fn two_peers_with_half_a_file_each_outrun_a_slow_server() {
         read(&device.1, half);
         device
     });
-    office.server_env.run(&["limit", "--down", "1MiB/s"], TIMEOUT_SECS).ok();
+    office
+        .server_env
+        .run(&["limit", "--down", "1MiB/s"], TIMEOUT_SECS)
+        .ok();
     let (running, third) = office.device(&[]);
     wait_for_peers(&third, 2);
     wait_for_filters(&third, [total_bytes / 2, total_bytes]);
@@ -150,9 +180,18 @@ fn two_peers_with_half_a_file_each_outrun_a_slow_server() {
     let shares = peer_bytes(&third, "received_bytes");
     let text = third.run(&["status"], TIMEOUT_SECS).ok().stdout;
     println!("{text}{two_peer_speed:.0} MiB/s from two peers with a half each");
-    assert!(shares.iter().all(|share| *share as u64 > total_bytes / 4), "{shares:?}");
-    assert!(((server_bytes(&third) - server_bytes_before) as u64) < total_bytes / 8, "{text}");
-    assert!(text.contains(" from peers") && text.matches(" at 10.9.0.").count() == 2, "{text}");
+    assert!(
+        shares.iter().all(|share| *share as u64 > total_bytes / 4),
+        "{shares:?}"
+    );
+    assert!(
+        ((server_bytes(&third) - server_bytes_before) as u64) < total_bytes / 8,
+        "{text}"
+    );
+    assert!(
+        text.contains(" from peers") && text.matches(" at 10.9.0.").count() == 2,
+        "{text}"
+    );
     let _envs = halves.map(|(running, env)| (running.stop(), env));
     if let Some(server_speed) = server_speed {
         let (last, fourth) = office.device(&[]);
@@ -175,7 +214,8 @@ fn two_peers_with_half_a_file_each_outrun_a_slow_server() {
         );
         assert!(
             video_mib < MIN_BENCHMARK_MIB
-                || (two_peer_speed >= 0.7 * one_peer_speed && two_peer_speed >= 20.0 * limited_speed)
+                || (two_peer_speed >= 0.7 * one_peer_speed
+                    && two_peer_speed >= 20.0 * limited_speed)
         );
     } else {
         running.stop();
@@ -185,11 +225,15 @@ fn two_peers_with_half_a_file_each_outrun_a_slow_server() {
 
 #[test]
 fn peers_reconnect_over_ipv6_while_the_server_is_down() {
-    let Some(mut office) = Office::new("2001:db8:9::", 40) else { return };
+    let Some(mut office) = Office::new("2001:db8:9::", 40) else {
+        return;
+    };
     let (seeding, seeder) = office.device(&[]);
     let (reading, reader) = office.device(&[]);
     office.read_all(&seeder);
-    [&seeder, &reader].into_iter().for_each(|device| wait_for_peers(device, 1));
+    [&seeder, &reader]
+        .into_iter()
+        .for_each(|device| wait_for_peers(device, 1));
     reading.stop();
     // Make the server send a peer list in which the reader is not connected.
     let (other, _env) = office.device(&[]);

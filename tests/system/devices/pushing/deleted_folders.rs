@@ -29,7 +29,9 @@ fn write_below_deleted_folders(mut world: World, purge: bool, state: OfflineStat
     client.ok("PUT", "/dav/home/D1/s1/old", &[], b"first");
     let mut device = world.device();
     assert_eq!(device.read("D1/s1/old"), b"first");
-    fs::read_dir(device.path("D1/s1/t")).expect("the folder is listed").for_each(drop);
+    fs::read_dir(device.path("D1/s1/t"))
+        .expect("the folder is listed")
+        .for_each(drop);
     world.disconnect();
     let mut file = File::create(device.path("D1/s1/f2")).expect("file was created");
     file.write_all(b"x").expect("the data is written");
@@ -41,7 +43,10 @@ fn write_below_deleted_folders(mut world: World, purge: bool, state: OfflineStat
     if state == OfflineState::Killed {
         device.kill();
     }
-    world.server().client().ok("DELETE", "/dav/home/D1", &[], b"");
+    world
+        .server()
+        .client()
+        .ok("DELETE", "/dav/home/D1", &[], b"");
     if purge {
         world.server_env.run(&["admin", "gc"], 60).ok();
     }
@@ -50,14 +55,23 @@ fn write_below_deleted_folders(mut world: World, purge: bool, state: OfflineStat
         device.mount(&world);
     }
     device.push();
-    for (path, body) in
-        [("D1/s1/f2", &b"x"[..]), ("D1/s1/old", b"changed"), ("D1/s1/t/new/deep/file", b"deep")]
-    {
+    for (path, body) in [
+        ("D1/s1/f2", &b"x"[..]),
+        ("D1/s1/old", b"changed"),
+        ("D1/s1/t/new/deep/file", b"deep"),
+    ] {
         assert_eq!(world.get(path), body, "{path}");
         let is_read = |device: &Device| fs::read(device.path(path)).is_ok_and(|read| read == body);
-        assert!(within(SYNC_TIMEOUT, || is_read(&device)), "{path}\n{}", device.env.log());
+        assert!(
+            within(SYNC_TIMEOUT, || is_read(&device)),
+            "{path}\n{}",
+            device.env.log()
+        );
     }
-    assert_eq!((device.pending_changes(), &device.push_status()["recovered"]), (0, &json!(0)));
+    assert_eq!(
+        (device.pending_changes(), &device.push_status()["recovered"]),
+        (0, &json!(0))
+    );
     let mount = device.env.mount_point().display().to_string();
     assert_eq!(device.env.json(&["conflicts", &mount], 30), json!([]));
     world.shut_down(vec![device]);
@@ -71,12 +85,16 @@ fn writes_below_deleted_folders_restore_them() {
 
 #[test]
 fn writes_below_purged_folders_are_sent() {
-    let Some(world) = World::with_config("history-days = 0\n") else { return };
+    let Some(world) = World::with_config("history-days = 0\n") else {
+        return;
+    };
     write_below_deleted_folders(world, true, OfflineState::Mounted);
 }
 
 #[test]
 fn device_offline_longer_than_the_history_sends_everything() {
-    let Some(world) = World::with_config("history-days = 0\n") else { return };
+    let Some(world) = World::with_config("history-days = 0\n") else {
+        return;
+    };
     write_below_deleted_folders(world, true, OfflineState::Killed);
 }

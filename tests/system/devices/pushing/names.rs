@@ -30,7 +30,11 @@ fn percent_encode(name: &str) -> String {
 
 fn percent_decode(text: &str) -> String {
     let mut parts = text.split('%');
-    let mut bytes = parts.next().expect("split returns at least one part").as_bytes().to_vec();
+    let mut bytes = parts
+        .next()
+        .expect("split returns at least one part")
+        .as_bytes()
+        .to_vec();
     for part in parts {
         bytes.push(u8::from_str_radix(&part[..2], 16).expect("the digits are hexadecimal"));
         bytes.extend_from_slice(&part.as_bytes()[2..]);
@@ -42,21 +46,43 @@ fn percent_decode(text: &str) -> String {
 fn files_on_server(world: &World, folder: &str) -> Files {
     let mut client = world.server().client();
     let prefix = format!("/dav/home/{folder}/");
-    let listing = client.ok("PROPFIND", &prefix, &[("Depth", "1")], b"").text();
-    let hrefs = listing.split("href>").filter_map(|part| part.split_once("</"));
-    let names = hrefs.filter_map(|(href, _)| href.split_once(&prefix)).map(|(_, name)| percent_decode(name));
-    let names: Vec<String> = names.filter(|name| !name.is_empty() && !name.ends_with('/')).collect();
+    let listing = client
+        .ok("PROPFIND", &prefix, &[("Depth", "1")], b"")
+        .text();
+    let hrefs = listing
+        .split("href>")
+        .filter_map(|part| part.split_once("</"));
+    let names = hrefs
+        .filter_map(|(href, _)| href.split_once(&prefix))
+        .map(|(_, name)| percent_decode(name));
+    let names: Vec<String> = names
+        .filter(|name| !name.is_empty() && !name.ends_with('/'))
+        .collect();
     let body = |name: &str| world.get(&format!("{folder}/{}", percent_encode(name)));
-    names.into_iter().map(|name| (name.clone(), body(&name))).collect()
+    names
+        .into_iter()
+        .map(|name| (name.clone(), body(&name)))
+        .collect()
 }
 
 fn files_on_device(device: &Device, folder: &str) -> Files {
     let names = fs::read_dir(device.path(folder)).expect("the folder is listed");
     let names = names.map(|entry| {
-        entry.expect("the entry is readable").file_name().into_string().expect("the name is UTF-8")
+        entry
+            .expect("the entry is readable")
+            .file_name()
+            .into_string()
+            .expect("the name is UTF-8")
     });
     // A file that was deleted since the listing is skipped; the next call sees the change.
-    names.filter_map(|name| Some((name.clone(), fs::read(device.path(folder).join(&name)).ok()?))).collect()
+    names
+        .filter_map(|name| {
+            Some((
+                name.clone(),
+                fs::read(device.path(folder).join(&name)).ok()?,
+            ))
+        })
+        .collect()
 }
 
 #[track_caller]
@@ -73,20 +99,31 @@ fn assert_converges(world: &World, devices: &[&Device], folder: &str, expected: 
 }
 
 fn put(world: &World, path: &str, name: &str, body: &[u8]) {
-    world.server().client().ok("PUT", &format!("/dav/home/{path}/{}", percent_encode(name)), &[], body);
+    world.server().client().ok(
+        "PUT",
+        &format!("/dav/home/{path}/{}", percent_encode(name)),
+        &[],
+        body,
+    );
 }
 
 fn rename_on_server(world: &World, folder: &str, from: &str, to: &str) {
     let from = percent_encode(from);
     let to = format!("/dav/home/{folder}/{}", percent_encode(to));
     let headers = [("Destination", to.as_str()), ("Overwrite", "T")];
-    world.server().client().ok("MOVE", &format!("/dav/home/{folder}/{from}"), &headers, b"");
+    world
+        .server()
+        .client()
+        .ok("MOVE", &format!("/dav/home/{folder}/{from}"), &headers, b"");
 }
 
 #[test]
 fn names_differing_in_case_or_unicode_form_stay_separate() {
     let Some(world) = World::new() else { return };
-    world.server().client().ok("MKCOL", "/dav/home/alike", &[], b"");
+    world
+        .server()
+        .client()
+        .ok("MKCOL", "/dav/home/alike", &[], b"");
     let one = world.device();
     let two = world.device();
     assert!(eventually(|| one.path("alike").exists()));
@@ -142,7 +179,10 @@ fn names_differing_in_case_or_unicode_form_stay_separate() {
 #[test]
 fn similar_names_from_both_sides_are_two_files() {
     let Some(world) = World::new() else { return };
-    world.server().client().ok("MKCOL", "/dav/home/both", &[], b"");
+    world
+        .server()
+        .client()
+        .ok("MKCOL", "/dav/home/both", &[], b"");
     put(&world, "both", "old", b"old");
     put(&world, "both", "Older", b"older");
     let one = world.device();
@@ -170,8 +210,10 @@ fn similar_names_from_both_sides_are_two_files() {
         ("OLD", "old"),
         ("older", "older"),
     ];
-    let files: Files =
-        expected.iter().map(|(name, body)| ((*name).to_owned(), body.as_bytes().to_vec())).collect();
+    let files: Files = expected
+        .iter()
+        .map(|(name, body)| ((*name).to_owned(), body.as_bytes().to_vec()))
+        .collect();
     one.push();
     assert_eq!(world.get("both/Folder/file"), b"of the device");
     assert_eq!(files_on_server(&world, "both"), files, "over WebDAV");

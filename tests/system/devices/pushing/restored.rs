@@ -18,13 +18,29 @@ const FEED_URL_SUFFIX: &str = "&limit=1000";
 /// Copies the data directory of `env`. No process may have the directory open.
 fn back_up(env: &TestEnv) -> PathBuf {
     let backup = env.path("backup");
-    ok("cp", &["-a", &path_string(env.data_dir()), &path_string(backup.clone())], 60);
+    ok(
+        "cp",
+        &[
+            "-a",
+            &path_string(env.data_dir()),
+            &path_string(backup.clone()),
+        ],
+        60,
+    );
     backup
 }
 
 fn restore(env: &TestEnv, backup: &Path) {
     ok("rm", &["-rf", &path_string(env.data_dir())], 60);
-    ok("cp", &["-a", &path_string(backup.to_path_buf()), &path_string(env.data_dir())], 60);
+    ok(
+        "cp",
+        &[
+            "-a",
+            &path_string(backup.to_path_buf()),
+            &path_string(env.data_dir()),
+        ],
+        60,
+    );
 }
 
 fn path_string(path: PathBuf) -> String {
@@ -48,15 +64,25 @@ fn wait_for_recovery(device: &Device, others: &[&str]) -> String {
         Some((first, rest)) => first.starts_with("Recovered from ") && rest == others,
         None => false,
     };
-    assert!(within(SYNC_TIMEOUT, is_done), "{:?}\n{}", device.names(), device.env.log());
+    assert!(
+        within(SYNC_TIMEOUT, is_done),
+        "{:?}\n{}",
+        device.names(),
+        device.env.log()
+    );
     device.names().remove(0)
 }
 
 #[test]
 fn device_follows_a_restored_server() {
-    let Some(mut world) = World::new() else { return };
+    let Some(mut world) = World::new() else {
+        return;
+    };
     let put = |world: &World, name: &str, body: &[u8]| {
-        world.server().client().ok("PUT", &format!("/dav/home/{name}"), &[], body);
+        world
+            .server()
+            .client()
+            .ok("PUT", &format!("/dav/home/{name}"), &[], body);
     };
     put(&world, "changes", b"first");
     put(&world, "goes", b"comes back");
@@ -70,8 +96,12 @@ fn device_follows_a_restored_server() {
         put(&world, "changes", format!("lost {round}").as_bytes());
     }
     put(&world, "lost", b"lost");
-    world.server().client().ok("DELETE", "/dav/home/goes", &[], b"");
-    assert!(within(SYNC_TIMEOUT, || device.names() == ["changes", "lost"]
+    world
+        .server()
+        .client()
+        .ok("DELETE", "/dav/home/goes", &[], b"");
+    assert!(within(SYNC_TIMEOUT, || device.names()
+        == ["changes", "lost"]
         && device.read("changes") == b"lost 19"));
     world.disconnect();
     world.server.take().expect("the server is running").stop();
@@ -83,7 +113,8 @@ fn device_follows_a_restored_server() {
     }
     world.reconnect();
     let recovered = wait_for_recovery(&device, &["changes", "goes", "new"]);
-    assert!(within(SYNC_TIMEOUT, || device.read("changes") == b"first" && device.read("new") == b"new 39"));
+    assert!(within(SYNC_TIMEOUT, || device.read("changes") == b"first"
+        && device.read("new") == b"new 39"));
     assert_eq!(device.read("goes"), b"comes back");
     device.write("changes", b"on the device");
     device.write("made", b"on the device");
@@ -92,16 +123,29 @@ fn device_follows_a_restored_server() {
         (world.get("changes"), world.get("made")),
         (b"on the device".to_vec(), b"on the device".to_vec())
     );
-    assert_eq!(device.names(), [&recovered, "changes", "goes", "made", "new"]);
-    assert_eq!(world.get(&format!("{recovered}/changes").replace(' ', "%20")), b"lost 19");
-    let listed = device.env.json(&["conflicts", &path_string(device.env.mount_point())], 30);
-    assert_eq!((&listed[0]["path"], &listed[0]["over"]), (&"/changes".into(), &"recovered".into()));
+    assert_eq!(
+        device.names(),
+        [&recovered, "changes", "goes", "made", "new"]
+    );
+    assert_eq!(
+        world.get(&format!("{recovered}/changes").replace(' ', "%20")),
+        b"lost 19"
+    );
+    let listed = device
+        .env
+        .json(&["conflicts", &path_string(device.env.mount_point())], 30);
+    assert_eq!(
+        (&listed[0]["path"], &listed[0]["over"]),
+        (&"/changes".into(), &"recovered".into())
+    );
     world.shut_down(vec![device]);
 }
 
 #[test]
 fn device_keeps_pushed_files_that_a_restored_server_lost() {
-    let Some(mut world) = World::new() else { return };
+    let Some(mut world) = World::new() else {
+        return;
+    };
     let device = world.device();
     device.write("before", b"before");
     device.push();
@@ -121,8 +165,13 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     restore(&world.server_env, &backup);
     world.server = Some(world.server_env.start());
     let assert_free_is_rejected = || {
-        let rejected = device.env.run(&["free", &path_string(device.path("new"))], 60);
-        assert!(rejected.code() != 0 && rejected.stderr.contains("nothing was freed"), "{rejected}");
+        let rejected = device
+            .env
+            .run(&["free", &path_string(device.path("new"))], 60);
+        assert!(
+            rejected.code() != 0 && rejected.stderr.contains("nothing was freed"),
+            "{rejected}"
+        );
     };
     assert_free_is_rejected();
     world.reconnect();
@@ -130,11 +179,22 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     assert_free_is_rejected();
     world.proxy.drop_requests_to(None);
     let recovered = wait_for_recovery(&device, &["before"]);
-    let is_reported = || device.env.log().contains("`larder deleted --local` lists them");
+    let is_reported = || {
+        device
+            .env
+            .log()
+            .contains("`larder deleted --local` lists them")
+    };
     assert!(within(SYNC_TIMEOUT, is_reported), "{}", device.env.log());
     device.push();
-    assert_eq!(world.get(&format!("{recovered}/new").replace(' ', "%20")), b"only here");
-    device.env.run(&["restore", &path_string(device.path("new"))], 60).ok();
+    assert_eq!(
+        world.get(&format!("{recovered}/new").replace(' ', "%20")),
+        b"only here"
+    );
+    device
+        .env
+        .run(&["restore", &path_string(device.path("new"))], 60)
+        .ok();
     device.push();
     assert_eq!(world.get("new"), b"only here");
     world.shut_down(vec![device]);
@@ -167,7 +227,8 @@ fn a_restored_device_sends_its_new_changes() {
         (b"without the server".to_vec(), b"with it".to_vec())
     );
     assert!(
-        within(SYNC_TIMEOUT, || device.names() == ["a", "b", "before", "c", "new", "offline"]),
+        within(SYNC_TIMEOUT, || device.names()
+            == ["a", "b", "before", "c", "new", "offline"]),
         "{:?}",
         device.names()
     );
@@ -198,7 +259,10 @@ fn restored_device_can_edit_and_delete_already_pushed_files() {
     world.reconnect();
     device.push();
     assert_eq!(world.get("changed"), b"after it");
-    let deleted = world.server().client().send("GET", "/dav/home/deleted", &[], b"");
+    let deleted = world
+        .server()
+        .client()
+        .send("GET", "/dav/home/deleted", &[], b"");
     assert_eq!(deleted.expect("the server responds").status, 404);
     assert_eq!(device.names(), ["changed"]);
     world.shut_down(vec![device]);
@@ -206,28 +270,46 @@ fn restored_device_can_edit_and_delete_already_pushed_files() {
 
 #[test]
 fn rules_of_a_restored_server_apply_despite_a_known_version() {
-    let Some(mut world) = World::new() else { return };
+    let Some(mut world) = World::new() else {
+        return;
+    };
     for name in ["a", "b"] {
-        world.server().client().ok("PUT", &format!("/dav/home/{name}"), &[], b"x");
+        world
+            .server()
+            .client()
+            .ok("PUT", &format!("/dav/home/{name}"), &[], b"x");
     }
     let mut device = world.device();
-    let id =
-        world.server_env.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let id = world.server_env.json(&["access", "list"], 30)[0]["id"]
+        .as_str()
+        .expect("there is an id")
+        .to_owned();
     let exclude = |world: &World, name: &str| {
         let data = path_string(world.server_env.data_dir());
-        let add = ["rules", "--data", &data, "--device", &id, "add", "exclude", name];
+        let add = [
+            "rules", "--data", &data, "--device", &id, "add", "exclude", name,
+        ];
         assert_eq!(world.server_env.json(&add, 30)["version"], 1);
     };
     let backup = stop_device_and_back_up_server(&mut world, &mut device);
     device.mount(&world);
     exclude(&world, "a");
-    assert!(within(SYNC_TIMEOUT, || device.names() == ["b"]), "{:?}", device.names());
+    assert!(
+        within(SYNC_TIMEOUT, || device.names() == ["b"]),
+        "{:?}",
+        device.names()
+    );
     world.disconnect();
     world.server.take().expect("the server is running").stop();
     restore(&world.server_env, &backup);
     world.server = Some(world.server_env.start());
     exclude(&world, "b");
     world.reconnect();
-    assert!(within(SYNC_TIMEOUT, || device.names() == ["a"]), "{:?}\n{}", device.names(), device.env.log());
+    assert!(
+        within(SYNC_TIMEOUT, || device.names() == ["a"]),
+        "{:?}\n{}",
+        device.names(),
+        device.env.log()
+    );
     world.shut_down(vec![device]);
 }

@@ -28,14 +28,24 @@ fn oversized_file_does_not_block_other_changes() {
     let too_big = world.random_bytes((DISK_MIB as usize + 40) * MIB);
     device.write("big.part", &too_big);
     fs::rename(device.path("big.part"), device.path("big")).expect("the file is renamed");
-    let status_mentions =
-        |what: &str| device.push_status()["error"].as_str().is_some_and(|reason| reason.contains(what));
-    assert!(within(PUSH_TIMEOUT, || status_mentions("has no space")), "{}", device.push_status());
+    let status_mentions = |what: &str| {
+        device.push_status()["error"]
+            .as_str()
+            .is_some_and(|reason| reason.contains(what))
+    };
+    assert!(
+        within(PUSH_TIMEOUT, || status_mentions("has no space")),
+        "{}",
+        device.push_status()
+    );
     device.write("small", b"passes");
     fs::create_dir(device.path("folder")).expect("folder was created");
     fs::remove_file(device.path("gone")).expect("the file is removed");
     let names = || {
-        let body = world.server().client().send("PROPFIND", "/dav/home/", &[("Depth", "1")], b"");
+        let body = world
+            .server()
+            .client()
+            .send("PROPFIND", "/dav/home/", &[("Depth", "1")], b"");
         body.map_or_else(|_| String::new(), |response| response.text())
     };
     let others_arrived = || {
@@ -51,9 +61,18 @@ fn oversized_file_does_not_block_other_changes() {
     );
     assert_eq!(world.get("small"), b"passes");
     // The status names the waiting file and the reason, and the file is not sent again and again.
-    assert!(status_mentions("/big") && status_mentions("has no space"), "{}", device.push_status());
-    let sent_bytes = device.push_status()["sent_bytes"].as_u64().expect("the value is a number");
-    assert!(sent_bytes < 2 * too_big.len() as u64, "{sent_bytes} bytes sent");
+    assert!(
+        status_mentions("/big") && status_mentions("has no space"),
+        "{}",
+        device.push_status()
+    );
+    let sent_bytes = device.push_status()["sent_bytes"]
+        .as_u64()
+        .expect("the value is a number");
+    assert!(
+        sent_bytes < 2 * too_big.len() as u64,
+        "{sent_bytes} bytes sent"
+    );
     // Deleting the file solves the problem.
     fs::remove_file(device.path("big")).expect("the file is removed");
     assert!(

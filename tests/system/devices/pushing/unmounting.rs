@@ -9,7 +9,11 @@ const OFFLINE_UNMOUNT_LIMIT: Duration = Duration::from_secs(20);
 /// Unmounts a device and returns the command's output.
 fn unmount(device: &mut Device, arguments: &[&str]) -> String {
     let mount = device.env.mount_point().display().to_string();
-    let output = device.env.run(&[&["umount", &mount], arguments].concat(), 300).ok().stdout;
+    let output = device
+        .env
+        .run(&[&["umount", &mount], arguments].concat(), 300)
+        .ok()
+        .stdout;
     device.process.take().expect("the device is running").wait();
     output
 }
@@ -21,7 +25,10 @@ fn unmount_pushes_or_reports_pending_changes() {
     for text in ["draft", "better", "final"] {
         device.write("letter", text.as_bytes());
     }
-    assert_eq!((unmount(&mut device, &[]), world.get("letter")), (String::new(), b"final".to_vec()));
+    assert_eq!(
+        (unmount(&mut device, &[]), world.get("letter")),
+        (String::new(), b"final".to_vec())
+    );
 
     device.mount(&world);
     world.disconnect();
@@ -29,7 +36,11 @@ fn unmount_pushes_or_reports_pending_changes() {
     let started = Instant::now();
     let output = unmount(&mut device, &[]);
     assert!(output.starts_with("Not sent yet: 1 file, 3"), "{output}");
-    assert!(started.elapsed() < OFFLINE_UNMOUNT_LIMIT, "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < OFFLINE_UNMOUNT_LIMIT,
+        "{:?}",
+        started.elapsed()
+    );
 
     world.reconnect();
     device.mount(&world);

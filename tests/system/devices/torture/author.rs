@@ -20,8 +20,16 @@ pub struct Written {
 /// Returns true if a failed operation may have taken effect anyway, because its mount died or the error is
 /// ambiguous.
 fn may_have_taken_effect(error: &io::Error) -> bool {
-    let ambiguous = [libc::ENOTCONN, libc::ECONNABORTED, libc::ENODEV, libc::EIO, libc::EINTR];
-    error.raw_os_error().is_none_or(|errno| ambiguous.contains(&errno))
+    let ambiguous = [
+        libc::ENOTCONN,
+        libc::ECONNABORTED,
+        libc::ENODEV,
+        libc::EIO,
+        libc::EINTR,
+    ];
+    error
+        .raw_os_error()
+        .is_none_or(|errno| ambiguous.contains(&errno))
 }
 
 /// The state of a writer.
@@ -56,13 +64,20 @@ impl Author {
     /// Returns a new content with this many records.
     pub fn content(&mut self, records: u64) -> (Id, Vec<u8>) {
         self.number += 1;
-        let id = Id { author: self.label, number: self.number };
+        let id = Id {
+            author: self.label,
+            number: self.number,
+        };
         (id, record::content(id, records))
     }
 
     /// Runs an operation that changes or removes the file `inode`. If it fails, the content of the file must
     /// still exist, unless the outcome is unclear.
-    pub fn overwrite<T>(&mut self, inode: u64, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub fn overwrite<T>(
+        &mut self,
+        inode: u64,
+        operation: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
         let outcome = operation();
         if outcome.as_ref().err().is_none_or(may_have_taken_effect) {
             self.release(inode);
@@ -80,7 +95,8 @@ impl Author {
         let outcome = operation();
         if outcome.as_ref().err().is_none_or(may_have_taken_effect) {
             let ids = record::ids_in(body).unwrap_or_default().into_keys();
-            ids.filter(|id| id.author == self.label).for_each(|id| drop(self.required.remove(&id)));
+            ids.filter(|id| id.author == self.label)
+                .for_each(|id| drop(self.required.remove(&id)));
         }
         outcome
     }
@@ -88,7 +104,12 @@ impl Author {
     /// Stops requiring the contents of files whose inode numbers match `matches`. Such numbers are valid only
     /// for one mount, and the next mount may assign them to other files.
     pub fn forget(&mut self, matches: impl Fn(u64) -> bool) {
-        let inodes: Vec<u64> = self.by_inode.keys().copied().filter(|inode| matches(*inode)).collect();
+        let inodes: Vec<u64> = self
+            .by_inode
+            .keys()
+            .copied()
+            .filter(|inode| matches(*inode))
+            .collect();
         inodes.into_iter().for_each(|inode| self.release(inode));
     }
 

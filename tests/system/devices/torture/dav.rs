@@ -19,7 +19,11 @@ pub struct DavClient {
 
 impl DavClient {
     pub fn new(label: char, seed: u64, client: Client) -> DavClient {
-        DavClient { author: Author::new(label), random: Random::new(seed), client }
+        DavClient {
+            author: Author::new(label),
+            random: Random::new(seed),
+            client,
+        }
     }
 
     /// Makes requests until `stop`.
@@ -45,7 +49,10 @@ impl DavClient {
 
     fn file(&mut self) -> String {
         let folder = self.folder();
-        format!("{folder}/{}", NAMES[self.random.below(NAMES.len() as u64) as usize])
+        format!(
+            "{folder}/{}",
+            NAMES[self.random.below(NAMES.len() as u64) as usize]
+        )
     }
 
     fn step(&mut self) -> std::io::Result<TestResponse> {
@@ -56,12 +63,22 @@ impl DavClient {
             11..14 => {
                 let to = self.file();
                 let overwrite = if self.random.below(2) == 0 { "T" } else { "F" };
-                self.client.send("MOVE", &path, &[("Destination", &to), ("Overwrite", overwrite)], b"")
+                self.client.send(
+                    "MOVE",
+                    &path,
+                    &[("Destination", &to), ("Overwrite", overwrite)],
+                    b"",
+                )
             }
             14 => {
                 let from = self.folder();
                 let to = self.folder();
-                self.client.send("MOVE", &from, &[("Destination", &to), ("Overwrite", "F")], b"")
+                self.client.send(
+                    "MOVE",
+                    &from,
+                    &[("Destination", &to), ("Overwrite", "F")],
+                    b"",
+                )
             }
             15 if self.random.below(3) == 0 => {
                 let folder = self.folder();
@@ -82,12 +99,16 @@ impl DavClient {
     }
 
     fn put(&mut self, path: &str) -> std::io::Result<TestResponse> {
-        let records =
-            1 + if self.random.below(30) == 0 { self.random.below(1000) } else { self.random.below(6) };
+        let records = 1 + if self.random.below(30) == 0 {
+            self.random.below(1000)
+        } else {
+            self.random.below(6)
+        };
         let (id, body) = self.author.content(records);
         let response = self.client.send("PUT", path, &[], &body)?;
         if response.is_success() {
-            self.author.record_write(None, id, records, format!("PUT {path}"));
+            self.author
+                .record_write(None, id, records, format!("PUT {path}"));
         }
         Ok(response)
     }
@@ -95,5 +116,7 @@ impl DavClient {
 
 /// Returns true if the response is a file. Folders are served as HTML pages.
 fn is_file(response: &TestResponse) -> bool {
-    !response.header("content-type").is_some_and(|kind| kind.starts_with("text/html"))
+    !response
+        .header("content-type")
+        .is_some_and(|kind| kind.starts_with("text/html"))
 }

@@ -30,12 +30,20 @@ pub struct Repository {
 
 fn git(dir: &Path, arguments: &[&str], limit_s: u64) -> ProcessOutput {
     let mut command = Command::new("git");
-    let settings = ["user.name=t", "user.email=t@localhost", "safe.directory=*", "gc.auto=0"];
+    let settings = [
+        "user.name=t",
+        "user.email=t@localhost",
+        "safe.directory=*",
+        "gc.auto=0",
+    ];
     settings.iter().for_each(|setting| {
         command.args(["-c", setting]);
     });
     // If the repository is inaccessible, git must not look for another one in a parent directory.
-    command.env("GIT_CEILING_DIRECTORIES", dir.parent().expect("the path has a parent"));
+    command.env(
+        "GIT_CEILING_DIRECTORIES",
+        dir.parent().expect("the path has a parent"),
+    );
     run(command.arg("-C").arg(dir).args(arguments), limit_s)
 }
 
@@ -45,7 +53,10 @@ fn remove_lock_files(folder: &Path) {
         let path = entry.path();
         if path.is_dir() && !path.ends_with("objects") {
             remove_lock_files(&path);
-        } else if path.extension().is_some_and(|extension| extension == "lock") {
+        } else if path
+            .extension()
+            .is_some_and(|extension| extension == "lock")
+        {
             let _ = fs::remove_file(path);
         }
     }
@@ -57,7 +68,11 @@ impl Repository {
         let dir = root.join(FOLDER);
         fs::create_dir(&dir).expect("the folder is created");
         git(&dir, &["init", "--quiet"], COMMAND_TIMEOUT_S).ok();
-        Repository { dir, attempts: 0, acknowledged: Vec::new() }
+        Repository {
+            dir,
+            attempts: 0,
+            acknowledged: Vec::new(),
+        }
     }
 
     /// Returns the number of acknowledged commits.
@@ -82,7 +97,13 @@ impl Repository {
         let message = format!("change {}", self.attempts);
         let is_done = fs::write(file, message.repeat(50)).is_ok()
             && git(&self.dir, &["add", "--all"], COMMAND_TIMEOUT_S).code() == 0
-            && git(&self.dir, &["commit", "--quiet", "-m", &message], COMMAND_TIMEOUT_S).code() == 0;
+            && git(
+                &self.dir,
+                &["commit", "--quiet", "-m", &message],
+                COMMAND_TIMEOUT_S,
+            )
+            .code()
+                == 0;
         if is_done {
             self.acknowledged.push(message);
         }
@@ -103,7 +124,14 @@ impl Repository {
         let logged: Vec<&str> = log.stdout.lines().collect();
         let is_lost = |message: &&String| !logged.contains(&message.as_str());
         let lost: Vec<&String> = self.acknowledged.iter().filter(is_lost).collect();
-        let problem = format!("{} commits are lost in {}: {lost:?}; {log}", lost.len(), dir.display());
-        (log.code() != 0 || !lost.is_empty()).then_some(problem).into_iter().collect()
+        let problem = format!(
+            "{} commits are lost in {}: {lost:?}; {log}",
+            lost.len(),
+            dir.display()
+        );
+        (log.code() != 0 || !lost.is_empty())
+            .then_some(problem)
+            .into_iter()
+            .collect()
     }
 }

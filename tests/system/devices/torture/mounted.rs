@@ -82,8 +82,16 @@ impl MountWriter {
             let outcome = match self.step(&root) {
                 Ok(()) => "done".to_owned(),
                 Err(error) => {
-                    let disconnect_errors = [libc::ENOTCONN, libc::ECONNABORTED, libc::ESTALE, libc::ENODEV];
-                    if error.raw_os_error().is_some_and(|errno| disconnect_errors.contains(&errno)) {
+                    let disconnect_errors = [
+                        libc::ENOTCONN,
+                        libc::ECONNABORTED,
+                        libc::ESTALE,
+                        libc::ENODEV,
+                    ];
+                    if error
+                        .raw_os_error()
+                        .is_some_and(|errno| disconnect_errors.contains(&errno))
+                    {
                         self.mount_root = None;
                     }
                     error.kind().to_string()
@@ -99,8 +107,14 @@ impl MountWriter {
     fn root(&mut self) -> Option<PathBuf> {
         if self.mount_root.is_none() {
             let mount_root = File::open(&self.mount).ok()?;
-            let parent = self.mount.parent().expect("the mount point has a parent").metadata().ok()?;
-            self.mount_root = (mount_root.metadata().ok()?.dev() != parent.dev()).then_some(mount_root);
+            let parent = self
+                .mount
+                .parent()
+                .expect("the mount point has a parent")
+                .metadata()
+                .ok()?;
+            self.mount_root =
+                (mount_root.metadata().ok()?.dev() != parent.dev()).then_some(mount_root);
             self.author.forget(|inode| inode >= FIRST_RENUMBERED_INODE);
         }
         self.mount_root
@@ -117,7 +131,8 @@ impl MountWriter {
     }
 
     fn file(&mut self, root: &Path) -> PathBuf {
-        self.folder(root).join(NAMES[self.random.below(NAMES.len() as u64) as usize])
+        self.folder(root)
+            .join(NAMES[self.random.below(NAMES.len() as u64) as usize])
     }
 
     fn random_record_count(&mut self) -> u64 {
@@ -147,13 +162,17 @@ impl MountWriter {
             }
             92..96 => fs::read_dir(self.folder(root))?.try_for_each(|entry| entry.map(drop)),
             96..98 => self.set_mode(&path),
-            _ => DirBuilder::new().recursive(true).mode(0o755).create(self.folder(root)),
+            _ => DirBuilder::new()
+                .recursive(true)
+                .mode(0o755)
+                .create(self.folder(root)),
         }
     }
 
     /// Writes `body`, sometimes with fsync, and closes the file. After that, the content is acknowledged.
     fn finish(&mut self, mut file: File, body: &[u8]) -> io::Result<()> {
-        body.chunks(50 * RECORD_BYTES).try_for_each(|block| file.write_all(block))?;
+        body.chunks(50 * RECORD_BYTES)
+            .try_for_each(|block| file.write_all(block))?;
         if self.random.below(4) == 0 {
             file.sync_all()?;
         }
@@ -175,7 +194,12 @@ impl MountWriter {
         let record_count = self.random_record_count();
         let (id, body) = self.author.content(record_count);
         self.finish(file, &body)?;
-        self.author.record_write(Some(inode), id, record_count, format!("{description} {}", path.display()));
+        self.author.record_write(
+            Some(inode),
+            id,
+            record_count,
+            format!("{description} {}", path.display()),
+        );
         Ok(())
     }
 
@@ -189,7 +213,12 @@ impl MountWriter {
         let record_count = 1 + self.random.below(3);
         let (id, body) = self.author.content(record_count);
         self.finish(file, &body)?;
-        self.author.record_write(Some(inode), id, record_count, format!("appended to {}", path.display()));
+        self.author.record_write(
+            Some(inode),
+            id,
+            record_count,
+            format!("appended to {}", path.display()),
+        );
         Ok(())
     }
 
@@ -200,13 +229,21 @@ impl MountWriter {
         let record_count = metadata.len() / RECORD_BYTES as u64;
         let index = self.random.below(record_count + 1);
         if self.random.below(5) == 0 {
-            self.author.overwrite(metadata.ino(), || file.set_len(index * RECORD_BYTES as u64))?;
+            self.author
+                .overwrite(metadata.ino(), || file.set_len(index * RECORD_BYTES as u64))?;
             return close(file);
         }
         let (id, body) = self.author.content(1);
-        self.author.overwrite(metadata.ino(), || file.write_all_at(&body, index * RECORD_BYTES as u64))?;
+        self.author.overwrite(metadata.ino(), || {
+            file.write_all_at(&body, index * RECORD_BYTES as u64)
+        })?;
         self.finish(file, &[])?;
-        self.author.record_write(Some(metadata.ino()), id, 1, format!("changed {}", path.display()));
+        self.author.record_write(
+            Some(metadata.ino()),
+            id,
+            1,
+            format!("changed {}", path.display()),
+        );
         Ok(())
     }
 
@@ -279,7 +316,9 @@ impl MountWriter {
 
     /// Creates small files, each under a temporary name first, as git does for objects and refs.
     fn burst(&mut self, root: &Path) -> io::Result<()> {
-        let folder = self.folder(root).join(format!("objects{}", self.random.below(3)));
+        let folder = self
+            .folder(root)
+            .join(format!("objects{}", self.random.below(3)));
         fs::create_dir_all(&folder)?;
         for number in 0..BURST_FILES {
             let lock = folder.join(format!("{number}.lock"));
@@ -293,8 +332,16 @@ impl MountWriter {
 #[test]
 fn rename_is_skipped_unless_its_target_is_known() {
     let timed_out = || Err(io::Error::from_raw_os_error(libc::ETIMEDOUT));
-    assert!(replaced_inode(Ok(1), timed_out()).is_err() && replaced_inode(timed_out(), Ok(2)).is_err());
-    assert_eq!(replaced_inode(Ok(1), Ok(2)).expect("both are known"), Some(2));
+    assert!(
+        replaced_inode(Ok(1), timed_out()).is_err() && replaced_inode(timed_out(), Ok(2)).is_err()
+    );
+    assert_eq!(
+        replaced_inode(Ok(1), Ok(2)).expect("both are known"),
+        Some(2)
+    );
     assert_eq!(replaced_inode(Ok(1), Ok(1)).expect("both are known"), None);
-    assert_eq!(replaced_inode(Ok(1), Err(io::ErrorKind::NotFound.into())).expect("the name is free"), None);
+    assert_eq!(
+        replaced_inode(Ok(1), Err(io::ErrorKind::NotFound.into())).expect("the name is free"),
+        None
+    );
 }

@@ -28,7 +28,8 @@ impl fmt::Display for Id {
 fn record(id: Id, position: u64) -> Vec<u8> {
     let mut record = format!("torture {} {} {position}\n", id.author, id.number).into_bytes();
     record.resize(HEADER_BYTES, b'.');
-    let mut noise = Random::new((u64::from(u32::from(id.author)) << 56) ^ (id.number << 20) ^ position);
+    let mut noise =
+        Random::new((u64::from(u32::from(id.author)) << 56) ^ (id.number << 20) ^ position);
     while record.len() < RECORD_BYTES {
         record.extend_from_slice(&noise.next().to_le_bytes());
     }
@@ -37,14 +38,25 @@ fn record(id: Id, position: u64) -> Vec<u8> {
 
 /// Returns the content that operation `id` writes, with this many records.
 pub fn content(id: Id, records: u64) -> Vec<u8> {
-    (0..records).flat_map(|position| record(id, position)).collect()
+    (0..records)
+        .flat_map(|position| record(id, position))
+        .collect()
 }
 
 fn parse_header(bytes: &[u8]) -> Option<(Id, u64)> {
-    let line = std::str::from_utf8(bytes.get(..HEADER_BYTES)?).ok()?.lines().next()?;
+    let line = std::str::from_utf8(bytes.get(..HEADER_BYTES)?)
+        .ok()?
+        .lines()
+        .next()?;
     let mut words = line.strip_prefix("torture ")?.split(' ');
     let author = words.next()?.chars().next()?;
-    Some((Id { author, number: words.next()?.parse().ok()? }, words.next()?.parse().ok()?))
+    Some((
+        Id {
+            author,
+            number: words.next()?.parse().ok()?,
+        },
+        words.next()?.parse().ok()?,
+    ))
 }
 
 /// Returns the operations that wrote records in `body`, with the number of records from each. An all-zero
@@ -59,8 +71,12 @@ pub fn ids_in(body: &[u8]) -> Result<BTreeMap<Id, u64>, String> {
             continue;
         }
         let intact = parse_header(bytes).filter(|(id, position)| record(*id, *position) == bytes);
-        let (id, _) =
-            intact.ok_or_else(|| format!("record {number} of {} is corrupt", body.len() / RECORD_BYTES))?;
+        let (id, _) = intact.ok_or_else(|| {
+            format!(
+                "record {number} of {} is corrupt",
+                body.len() / RECORD_BYTES
+            )
+        })?;
         *counts.entry(id).or_default() += 1;
     }
     Ok(counts)

@@ -32,8 +32,10 @@ pub fn snapshot(root: &Path) -> io::Result<BTreeMap<PathBuf, EntryState>> {
     while let Some(path) = pending.pop() {
         let metadata = path.symlink_metadata()?;
         let nanos = |secs: i64, nanos: i64| i128::from(secs) * 1_000_000_000 + i128::from(nanos);
-        let times =
-            [nanos(metadata.mtime(), metadata.mtime_nsec()), nanos(metadata.ctime(), metadata.ctime_nsec())];
+        let times = [
+            nanos(metadata.mtime(), metadata.mtime_nsec()),
+            nanos(metadata.ctime(), metadata.ctime_nsec()),
+        ];
         let content = if metadata.is_dir() {
             for entry in fs::read_dir(&path)? {
                 pending.push(entry?.path());
@@ -42,20 +44,43 @@ pub fn snapshot(root: &Path) -> io::Result<BTreeMap<PathBuf, EntryState>> {
         } else {
             Some(blake3::hash(&fs::read(&path)?))
         };
-        let relative = path.strip_prefix(root).expect("the path is below the folder").to_path_buf();
-        entries.insert(relative, EntryState { mode: metadata.mode(), times, content });
+        let relative = path
+            .strip_prefix(root)
+            .expect("the path is below the folder")
+            .to_path_buf();
+        entries.insert(
+            relative,
+            EntryState {
+                mode: metadata.mode(),
+                times,
+                content,
+            },
+        );
     }
     Ok(entries)
 }
 
 /// Returns the paths at which two views differ, with both states.
-pub fn differences(one: &BTreeMap<PathBuf, EntryState>, two: &BTreeMap<PathBuf, EntryState>) -> Vec<String> {
+pub fn differences(
+    one: &BTreeMap<PathBuf, EntryState>,
+    two: &BTreeMap<PathBuf, EntryState>,
+) -> Vec<String> {
     let paths: HashSet<&PathBuf> = one.keys().chain(two.keys()).collect();
-    let mut paths: Vec<_> = paths.into_iter().filter(|path| one.get(*path) != two.get(*path)).collect();
+    let mut paths: Vec<_> = paths
+        .into_iter()
+        .filter(|path| one.get(*path) != two.get(*path))
+        .collect();
     paths.sort_unstable();
     paths
         .into_iter()
-        .map(|path| format!("{}: {:?} and {:?}", path.display(), one.get(path), two.get(path)))
+        .map(|path| {
+            format!(
+                "{}: {:?} and {:?}",
+                path.display(),
+                one.get(path),
+                two.get(path)
+            )
+        })
         .collect()
 }
 
@@ -83,37 +108,74 @@ impl StoredState {
     }
 
     fn add(&mut self, drive: &Arc<Drive>, node: &Node, path: &str, is_visible: bool) {
-        for old in drive.catalog().versions(node.id).expect("there are versions") {
+        for old in drive
+            .catalog()
+            .versions(node.id)
+            .expect("there are versions")
+        {
             self.check_content(drive, &old.node, path);
         }
         let content = self.check_content(drive, node, path);
         if is_visible {
             let times = [i128::from(node.mtime.0), i128::from(node.ctime.0)];
-            let kind = if node.is_folder() { libc::S_IFDIR } else { libc::S_IFREG };
-            let state = EntryState { mode: kind | u32::from(node.mode), times, content };
-            self.tree.insert(PathBuf::from(path.trim_start_matches('/')), state);
+            let kind = if node.is_folder() {
+                libc::S_IFDIR
+            } else {
+                libc::S_IFREG
+            };
+            let state = EntryState {
+                mode: kind | u32::from(node.mode),
+                times,
+                content,
+            };
+            self.tree
+                .insert(PathBuf::from(path.trim_start_matches('/')), state);
         }
         if !node.is_folder() {
             return;
         }
         let mut after = None;
         loop {
-            let page = drive.catalog().list(node.id, after.as_ref(), 1000).expect("the folder is listed");
+            let page = drive
+                .catalog()
+                .list(node.id, after.as_ref(), 1000)
+                .expect("the folder is listed");
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
             for entry in page {
-                self.add(drive, &entry.node, &format!("{path}/{}", entry.name), is_visible);
+                self.add(
+                    drive,
+                    &entry.node,
+                    &format!("{path}/{}", entry.name),
+                    is_visible,
+                );
             }
         }
-        for deleted in drive.catalog().deleted(node.id, None).expect("the history is readable") {
-            let node = drive.node(deleted.node).expect("the node is in the history");
-            self.add(drive, &node, &format!("{path}/{} (deleted)", deleted.name), false);
+        for deleted in drive
+            .catalog()
+            .deleted(node.id, None)
+            .expect("the history is readable")
+        {
+            let node = drive
+                .node(deleted.node)
+                .expect("the node is in the history");
+            self.add(
+                drive,
+                &node,
+                &format!("{path}/{} (deleted)", deleted.name),
+                false,
+            );
         }
     }
 
     /// Reads a file's content and returns its hash. The first time that this content is seen, also checks its
     /// records.
-    fn check_content(&mut self, drive: &Arc<Drive>, node: &Node, path: &str) -> Option<blake3::Hash> {
+    fn check_content(
+        &mut self,
+        drive: &Arc<Drive>,
+        node: &Node,
+        path: &str,
+    ) -> Option<blake3::Hash> {
         let manifest_root = node.manifest_root()?;
         let is_new = self.seen.insert(manifest_root.etag().to_string());
         let body = read_body(drive, node).unwrap_or_else(|error| panic!("{path}: {error}"));
@@ -149,7 +211,10 @@ fn read_body(drive: &Arc<Drive>, node: &Node) -> larder_core::Result<Vec<u8>> {
 /// of a recovery folder.
 pub fn is_conflict_copy(path: &Path) -> bool {
     let is_marked = |name: &str| {
-        name.contains("(conflict") || name.contains(" (kept ") || name.starts_with("Recovered from ")
+        name.contains("(conflict")
+            || name.contains(" (kept ")
+            || name.starts_with("Recovered from ")
     };
-    path.components().any(|part| is_marked(&part.as_os_str().to_string_lossy()))
+    path.components()
+        .any(|part| is_marked(&part.as_os_str().to_string_lossy()))
 }

@@ -14,7 +14,14 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// Small caches, so that fetched data is evicted again, and a short deadline for readers.
-const DEVICE_ARGS: [&str; 6] = ["--reader-deadline", "5", "--cache-size", "64MiB", "--cache-mib", "8"];
+const DEVICE_ARGS: [&str; 6] = [
+    "--reader-deadline",
+    "5",
+    "--cache-size",
+    "64MiB",
+    "--cache-mib",
+    "8",
+];
 /// Possible offsets of the server's clock from the true time, in seconds.
 const OFFSETS_S: [i64; 3] = [-3600, 0, 3600];
 /// Maximum pause between two faults, and maximum length of a fault, in milliseconds.
@@ -69,7 +76,12 @@ impl World {
                 disk.grow();
             }
             env.log_in(proxy.address());
-            Device { env, proxy, running: None, disk }
+            Device {
+                env,
+                proxy,
+                running: None,
+                disk,
+            }
         });
         let dav = Proxy::start(server.address());
         let faults = BTreeMap::new();
@@ -128,7 +140,11 @@ impl World {
                 "server killed"
             }
             1 | 2 => {
-                self.devices[device_index].running.take().expect("the device is running").kill();
+                self.devices[device_index]
+                    .running
+                    .take()
+                    .expect("the device is running")
+                    .kill();
                 pause(duration / 4);
                 self.devices[device_index].mount();
                 "device killed"
@@ -158,29 +174,49 @@ impl World {
             }
             8 => {
                 let device = &self.devices[device_index];
-                let was_limited = device.larder(&["limit", "--down", "512KiB/s", "--up", "512KiB/s"]);
+                let was_limited =
+                    device.larder(&["limit", "--down", "512KiB/s", "--up", "512KiB/s"]);
                 pause(duration * 2);
                 let was_unlimited = device.larder(&["limit", "--down", "off", "--up", "off"]);
-                if was_limited && was_unlimited { "link slow" } else { "limit that failed" }
+                if was_limited && was_unlimited {
+                    "link slow"
+                } else {
+                    "limit that failed"
+                }
             }
             9 => {
                 let collected = self.server_env.run(&["admin", "gc"], COMMAND_TIMEOUT_S);
-                if collected.code() == 0 { "collection" } else { "collection that failed" }
+                if collected.code() == 0 {
+                    "collection"
+                } else {
+                    "collection that failed"
+                }
             }
             10 | 11 => {
-                let Some(disk) = &self.devices[0].disk else { return "no disk to fill" };
+                let Some(disk) = &self.devices[0].disk else {
+                    return "no disk to fill";
+                };
                 let is_full = disk.fill();
                 pause(duration * 2);
                 disk.grow();
-                if is_full { "disk full" } else { "disk nearly full" }
+                if is_full {
+                    "disk full"
+                } else {
+                    "disk nearly full"
+                }
             }
             _ if !self.allow_restores => "nothing",
             _ => {
                 let top = self.random.below(5);
                 let name = super::author::NAMES[self.random.below(8) as usize];
-                let restored =
-                    self.server_env.run(&["restore", &format!("/D{top}/{name}")], COMMAND_TIMEOUT_S);
-                if restored.code() == 0 { "restore" } else { "restore of nothing" }
+                let restored = self
+                    .server_env
+                    .run(&["restore", &format!("/D{top}/{name}")], COMMAND_TIMEOUT_S);
+                if restored.code() == 0 {
+                    "restore"
+                } else {
+                    "restore of nothing"
+                }
             }
         }
     }
@@ -207,7 +243,8 @@ impl Device {
     #[track_caller]
     fn mount(&mut self) {
         let attached = self.env.mount_home(self.proxy.address());
-        self.running = Some(attached.unwrap_or_else(|reason| panic!("{reason}\n{}", self.env.log())));
+        self.running =
+            Some(attached.unwrap_or_else(|reason| panic!("{reason}\n{}", self.env.log())));
     }
 
     fn id(&self) -> i32 {
@@ -224,13 +261,21 @@ impl Device {
     fn larder(&self, arguments: &[&str]) -> bool {
         let mount = self.mount_point().display().to_string();
         let (first, rest) = arguments.split_first().expect("there is a command");
-        self.env.run(&[&[*first, mount.as_str()], rest].concat(), COMMAND_TIMEOUT_S).code() == 0
+        self.env
+            .run(
+                &[&[*first, mount.as_str()], rest].concat(),
+                COMMAND_TIMEOUT_S,
+            )
+            .code()
+            == 0
     }
 
     /// Returns the number of changes that are not sent.
     pub fn unsent_changes(&self) -> u64 {
         let mount = self.mount_point().display().to_string();
-        self.env.json(&["push", &mount], 60)["changes"].as_u64().expect("the value is a number")
+        self.env.json(&["push", &mount], 60)["changes"]
+            .as_u64()
+            .expect("the value is a number")
     }
 
     /// Sends all changes.
@@ -240,7 +285,10 @@ impl Device {
     pub fn push(&self) -> Result<(), String> {
         let mount = self.mount_point().display().to_string();
         let limit = (COMMAND_TIMEOUT_S - 60).to_string();
-        let pushed = self.env.run(&["push", &mount, "--wait", "--timeout", &limit], COMMAND_TIMEOUT_S);
+        let pushed = self.env.run(
+            &["push", &mount, "--wait", "--timeout", &limit],
+            COMMAND_TIMEOUT_S,
+        );
         let status = self.env.json(&["push", &mount], 60);
         match (pushed.code(), status["changes"].as_u64()) {
             (0, Some(0)) => Ok(()),

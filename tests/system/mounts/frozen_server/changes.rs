@@ -19,22 +19,34 @@ const READER_DEADLINE_SECS: &str = "15";
 
 #[test]
 fn blocked_changes_do_not_delay_a_listing() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", READER_DEADLINE_SECS]) else {
+    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", READER_DEADLINE_SECS])
+    else {
         return;
     };
     // The manifest of a file of this length has a page of its own, which every change has to fetch.
     let len = 32 * MIB;
     world.put("source", &world.random_bytes(len));
     world.put("small", b"small");
-    let targets: Vec<String> = (0..3 * CHANGES_PER_KIND).map(|number| format!("f{number:02}")).collect();
+    let targets: Vec<String> = (0..3 * CHANGES_PER_KIND)
+        .map(|number| format!("f{number:02}"))
+        .collect();
     for name in &targets {
-        world.send("COPY", "source", &[("Destination", &format!("/dav/home/{name}"))]);
+        world.send(
+            "COPY",
+            "source",
+            &[("Destination", &format!("/dav/home/{name}"))],
+        );
     }
     world.send("COPY", "source", &[("Destination", "/dav/home/replaced")]);
     let device = world.mount();
     assert!(names(&world.device.mount_point()).contains(&"small".to_owned()));
     let source = Arc::new(File::open(world.file("source")).expect("the file opens"));
-    let open = |name: &String| File::options().write(true).open(world.file(name)).expect("the file opens");
+    let open = |name: &String| {
+        File::options()
+            .write(true)
+            .open(world.file(name))
+            .expect("the file opens")
+    };
     let files: Vec<File> = targets.iter().map(open).collect();
     let listing = names(&world.device.mount_point());
     freeze(world.server().id());
@@ -50,44 +62,78 @@ fn blocked_changes_do_not_delay_a_listing() {
                 .map_err(Into::into),
         })
     };
-    let changes: Vec<JoinHandle<io::Result<()>>> = files.into_iter().enumerate().map(change).collect();
+    let changes: Vec<JoinHandle<io::Result<()>>> =
+        files.into_iter().enumerate().map(change).collect();
     assert_eq!(names(&world.device.mount_point()), listing);
-    assert!(changes.iter().all(|change| !change.is_finished()), "the listing waited for a change");
+    assert!(
+        changes.iter().all(|change| !change.is_finished()),
+        "the listing waited for a change"
+    );
     for change in changes {
-        assert_eq!(errno(change.join().expect("no panic")), Some(libc::ETIMEDOUT));
+        assert_eq!(
+            errno(change.join().expect("no panic")),
+            Some(libc::ETIMEDOUT)
+        );
     }
     signal(world.server().id(), libc::SIGCONT);
     // The device may need the server to save its open files, and exits with an error if it cannot.
-    assert!(eventually(|| world.read("small").is_ok()), "the server did not recover");
+    assert!(
+        eventually(|| world.read("small").is_ok()),
+        "the server did not recover"
+    );
     world.shut_down(device);
 }
 
 #[test]
 fn blocked_creates_do_not_delay_a_listing() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", READER_DEADLINE_SECS]) else {
+    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", READER_DEADLINE_SECS])
+    else {
         return;
     };
-    let targets: Vec<String> = (0..CHANGES_PER_KIND).map(|number| format!("a{number:02}")).collect();
-    targets.iter().for_each(|name| world.send("MKCOL", name, &[]));
+    let targets: Vec<String> = (0..CHANGES_PER_KIND)
+        .map(|number| format!("a{number:02}"))
+        .collect();
+    targets
+        .iter()
+        .for_each(|name| world.send("MKCOL", name, &[]));
     // Keep the crawler from listing the folders before the server is frozen.
     world.proxy.drop_requests_to(Some("/tree"));
     let device = world.mount();
     let mount = world.device.mount_point();
     let mount_arg = mount.display().to_string();
-    world.device.run(&["rules", "--in", &mount_arg, "add", "exclude", "**/*.hidden"], 30).ok();
+    world
+        .device
+        .run(
+            &["rules", "--in", &mount_arg, "add", "exclude", "**/*.hidden"],
+            30,
+        )
+        .ok();
     let listing = names(&mount);
     // The kernel caches negative entries for these names, so it does not look them up again before creating
     // them.
-    let files: Vec<_> = targets.iter().map(|name| world.file(name).join("new")).collect();
-    files.iter().for_each(|file| assert_eq!(errno(fs::metadata(file)), Some(libc::ENOENT)));
+    let files: Vec<_> = targets
+        .iter()
+        .map(|name| world.file(name).join("new"))
+        .collect();
+    files
+        .iter()
+        .for_each(|file| assert_eq!(errno(fs::metadata(file)), Some(libc::ENOENT)));
     freeze(world.server().id());
     // Creating a file needs the server, because an excluded file there may have the same name.
-    let waiting: Vec<JoinHandle<io::Result<File>>> =
-        files.into_iter().map(|file| spawn_blocked(move || File::create(file))).collect();
+    let waiting: Vec<JoinHandle<io::Result<File>>> = files
+        .into_iter()
+        .map(|file| spawn_blocked(move || File::create(file)))
+        .collect();
     assert_eq!(names(&mount), listing);
-    assert!(waiting.iter().all(|creation| !creation.is_finished()), "the listing waited for a new file");
+    assert!(
+        waiting.iter().all(|creation| !creation.is_finished()),
+        "the listing waited for a new file"
+    );
     for creation in waiting {
-        assert_eq!(errno(creation.join().expect("no panic")), Some(libc::ETIMEDOUT));
+        assert_eq!(
+            errno(creation.join().expect("no panic")),
+            Some(libc::ETIMEDOUT)
+        );
     }
     signal(world.server().id(), libc::SIGCONT);
     world.shut_down(device);

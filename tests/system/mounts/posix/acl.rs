@@ -43,16 +43,23 @@ fn mode(path: &Path) -> u32 {
 
 #[test]
 fn named_user_access_follows_the_acl_and_mask() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     if !is_root() {
         return skip("only root can act as several users");
     }
     let path = mount.path("file");
     fs::write(&path, "content").expect("the file is written");
-    let set_mode = |mode| fs::set_permissions(&path, Permissions::from_mode(mode)).expect("mode was changed");
+    let set_mode =
+        |mode| fs::set_permissions(&path, Permissions::from_mode(mode)).expect("mode was changed");
     set_mode(0o600);
     assert!(!as_nobody(&mount, "cat file"));
-    set_acl(&path, ACCESS, &[(OWNER, 6), (USER, 4), (GROUP, 0), (MASK, 4), (OTHERS, 0)]);
+    set_acl(
+        &path,
+        ACCESS,
+        &[(OWNER, 6), (USER, 4), (GROUP, 0), (MASK, 4), (OTHERS, 0)],
+    );
     assert_eq!(mode(&path), 0o640, "the mode shows the mask");
     assert!(as_nobody(&mount, "cat file") && !as_nobody(&mount, "echo >>file"));
     set_mode(0o600);
@@ -65,20 +72,27 @@ fn named_user_access_follows_the_acl_and_mask() {
     assert_eq!(value[..len], acl(&entries));
     // An ACL without named users is equivalent to a plain mode.
     set_acl(&path, ACCESS, &[(OWNER, 6), (GROUP, 4), (OTHERS, 0)]);
-    assert_eq!((mode(&path), getxattr(&path, ACCESS, &mut value)), (0o640, Err(Errno::NODATA)));
+    assert_eq!(
+        (mode(&path), getxattr(&path, ACCESS, &mut value)),
+        (0o640, Err(Errno::NODATA))
+    );
     assert!(!as_nobody(&mount, "cat file"));
 }
 
 #[test]
 fn new_files_get_the_default_acl_instead_of_the_umask() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     if !is_root() {
         return skip("only root can act as several users");
     }
     let create = |folder: &str| {
         let script = "umask 077; mkdir folder; echo content >file";
-        let status =
-            std::process::Command::new("sh").args(["-ec", script]).current_dir(mount.path(folder)).status();
+        let status = std::process::Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(mount.path(folder))
+            .status();
         assert!(status.expect("sh runs").success());
         ["folder", "file"].map(|name| mode(&mount.path(folder).join(name)))
     };
@@ -88,8 +102,24 @@ fn new_files_get_the_default_acl_instead_of_the_umask() {
     let permissions = [(OWNER, 7), (USER, 7), (GROUP, 0), (MASK, 7), (OTHERS, 0)];
     set_acl(&mount.path("team"), DEFAULT, &permissions);
     assert_eq!(create("team"), [0o770, 0o660]);
-    assert!(as_nobody(&mount, "cat team/file; echo more >>team/file; touch team/folder/file"));
-    assert_eq!(mode(&mount.path("team/folder/file")), 0o660, "subfolders inherit the default ACL");
-    let rejected = setxattr(mount.path("team/file"), DEFAULT, &acl(&permissions), XattrFlags::empty());
-    assert_eq!(rejected, Err(Errno::ACCESS), "only folders can have a default ACL");
+    assert!(as_nobody(
+        &mount,
+        "cat team/file; echo more >>team/file; touch team/folder/file"
+    ));
+    assert_eq!(
+        mode(&mount.path("team/folder/file")),
+        0o660,
+        "subfolders inherit the default ACL"
+    );
+    let rejected = setxattr(
+        mount.path("team/file"),
+        DEFAULT,
+        &acl(&permissions),
+        XattrFlags::empty(),
+    );
+    assert_eq!(
+        rejected,
+        Err(Errno::ACCESS),
+        "only folders can have a default ACL"
+    );
 }

@@ -13,11 +13,15 @@ const OMIT: i64 = rustix::fs::UTIME_OMIT;
 const NOW: i64 = rustix::fs::UTIME_NOW;
 
 fn set_mode(mount: &TestMount, name: &str, mode: u32) {
-    fs::set_permissions(mount.path(name), Permissions::from_mode(mode)).expect("the mode is changed");
+    fs::set_permissions(mount.path(name), Permissions::from_mode(mode))
+        .expect("the mode is changed");
 }
 
 fn mode(mount: &TestMount, name: &str) -> u32 {
-    fs::metadata(mount.path(name)).expect("the file exists").mode() & 0o7777
+    fs::metadata(mount.path(name))
+        .expect("the file exists")
+        .mode()
+        & 0o7777
 }
 
 fn time(tv_sec: i64, tv_nsec: i64) -> Timespec {
@@ -26,7 +30,9 @@ fn time(tv_sec: i64, tv_nsec: i64) -> Timespec {
 
 #[test]
 fn permissions_apply_to_users() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     if !is_root() {
         return skip("only root can act as several users");
     }
@@ -44,7 +50,10 @@ fn permissions_apply_to_users() {
     assert!(!as_nobody(&mount, "cat listed/f"));
     assert!(!as_nobody(&mount, "chmod 777 secret"));
     assert!(!as_nobody(&mount, "touch listed/g"));
-    assert!(as_nobody(&mount, "echo own > own && chmod 600 own && cat own"));
+    assert!(as_nobody(
+        &mount,
+        "echo own > own && chmod 600 own && cat own"
+    ));
     assert!(!as_nobody(&mount, "chown 0 own"));
     let stat = fs::metadata(mount.path("own")).expect("the file exists");
     assert_eq!((stat.uid(), stat.gid()), (65_534, 65_534));
@@ -54,7 +63,9 @@ fn permissions_apply_to_users() {
 
 #[test]
 fn write_and_chown_clear_set_id_bits() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     if !is_root() {
         return skip("only root can act as several users");
     }
@@ -70,7 +81,13 @@ fn write_and_chown_clear_set_id_bits() {
         set_mode(&mount, name, bits);
         fs::write(mount.path(name), "by root").expect("the file is written");
         assert_eq!(mode(&mount, name), bits, "root keeps the bits");
-        for change in ["echo more >>", "truncate -s 1", "fallocate -l 9", "fallocate -p -l 9", ": >"] {
+        for change in [
+            "echo more >>",
+            "truncate -s 1",
+            "fallocate -l 9",
+            "fallocate -p -l 9",
+            ": >",
+        ] {
             set_mode(&mount, name, bits);
             assert!(as_nobody(&mount, &format!("{change} '{name}'")));
             assert_eq!(mode(&mount, name), after_write, "{name}: {change}");
@@ -79,11 +96,21 @@ fn write_and_chown_clear_set_id_bits() {
         chown(mount.path(name), Some(1), Some(1)).expect("the owner is changed");
         assert_eq!(mode(&mount, name), after_chown, "{name} has a new owner");
     }
-    rustix::fs::mknodat(CWD, mount.path("pipe"), FileType::Fifo, Mode::from_raw_mode(0o644), 0)
-        .expect("the pipe is made");
+    rustix::fs::mknodat(
+        CWD,
+        mount.path("pipe"),
+        FileType::Fifo,
+        Mode::from_raw_mode(0o644),
+        0,
+    )
+    .expect("the pipe is made");
     set_mode(&mount, "pipe", 0o6755);
     chown(mount.path("pipe"), Some(1), Some(1)).expect("the owner is changed");
-    assert_eq!(mode(&mount, "pipe"), 0o755, "special files lose the bits too");
+    assert_eq!(
+        mode(&mount, "pipe"),
+        0o755,
+        "special files lose the bits too"
+    );
     set_mode(&mount, "x", 0o6755);
     fs::create_dir(mount.path("d")).expect("folder was created");
     set_mode(&mount, "d", 0o6777);
@@ -93,38 +120,68 @@ fn write_and_chown_clear_set_id_bits() {
 
 #[test]
 fn set_gid_folders_pass_on_their_group() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     if !is_root() {
         return skip("only root can act as several users");
     }
     fs::create_dir(mount.path("team")).expect("folder was created");
     chown(mount.path("team"), None, Some(1)).expect("the owner is changed");
     set_mode(&mount, "team", 0o2777);
-    assert!(as_nobody(&mount, "touch team/f && mkdir team/d && mkfifo team/p && ln -s x team/l"));
+    assert!(as_nobody(
+        &mount,
+        "touch team/f && mkdir team/d && mkfifo team/p && ln -s x team/l"
+    ));
     for name in ["team/f", "team/d", "team/p", "team/l"] {
-        assert_eq!(fs::symlink_metadata(mount.path(name)).expect("the file exists").gid(), 1, "{name}");
+        assert_eq!(
+            fs::symlink_metadata(mount.path(name))
+                .expect("the file exists")
+                .gid(),
+            1,
+            "{name}"
+        );
     }
     assert_eq!(mode(&mount, "team/d") & 0o2000, 0o2000);
     assert!(as_nobody(&mount, "chmod 2755 team/f"));
-    assert_eq!(mode(&mount, "team/f"), 0o755, "set-gid was kept for a group without the caller");
+    assert_eq!(
+        mode(&mount, "team/f"),
+        0o755,
+        "set-gid was kept for a group without the caller"
+    );
 }
 
 #[test]
 fn times_are_kept_to_the_nanosecond() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     let path = mount.path("f");
     fs::write(&path, "x").expect("the file is written");
     let set = |last_access, last_modification| {
-        let times = Timestamps { last_access, last_modification };
+        let times = Timestamps {
+            last_access,
+            last_modification,
+        };
         rustix::fs::utimensat(CWD, &path, &times, AtFlags::empty()).expect("times were set");
         let stat = fs::metadata(&path).expect("the file exists");
-        ((stat.atime(), stat.atime_nsec()), (stat.mtime(), stat.mtime_nsec()))
+        (
+            (stat.atime(), stat.atime_nsec()),
+            (stat.mtime(), stat.mtime_nsec()),
+        )
     };
-    for timestamp in
-        [(1_000_000_000, 123_456_789), (-1, 999_999_999), (-1_000_000, 1), (0, 0), (4_294_967_296, 7)]
-    {
+    for timestamp in [
+        (1_000_000_000, 123_456_789),
+        (-1, 999_999_999),
+        (-1_000_000, 1),
+        (0, 0),
+        (4_294_967_296, 7),
+    ] {
         assert_eq!(
-            set(time(timestamp.0, timestamp.1), time(timestamp.0, timestamp.1)),
+            set(
+                time(timestamp.0, timestamp.1),
+                time(timestamp.0, timestamp.1)
+            ),
             (timestamp, timestamp)
         );
     }
@@ -135,20 +192,29 @@ fn times_are_kept_to_the_nanosecond() {
 
 #[test]
 fn operations_update_the_times() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     let path = mount.path("f");
     let stat = |name: &str| fs::metadata(mount.path(name)).expect("the file exists");
     fs::write(&path, "x").expect("the file is written");
-    let old = Timestamps { last_access: time(100, 0), last_modification: time(100, 0) };
+    let old = Timestamps {
+        last_access: time(100, 0),
+        last_modification: time(100, 0),
+    };
     let backdate = |name: &str| {
-        rustix::fs::utimensat(CWD, mount.path(name), &old, AtFlags::empty()).expect("times were set")
+        rustix::fs::utimensat(CWD, mount.path(name), &old, AtFlags::empty())
+            .expect("times were set")
     };
     backdate("f");
     let before = stat("f");
     set_mode(&mount, "f", 0o600);
     assert_eq!(stat("f").mtime(), 100);
     assert!((stat("f").ctime(), stat("f").ctime_nsec()) > (before.ctime(), before.ctime_nsec()));
-    let file = File::options().write(true).open(&path).expect("the file opens");
+    let file = File::options()
+        .write(true)
+        .open(&path)
+        .expect("the file opens");
     std::os::unix::fs::FileExt::write_all_at(&file, b"y", 0).expect("the data is written");
     assert!(file.metadata().expect("the file exists").mtime() > 100);
     drop(file);
@@ -160,7 +226,11 @@ fn operations_update_the_times() {
     assert!(stat("").mtime() > 100, "after removing an entry");
     backdate("");
     fs::write(&path, "z").expect("the file is written");
-    assert_eq!(stat("").mtime(), 100, "writing a file does not change its folder");
+    assert_eq!(
+        stat("").mtime(),
+        100,
+        "writing a file does not change its folder"
+    );
     backdate("f");
     drop(File::create(&path).expect("the file is emptied"));
     assert!(stat("f").mtime() > 100, "emptied");
@@ -168,38 +238,68 @@ fn operations_update_the_times() {
 
 #[test]
 fn explicit_times_survive_the_last_close() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     let path = mount.path("f");
     let file = File::create(&path).expect("file was created");
     std::os::unix::fs::FileExt::write_all_at(&file, b"content", 0).expect("the data is written");
-    let times = Timestamps { last_access: time(1000, 5), last_modification: time(2000, 6) };
+    let times = Timestamps {
+        last_access: time(1000, 5),
+        last_modification: time(2000, 6),
+    };
     rustix::fs::futimens(&file, &times).expect("times were set");
-    file.set_permissions(Permissions::from_mode(0o751)).expect("the mode is changed");
+    file.set_permissions(Permissions::from_mode(0o751))
+        .expect("the mode is changed");
     drop(file);
     let stat = fs::metadata(&path).expect("the file exists");
-    assert_eq!((stat.mtime(), stat.mtime_nsec(), stat.mode() & 0o7777), (2000, 6, 0o751));
-    assert_eq!(mount.drive().node(mount.node_id("f")).expect("the file is committed").mtime.secs(), 2000);
+    assert_eq!(
+        (stat.mtime(), stat.mtime_nsec(), stat.mode() & 0o7777),
+        (2000, 6, 0o751)
+    );
+    assert_eq!(
+        mount
+            .drive()
+            .node(mount.node_id("f"))
+            .expect("the file is committed")
+            .mtime
+            .secs(),
+        2000
+    );
 }
 
 /// Returns true if the kernel asks FUSE file systems for birth times. This requires FUSE_STATX, which was
 /// added in Linux 6.6.
 fn kernel_supports_birth_times() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the version is read");
-    release.split('.').take(2).map(|number| number.parse().unwrap_or(0_u32)).ge([6, 6])
+    release
+        .split('.')
+        .take(2)
+        .map(|number| number.parse().unwrap_or(0_u32))
+        .ge([6, 6])
 }
 
 #[test]
 fn a_file_keeps_its_birth_time() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     if !kernel_supports_birth_times() {
         return skip("the kernel does not support birth times on FUSE");
     }
     let birth_time = |name: &str| {
-        fs::metadata(mount.path(name)).expect("the file exists").created().expect("the file has a birth time")
+        fs::metadata(mount.path(name))
+            .expect("the file exists")
+            .created()
+            .expect("the file has a birth time")
     };
     fs::write(mount.path("f"), "x").expect("the file is written");
     let first = birth_time("f");
-    let stored = mount.drive().node(mount.node_id("f")).expect("the file is committed").btime;
+    let stored = mount
+        .drive()
+        .node(mount.node_id("f"))
+        .expect("the file is committed")
+        .btime;
     let nanos = u64::try_from(stored.0).expect("the time is after 1970");
     assert_eq!(first, UNIX_EPOCH + Duration::from_nanos(nanos));
     fs::write(mount.path("f"), "more").expect("the file is written");
@@ -209,7 +309,8 @@ fn a_file_keeps_its_birth_time() {
 
 #[test]
 fn a_read_only_mount_rejects_changes() {
-    let Some(mount) = TestMount::with_options(TIME_LIMIT_S, |options| options.read_only = true) else {
+    let Some(mount) = TestMount::with_options(TIME_LIMIT_S, |options| options.read_only = true)
+    else {
         return;
     };
     mount.upload("f", b"x");

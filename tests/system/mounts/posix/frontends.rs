@@ -24,36 +24,78 @@ fn name(text: &str) -> Name {
 
 #[test]
 fn a_file_closed_in_the_mount_is_visible_elsewhere() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     let mut file = File::create(mount.path("f")).expect("file was created");
     file.write_all(b"half").expect("the data is written");
-    let draft = mount.download("f").expect_err("the file is not visible before it is closed");
+    let draft = mount
+        .download("f")
+        .expect_err("the file is not visible before it is closed");
     assert_eq!(draft.kind(), ErrorKind::NotFound);
     file.write_all(b" and whole").expect("the data is written");
     drop(file);
-    assert_eq!(mount.download("f").expect("the file is closed"), b"half and whole");
-    let mut file = File::options().write(true).open(mount.path("f")).expect("the file opens");
+    assert_eq!(
+        mount.download("f").expect("the file is closed"),
+        b"half and whole"
+    );
+    let mut file = File::options()
+        .write(true)
+        .open(mount.path("f"))
+        .expect("the file opens");
     file.write_all(b"HALF").expect("the data is written");
-    assert_eq!(mount.download("f").expect("the old version is sent"), b"half and whole");
+    assert_eq!(
+        mount.download("f").expect("the old version is sent"),
+        b"half and whole"
+    );
     file.sync_all().expect("the file is synced");
-    assert_eq!(mount.download("f").expect("the file is downloaded"), b"HALF and whole");
+    assert_eq!(
+        mount.download("f").expect("the file is downloaded"),
+        b"HALF and whole"
+    );
     fs::remove_file(mount.path("f")).expect("the file is removed");
-    assert_eq!(mount.download("f").expect_err("the file is removed").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        mount.download("f").expect_err("the file is removed").kind(),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
 fn upload_is_immediately_visible_in_the_mount() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     assert_eq!(errno(fs::metadata(mount.path("new"))), raw(Errno::NOENT));
-    assert_eq!(fs::read_dir(mount.path("")).expect("the folder is listed").count(), 0);
+    assert_eq!(
+        fs::read_dir(mount.path(""))
+            .expect("the folder is listed")
+            .count(),
+        0
+    );
     mount.upload("new", b"first");
-    assert_eq!(fs::read(mount.path("new")).expect("the file is read"), b"first");
-    assert_eq!(fs::read_dir(mount.path("")).expect("the folder is listed").count(), 1);
+    assert_eq!(
+        fs::read(mount.path("new")).expect("the file is read"),
+        b"first"
+    );
+    assert_eq!(
+        fs::read_dir(mount.path(""))
+            .expect("the folder is listed")
+            .count(),
+        1
+    );
     for round in 0..50_usize {
         let bytes = vec![round as u8; 1 + round * 5000];
         mount.upload("new", &bytes);
-        assert_eq!(fs::metadata(mount.path("new")).expect("the file exists").len(), bytes.len() as u64);
-        assert!(fs::read(mount.path("new")).expect("the file is read") == bytes, "round {round}");
+        assert_eq!(
+            fs::metadata(mount.path("new"))
+                .expect("the file exists")
+                .len(),
+            bytes.len() as u64
+        );
+        assert!(
+            fs::read(mount.path("new")).expect("the file is read") == bytes,
+            "round {round}"
+        );
     }
 }
 
@@ -91,8 +133,15 @@ fn changes_during_mount_startup_are_visible() {
                 mount.wait_notified(Duration::from_secs(60)),
                 "the kernel is not accepting notifications"
             );
-            let hidden: Vec<_> = names.iter().filter(|text| !point.join(text).exists()).collect();
-            assert!(hidden.is_empty(), "round {round}: {hidden:?} of {}", names.len());
+            let hidden: Vec<_> = names
+                .iter()
+                .filter(|text| !point.join(text).exists())
+                .collect();
+            assert!(
+                hidden.is_empty(),
+                "round {round}: {hidden:?} of {}",
+                names.len()
+            );
             mount.unmount().expect("nothing was written");
         });
     }
@@ -100,7 +149,9 @@ fn changes_during_mount_startup_are_visible() {
 
 #[test]
 fn readers_in_the_mount_see_only_whole_uploads() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     let content = |round: usize| vec![round as u8; [1, 30, 5000, 70_000][round % 4]];
     mount.upload("f", &content(0));
     let done = AtomicBool::new(false);
@@ -112,7 +163,11 @@ fn readers_in_the_mount_see_only_whole_uploads() {
                 while !done.load(Ordering::Acquire) {
                     let bytes = fs::read(mount.path("f")).expect("the file is read");
                     let first = *bytes.first().expect("no version is empty");
-                    assert!(bytes == content(first.into()), "{} bytes that match no version", bytes.len());
+                    assert!(
+                        bytes == content(first.into()),
+                        "{} bytes that match no version",
+                        bytes.len()
+                    );
                 }
             });
         }
@@ -122,7 +177,11 @@ fn readers_in_the_mount_see_only_whole_uploads() {
                 mount.upload("f", &bytes);
                 let actual = fs::read(mount.path("f")).expect("the file is read");
                 let first = actual.first();
-                assert!(actual == bytes, "round {round}: {} bytes of version {first:?}", actual.len());
+                assert!(
+                    actual == bytes,
+                    "round {round}: {} bytes of version {first:?}",
+                    actual.len()
+                );
             }
         });
         let result = uploads.join();
@@ -133,7 +192,9 @@ fn readers_in_the_mount_see_only_whole_uploads() {
 
 #[test]
 fn an_open_reader_keeps_its_version_when_it_reads_again() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     mount.upload("f", &vec![1; 300_000]);
     let mut file = File::open(mount.path("f")).expect("the file opens");
     let mut bytes = Vec::new();
@@ -143,30 +204,53 @@ fn an_open_reader_keeps_its_version_when_it_reads_again() {
     file.rewind().expect("the file seeks");
     file.read_to_end(&mut bytes).expect("the data is read");
     assert!(bytes == vec![1; 300_000], "the reader lost its version");
-    assert!(fs::read(mount.path("f")).expect("the file is read").iter().all(|b| *b == 2));
+    assert!(
+        fs::read(mount.path("f"))
+            .expect("the file is read")
+            .iter()
+            .all(|b| *b == 2)
+    );
 }
 
 #[test]
 fn renames_through_other_frontends_are_seen() {
-    let Some(mount) = TestMount::new() else { return };
-    let rename = |from: (NodeId, Name), to: (NodeId, Name)| {
-        mount.change(|drive| drive.rename(&dav_actor(), from, to)).expect("the file is renamed");
+    let Some(mount) = TestMount::new() else {
+        return;
     };
-    let folder =
-        mount.drive().make_folder(&dav_actor(), NodeId::ROOT, name("d"), 0o755).expect("folder was created");
+    let rename = |from: (NodeId, Name), to: (NodeId, Name)| {
+        mount
+            .change(|drive| drive.rename(&dav_actor(), from, to))
+            .expect("the file is renamed");
+    };
+    let folder = mount
+        .drive()
+        .make_folder(&dav_actor(), NodeId::ROOT, name("d"), 0o755)
+        .expect("folder was created");
     mount.upload("d/f", b"x");
     assert_eq!(fs::read(mount.path("d/f")).expect("the file is read"), b"x");
-    let inode = fs::metadata(mount.path("d/f")).expect("the file exists").ino();
+    let inode = fs::metadata(mount.path("d/f"))
+        .expect("the file exists")
+        .ino();
     rename((folder.id, name("f")), (NodeId::ROOT, name("g")));
     assert_eq!(errno(fs::metadata(mount.path("d/f"))), raw(Errno::NOENT));
-    assert_eq!(fs::metadata(mount.path("g")).expect("the file exists").ino(), inode);
+    assert_eq!(
+        fs::metadata(mount.path("g"))
+            .expect("the file exists")
+            .ino(),
+        inode
+    );
     rename((NodeId::ROOT, name("d")), (NodeId::ROOT, name("e")));
     assert!(mount.path("e").is_dir() && !mount.path("d").exists());
-    fs::write(mount.path("e/again"), "a folder that was moved goes on").expect("the file is written");
+    fs::write(mount.path("e/again"), "a folder that was moved goes on")
+        .expect("the file is written");
     mount.wait_until_closed("e/again");
-    let removed = mount.change(|drive| drive.remove(&dav_actor(), NodeId::ROOT, &name("e"), Unlink::Tree));
+    let removed =
+        mount.change(|drive| drive.remove(&dav_actor(), NodeId::ROOT, &name("e"), Unlink::Tree));
     removed.expect("the name is removed");
-    assert_eq!(errno(fs::metadata(mount.path("e/again"))), raw(Errno::NOENT));
+    assert_eq!(
+        errno(fs::metadata(mount.path("e/again"))),
+        raw(Errno::NOENT)
+    );
     let names: Vec<_> = fs::read_dir(mount.path(""))
         .expect("the folder is listed")
         .map(|e| e.expect("the entry is readable").file_name())
@@ -176,24 +260,38 @@ fn renames_through_other_frontends_are_seen() {
 
 #[test]
 fn a_cached_listing_shows_changes_of_other_frontends() {
-    let Some(mount) = TestMount::new() else { return };
-    let folder = mount.drive().make_folder(&dav_actor(), NodeId::ROOT, name("d"), 0o755);
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
+    let folder = mount
+        .drive()
+        .make_folder(&dav_actor(), NodeId::ROOT, name("d"), 0o755);
     let folder = folder.expect("folder was created").id;
-    let mut listing = rustix::fs::Dir::read_from(File::open(mount.path("d")).expect("the file opens"))
-        .expect("the folder is listed");
+    let mut listing =
+        rustix::fs::Dir::read_from(File::open(mount.path("d")).expect("the file opens"))
+            .expect("the folder is listed");
     let mut list_open_handle = || -> Vec<String> {
         listing.rewind();
-        let all = listing
-            .by_ref()
-            .map(|entry| entry.expect("the entry is readable").file_name().to_string_lossy().into_owned());
+        let all = listing.by_ref().map(|entry| {
+            entry
+                .expect("the entry is readable")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        });
         let mut names: Vec<String> = all.filter(|name| !name.starts_with('.')).collect();
         names.sort_unstable();
         names
     };
     let listed = || {
         let entries = fs::read_dir(mount.path("d")).expect("the folder is listed");
-        let all = entries
-            .map(|entry| entry.expect("the entry is readable").file_name().to_string_lossy().into_owned());
+        let all = entries.map(|entry| {
+            entry
+                .expect("the entry is readable")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        });
         let mut names: Vec<String> = all.collect();
         names.sort_unstable();
         names
@@ -214,7 +312,8 @@ fn a_cached_listing_shows_changes_of_other_frontends() {
             }
             2 => {
                 let victim = name(&expected.remove(0));
-                let removed = mount.change(|drive| drive.remove(&dav_actor(), folder, &victim, Unlink::File));
+                let removed =
+                    mount.change(|drive| drive.remove(&dav_actor(), folder, &victim, Unlink::File));
                 removed.expect("the name is removed");
                 continue;
             }
@@ -231,7 +330,9 @@ fn a_cached_listing_shows_changes_of_other_frontends() {
 
 #[test]
 fn unnotified_changes_are_found_when_a_file_is_opened() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     for name in ["made", "taken"] {
         assert_eq!(errno(fs::metadata(mount.path(name))), raw(Errno::NOENT));
         mount.upload_as(&silent_actor(), name, b"content");
@@ -245,46 +346,93 @@ fn unnotified_changes_are_found_when_a_file_is_opened() {
     let mut text = String::new();
     file.read_to_string(&mut text).expect("the text is read");
     assert_eq!(text, "content", "the upload was not seen");
-    let exclusive = File::options().write(true).create_new(true).open(mount.path("taken"));
+    let exclusive = File::options()
+        .write(true)
+        .create_new(true)
+        .open(mount.path("taken"));
     assert_eq!(errno(exclusive), raw(Errno::EXIST));
     mount.upload_as(&silent_actor(), "removed", b"content");
-    assert_eq!(fs::metadata(mount.path("removed")).expect("the file exists").len(), 7);
+    assert_eq!(
+        fs::metadata(mount.path("removed"))
+            .expect("the file exists")
+            .len(),
+        7
+    );
     mount
         .drive()
-        .remove(&silent_actor(), NodeId::ROOT, &name("removed"), Unlink::File)
+        .remove(
+            &silent_actor(),
+            NodeId::ROOT,
+            &name("removed"),
+            Unlink::File,
+        )
         .expect("the name is removed");
-    assert_eq!(errno(File::options().write(true).open(mount.path("removed"))), raw(Errno::NOENT));
+    assert_eq!(
+        errno(File::options().write(true).open(mount.path("removed"))),
+        raw(Errno::NOENT)
+    );
 }
 
 #[test]
 fn an_empty_new_file_is_visible_elsewhere() {
-    let Some(mount) = TestMount::new() else { return };
-    let created = rustix::fs::open(mount.path("lock"), OFlags::CREATE | OFlags::RDONLY, Mode::RUSR);
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
+    let created = rustix::fs::open(
+        mount.path("lock"),
+        OFlags::CREATE | OFlags::RDONLY,
+        Mode::RUSR,
+    );
     let created = created.expect("file was created");
     assert_eq!(mount.download("lock").expect("the file is downloaded"), b"");
     drop(created);
     fs::write(mount.path("log"), "lines").expect("the file is written");
     mount.wait_until_closed("log");
-    let truncating = rustix::fs::open(mount.path("log"), OFlags::TRUNC | OFlags::RDONLY, Mode::empty());
+    let truncating = rustix::fs::open(
+        mount.path("log"),
+        OFlags::TRUNC | OFlags::RDONLY,
+        Mode::empty(),
+    );
     drop(truncating.expect("the file opens"));
     assert_eq!(mount.download("log").expect("the file is closed"), b"");
 }
 
 #[test]
 fn a_webdav_lock_applies_to_the_mount() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     fs::write(mount.path("f"), "x").expect("the file is written");
     let root = mount.node_id("f");
-    let request = LockRequest { root, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
+    let request = LockRequest {
+        root,
+        deep: false,
+        shared: false,
+        owner_xml: String::new(),
+        timeout_s: 60,
+    };
     let locks = mount.drive().locks();
     mount.wait_until_closed("f");
-    let lock = locks.acquire(&dav_actor(), request).expect("the file is not open");
-    assert_eq!(errno(File::options().write(true).open(mount.path("f"))), raw(Errno::BUSY));
+    let lock = locks
+        .acquire(&dav_actor(), request)
+        .expect("the file is not open");
+    assert_eq!(
+        errno(File::options().write(true).open(mount.path("f"))),
+        raw(Errno::BUSY)
+    );
     assert_eq!(errno(fs::remove_file(mount.path("f"))), raw(Errno::BUSY));
-    assert_eq!(errno(fs::rename(mount.path("f"), mount.path("g"))), raw(Errno::BUSY));
+    assert_eq!(
+        errno(fs::rename(mount.path("f"), mount.path("g"))),
+        raw(Errno::BUSY)
+    );
     assert_eq!(fs::read(mount.path("f")).expect("the file is read"), b"x");
-    locks.release(&dav_actor(), &lock.token).expect("the handle is released");
+    locks
+        .release(&dav_actor(), &lock.token)
+        .expect("the handle is released");
     fs::write(mount.path("f"), "y").expect("the file is written");
     assert_eq!(mount.download("f").expect("the file is closed"), b"y");
-    assert_eq!(mount.drive().path_of(root).expect("the root has a path"), drive_path("f"));
+    assert_eq!(
+        mount.drive().path_of(root).expect("the root has a path"),
+        drive_path("f")
+    );
 }

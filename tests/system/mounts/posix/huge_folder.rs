@@ -29,8 +29,10 @@ fn name_count() -> u64 {
 /// Creates the folder `d` with its names.
 fn fill(mount: &TestMount) {
     let name = Name::new("d").expect("the name is valid");
-    let folder =
-        mount.drive().make_folder(&dav_actor(), NodeId::ROOT, name, 0o777).expect("folder was created");
+    let folder = mount
+        .drive()
+        .make_folder(&dav_actor(), NodeId::ROOT, name, 0o777)
+        .expect("folder was created");
     for ops in million::batches(mount.drive().catalog(), folder.id)
         .take((name_count() / million::BATCH_SIZE) as usize)
     {
@@ -44,8 +46,8 @@ fn fill(mount: &TestMount) {
 
 /// Lists the names in `d`, one after the other.
 fn listing(mount: &TestMount) -> impl Iterator<Item = String> {
-    let mut folder =
-        Dir::new(File::open(mount.path("d")).expect("the file opens")).expect("the folder is listed");
+    let mut folder = Dir::new(File::open(mount.path("d")).expect("the file opens"))
+        .expect("the folder is listed");
     std::iter::from_fn(move || {
         let entry = folder.read()?.expect("the entry is readable");
         Some(entry.file_name().to_string_lossy().into_owned())
@@ -70,7 +72,10 @@ struct ListingTally {
 
 impl ListingTally {
     fn new() -> ListingTally {
-        ListingTally { counts: vec![0; name_count() as usize], others: HashSet::new() }
+        ListingTally {
+            counts: vec![0; name_count() as usize],
+            others: HashSet::new(),
+        }
     }
 
     fn record(&mut self, name: String) {
@@ -83,13 +88,21 @@ impl ListingTally {
 
 #[test]
 fn huge_folders_are_listed_once_and_found_quickly() {
-    let Some(mount) = TestMount::with_time_limit(MOUNT_TIMEOUT_SECS) else { return };
+    let Some(mount) = TestMount::with_time_limit(MOUNT_TIMEOUT_SECS) else {
+        return;
+    };
     timed("made", || fill(&mount));
     check_lookups(&mount);
     let mut listed = ListingTally::new();
-    timed("listed", || listing(&mount).for_each(|name| listed.record(name)));
+    timed("listed", || {
+        listing(&mount).for_each(|name| listed.record(name))
+    });
     assert!(listed.others.is_empty(), "{:?}", listed.others);
-    assert_eq!(listed.counts.iter().position(|times| *times != 1), None, "a name is not listed exactly once");
+    assert_eq!(
+        listed.counts.iter().position(|times| *times != 1),
+        None,
+        "a name is not listed exactly once"
+    );
     list_during_churn(&mount);
 }
 
@@ -107,7 +120,11 @@ fn check_lookups(mount: &TestMount) {
             assert_eq!(errno(fs::metadata(missing)), raw(Errno::NOENT));
         }
     });
-    assert_within(elapsed, MAX_TIME_PER_OP * SAMPLES as u32 * 2, "looking up names");
+    assert_within(
+        elapsed,
+        MAX_TIME_PER_OP * SAMPLES as u32 * 2,
+        "looking up names",
+    );
 }
 
 /// Deletes and creates names on both sides of the current position of a listing. Returns the numbers of the
@@ -141,7 +158,11 @@ fn list_during_churn(mount: &TestMount) {
             }
         }
     });
-    assert!(deleted.len() as u64 > SAMPLES, "{} names were removed", deleted.len());
+    assert!(
+        deleted.len() as u64 > SAMPLES,
+        "{} names were removed",
+        deleted.len()
+    );
     for (number, times) in listed.counts.iter().enumerate() {
         let stayed = !deleted.contains(&(number as u64));
         assert!(
@@ -149,7 +170,14 @@ fn list_during_churn(mount: &TestMount) {
             "{number} is listed {times} times; not removed: {stayed}"
         );
     }
-    assert_within(churn_time, MAX_TIME_PER_OP * SAMPLES as u32 * 4, "creating and deleting names");
+    assert_within(
+        churn_time,
+        MAX_TIME_PER_OP * SAMPLES as u32 * 4,
+        "creating and deleting names",
+    );
     let remaining = listing(mount).count() as u64;
-    assert!(remaining > name_count() - deleted.len() as u64, "{remaining} names are left");
+    assert!(
+        remaining > name_count() - deleted.len() as u64,
+        "{remaining} names are left"
+    );
 }

@@ -19,23 +19,42 @@ fn spawn_waiter(mount: &TestMount) -> Child {
 
 #[test]
 fn a_lock_excludes_other_processes_and_a_waiter_can_be_killed() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     fs::write(mount.path("f"), "x").expect("the file is written");
     let file = File::open(mount.path("f")).expect("the file opens");
     flock(&file, FlockOperation::LockExclusive).expect("the file is locked");
     let other = File::open(mount.path("f")).expect("the file opens");
-    assert_eq!(flock(&other, FlockOperation::NonBlockingLockShared), Err(Errno::WOULDBLOCK));
+    assert_eq!(
+        flock(&other, FlockOperation::NonBlockingLockShared),
+        Err(Errno::WOULDBLOCK)
+    );
     let mut killed = spawn_waiter(&mount);
-    let timed_out =
-        Command::new("flock").args(["-w", "0.2", "f", "true"]).current_dir(mount.path("")).status();
-    assert_eq!(timed_out.expect("flock runs").code(), Some(1), "a second process got the lock");
+    let timed_out = Command::new("flock")
+        .args(["-w", "0.2", "f", "true"])
+        .current_dir(mount.path(""))
+        .status();
+    assert_eq!(
+        timed_out.expect("flock runs").code(),
+        Some(1),
+        "a second process got the lock"
+    );
     killed.kill().expect("the process is killed");
-    assert!(!killed.wait().expect("the waiter exits immediately").success());
+    assert!(
+        !killed
+            .wait()
+            .expect("the waiter exits immediately")
+            .success()
+    );
     let mut waiter = spawn_waiter(&mount);
     flock(&file, FlockOperation::Unlock).expect("the file is unlocked");
     assert!(waiter.wait().expect("the waiter exits").success());
     rustix::fs::fcntl_lock(
-        File::options().write(true).open(mount.path("f")).expect("the file opens"),
+        File::options()
+            .write(true)
+            .open(mount.path("f"))
+            .expect("the file opens"),
         FlockOperation::NonBlockingLockExclusive,
     )
     .expect("fcntl(2) locks work too");
@@ -43,7 +62,9 @@ fn a_lock_excludes_other_processes_and_a_waiter_can_be_killed() {
 
 #[test]
 fn other_frontends_respect_locks_and_writers() {
-    let Some(mount) = TestMount::new() else { return };
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
     fs::write(mount.path("f"), "x").expect("the file is written");
     let id = mount.node_id("f");
     let busy = || mount.drive().files_in_use().is_busy(id);
@@ -56,7 +77,10 @@ fn other_frontends_respect_locks_and_writers() {
     assert!(busy(), "locked");
     flock(&file, FlockOperation::Unlock).expect("the file is unlocked");
     assert!(!busy());
-    let writer = File::options().write(true).open(mount.path("f")).expect("the file opens");
+    let writer = File::options()
+        .write(true)
+        .open(mount.path("f"))
+        .expect("the file opens");
     assert!(busy(), "open for writing");
     drop(writer);
     assert!(becomes_idle());

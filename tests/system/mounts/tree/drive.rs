@@ -9,7 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-const WRITE: OpenFlags = OpenFlags { read: false, write: true, truncate: false };
+const WRITE: OpenFlags = OpenFlags {
+    read: false,
+    write: true,
+    truncate: false,
+};
 
 /// Accesses a drive through the same interface that a FUSE mount uses.
 pub struct DirectFrontend {
@@ -20,7 +24,11 @@ pub struct DirectFrontend {
 
 impl DirectFrontend {
     pub fn new(drive: &Arc<Drive>) -> Self {
-        Self { mount: drive.mount(), actor: silent_actor(), folder_count: AtomicU64::new(0) }
+        Self {
+            mount: drive.mount(),
+            actor: silent_actor(),
+            folder_count: AtomicU64::new(0),
+        }
     }
 
     /// Creates a node. A file is created as by open(2), written and closed.
@@ -37,7 +45,9 @@ impl DirectFrontend {
             NodeKind::Symlink => MakeKind::Symlink(b"target".to_vec()),
             _ => MakeKind::Fifo,
         };
-        self.mount.make(&self.actor, at, make_kind, 0o700).map(|node| node.id.0)
+        self.mount
+            .make(&self.actor, at, make_kind, 0o700)
+            .map(|node| node.id.0)
     }
 }
 
@@ -45,24 +55,43 @@ impl Frontend for DirectFrontend {
     type Handle = NodeId;
 
     fn new_folder(&self) -> NodeId {
-        let name = Name::new(format!("history {}", self.folder_count.fetch_add(1, Ordering::Relaxed)));
+        let name = Name::new(format!(
+            "history {}",
+            self.folder_count.fetch_add(1, Ordering::Relaxed)
+        ));
         let name = name.expect("the name is valid");
-        let created = self.mount.make(&self.actor, (NodeId::ROOT, name), MakeKind::Folder, 0o700);
+        let created = self
+            .mount
+            .make(&self.actor, (NodeId::ROOT, name), MakeKind::Folder, 0o700);
         created.expect("the folder is created").id
     }
 
     fn open(&self, folder: &NodeId, name: &Name) -> NodeId {
-        self.mount.lookup(*folder, name).expect("the name exists").id
+        self.mount
+            .lookup(*folder, name)
+            .expect("the name exists")
+            .id
     }
 
     fn stat(&self, node: &NodeId) -> NodeStat {
         let node = self.mount.node(*node).expect("the node exists");
-        NodeStat { number: node.id.0, kind: node.kind, nlink: node.nlink, size_bytes: node.size_bytes() }
+        NodeStat {
+            number: node.id.0,
+            kind: node.kind,
+            nlink: node.nlink,
+            size_bytes: node.size_bytes(),
+        }
     }
 
     fn names(&self, folder: &NodeId) -> BTreeMap<Name, u64> {
-        let listed = self.mount.list(*folder, None, usize::MAX).expect("the folder is listed");
-        listed.into_iter().map(|entry| (entry.name, entry.node.id.0)).collect()
+        let listed = self
+            .mount
+            .list(*folder, None, usize::MAX)
+            .expect("the folder is listed");
+        listed
+            .into_iter()
+            .map(|entry| (entry.name, entry.node.id.0))
+            .collect()
     }
 
     fn call(&self, _handles: &BTreeMap<u64, NodeId>, op: &Op) -> Result<Option<u64>, ErrorKind> {
@@ -83,9 +112,13 @@ impl Frontend for DirectFrontend {
                     RenameMode::NoReplace => RenameFlags::NoReplace,
                     RenameMode::Exchange => RenameFlags::Exchange,
                 };
-                mount.rename(actor, location(from), location(to), flags).map(|()| None)
+                mount
+                    .rename(actor, location(from), location(to), flags)
+                    .map(|()| None)
             }
-            Op::Lookup((folder, name)) => mount.lookup(NodeId(*folder), name).map(|node| Some(node.id.0)),
+            Op::Lookup((folder, name)) => mount
+                .lookup(NodeId(*folder), name)
+                .map(|node| Some(node.id.0)),
         };
         result.map_err(|error| error.kind())
     }

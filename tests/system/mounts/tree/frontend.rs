@@ -32,7 +32,11 @@ pub trait Frontend: Sync {
 
     /// Runs `op`, looking up the nodes that it refers to in `handles`. Returns the number of the affected
     /// node, if the call reports it.
-    fn call(&self, handles: &BTreeMap<u64, Self::Handle>, op: &Op) -> Result<Option<u64>, ErrorKind>;
+    fn call(
+        &self,
+        handles: &BTreeMap<u64, Self::Handle>,
+        op: &Op,
+    ) -> Result<Option<u64>, ErrorKind>;
 }
 
 /// A snapshot of a tree, as read by `walk`.
@@ -46,11 +50,19 @@ pub struct Snapshot<H> {
 pub fn walk<D: Frontend>(frontend: &D, root: D::Handle) -> Snapshot<D::Handle> {
     let stat = frontend.stat(&root);
     let number = stat.number;
-    let mut snapshot = Snapshot { root: number, nodes: BTreeMap::new(), handles: BTreeMap::new() };
+    let mut snapshot = Snapshot {
+        root: number,
+        nodes: BTreeMap::new(),
+        handles: BTreeMap::new(),
+    };
     let mut pending = vec![(stat, root)];
     while let Some((stat, node)) = pending.pop() {
         let number = stat.number;
-        let names = if stat.kind == NodeKind::Folder { frontend.names(&node) } else { BTreeMap::new() };
+        let names = if stat.kind == NodeKind::Folder {
+            frontend.names(&node)
+        } else {
+            BTreeMap::new()
+        };
         for (name, listed) in &names {
             let child = frontend.open(&node, name);
             let stat = frontend.stat(&child);
@@ -59,7 +71,9 @@ pub fn walk<D: Frontend>(frontend: &D, root: D::Handle) -> Snapshot<D::Handle> {
         }
         let before = snapshot.nodes.insert(number, (stat.clone(), names));
         assert!(
-            before.as_ref().is_none_or(|before| before.0 == stat && stat.kind != NodeKind::Folder),
+            before
+                .as_ref()
+                .is_none_or(|before| before.0 == stat && stat.kind != NodeKind::Folder),
             "found twice, and not as the same file: {before:?}, {stat:?}"
         );
         snapshot.handles.insert(number, node);

@@ -11,8 +11,13 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// Flags for a descriptor that needs no permission, and that can also refer to a symlink itself.
 const PATH_FLAGS: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-const NEW_FILE: OFlags = OFlags::CREATE.union(OFlags::EXCL).union(OFlags::WRONLY).union(OFlags::CLOEXEC);
-const LIST: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const NEW_FILE: OFlags = OFlags::CREATE
+    .union(OFlags::EXCL)
+    .union(OFlags::WRONLY)
+    .union(OFlags::CLOEXEC);
+const LIST: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::CLOEXEC);
 /// How many times to refresh the kernel's link count and retry a failed link.
 const MAX_LINK_RETRIES: usize = 5;
 
@@ -39,7 +44,12 @@ fn node_stat(stat: &Stat) -> NodeStat {
         FileType::Fifo => NodeKind::Fifo,
         other => panic!("unexpected type {other:?}"),
     };
-    NodeStat { number: stat.st_ino, kind, nlink: stat.st_nlink as u32, size_bytes: stat.st_size as u64 }
+    NodeStat {
+        number: stat.st_ino,
+        kind,
+        nlink: stat.st_nlink as u32,
+        size_bytes: stat.st_size as u64,
+    }
 }
 
 /// Creates a node. A file is also written and closed. Returns the inode number only for a file.
@@ -84,7 +94,10 @@ impl Frontend for TestMount {
 
     fn new_folder(&self) -> OwnedFd {
         let root = fs::open(self.path(""), PATH_FLAGS, Mode::empty()).expect("the mount opens");
-        let name = format!("history {}", fs::fstat(&root).expect("fstat(2) succeeds").st_nlink);
+        let name = format!(
+            "history {}",
+            fs::fstat(&root).expect("fstat(2) succeeds").st_nlink
+        );
         fs::mkdirat(&root, &name, Mode::RWXU).expect("folder was created");
         fs::openat(&root, &name, PATH_FLAGS, Mode::empty()).expect("the new folder opens")
     }
@@ -99,10 +112,18 @@ impl Frontend for TestMount {
 
     fn names(&self, folder: &OwnedFd) -> BTreeMap<Name, u64> {
         let listed = fs::openat(folder, ".", LIST, Mode::empty()).expect("the folder opens");
-        let entries = fs::Dir::new(listed).expect("it is listed").map(|entry| entry.expect("it is readable"));
-        let children = entries.filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b".."));
+        let entries = fs::Dir::new(listed)
+            .expect("it is listed")
+            .map(|entry| entry.expect("it is readable"));
+        let children =
+            entries.filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b".."));
         children
-            .map(|entry| (Name::new(entry.file_name().to_bytes()).expect("the name is valid"), entry.ino()))
+            .map(|entry| {
+                (
+                    Name::new(entry.file_name().to_bytes()).expect("the name is valid"),
+                    entry.ino(),
+                )
+            })
             .collect()
     }
 
@@ -117,7 +138,11 @@ impl Frontend for TestMount {
             Op::Unlink(location) | Op::Rmdir(location) => {
                 let (folder, name) = at(location);
                 let is_rmdir = matches!(op, Op::Rmdir(_));
-                let flags = if is_rmdir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+                let flags = if is_rmdir {
+                    AtFlags::REMOVEDIR
+                } else {
+                    AtFlags::empty()
+                };
                 fs::unlinkat(folder, name, flags).map(|()| None)
             }
             Op::Rename(from, to, mode) => {

@@ -64,7 +64,12 @@ impl Candidates {
     fn from_model(model: &Model) -> Self {
         let mut folders = model.folders();
         folders.truncate(FOLDERS);
-        let mut nodes: Vec<u64> = model.inodes.keys().copied().filter(|id| !model.is_folder(*id)).collect();
+        let mut nodes: Vec<u64> = model
+            .inodes
+            .keys()
+            .copied()
+            .filter(|id| !model.is_folder(*id))
+            .collect();
         nodes.push(model.root);
         Self { folders, nodes }
     }
@@ -84,14 +89,31 @@ impl Candidates {
                     4 => (NodeKind::Fifo, Vec::new()),
                     _ => (NodeKind::Folder, Vec::new()),
                 };
-                Op::Create(self.location(at), Inode { bytes, ..Inode::new(kind, 0) })
+                Op::Create(
+                    self.location(at),
+                    Inode {
+                        bytes,
+                        ..Inode::new(kind, 0)
+                    },
+                )
             }
-            Step::Link(node, at) => Op::Link(self.nodes[node as usize % self.nodes.len()], self.location(at)),
+            Step::Link(node, at) => Op::Link(
+                self.nodes[node as usize % self.nodes.len()],
+                self.location(at),
+            ),
             Step::Unlink(at) => Op::Unlink(self.location(at)),
             Step::Rmdir(at) => Op::Rmdir(self.location(at)),
             Step::Rename(from, to, flags) => {
-                let modes = [RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange];
-                Op::Rename(self.location(from), self.location(to), modes[flags as usize])
+                let modes = [
+                    RenameMode::Replace,
+                    RenameMode::NoReplace,
+                    RenameMode::Exchange,
+                ];
+                Op::Rename(
+                    self.location(from),
+                    self.location(to),
+                    modes[flags as usize],
+                )
             }
             Step::Lookup(at) => Op::Lookup(self.location(at)),
         }
@@ -99,14 +121,23 @@ impl Candidates {
 }
 
 /// Runs the calls of each thread, all threads at the same time.
-fn run<D: Frontend>(frontend: &D, before: &Snapshot<D::Handle>, ops: Vec<Vec<Op>>) -> Vec<Vec<Call>> {
+fn run<D: Frontend>(
+    frontend: &D,
+    before: &Snapshot<D::Handle>,
+    ops: Vec<Vec<Op>>,
+) -> Vec<Vec<Call>> {
     let ready = AtomicUsize::new(0);
     let time = AtomicU64::new(0);
     let tick = || time.fetch_add(1, Ordering::SeqCst);
     let call = |op: Op| {
         let called_at = tick();
         let result = frontend.call(&before.handles, &op);
-        Call { op, called_at, returned_at: tick(), result }
+        Call {
+            op,
+            called_at,
+            returned_at: tick(),
+            result,
+        }
     };
     let run_thread = |ops: Vec<Op>| {
         ready.fetch_add(1, Ordering::SeqCst);
@@ -117,8 +148,14 @@ fn run<D: Frontend>(frontend: &D, before: &Snapshot<D::Handle>, ops: Vec<Vec<Op>
         ops.into_iter().map(call).collect()
     };
     thread::scope(|scope| {
-        let threads: Vec<_> = ops.into_iter().map(|ops| scope.spawn(|| run_thread(ops))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
+        let threads: Vec<_> = ops
+            .into_iter()
+            .map(|ops| scope.spawn(|| run_thread(ops)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("no panic"))
+            .collect()
     })
 }
 
@@ -129,9 +166,15 @@ pub fn check_history<D: Frontend>(frontend: &D, rounds: &[Round]) {
     let mut used = BTreeSet::from([before.root]);
     for round in rounds {
         let candidates = Candidates::from_model(&model);
-        let ops = round.iter().map(|steps| steps.iter().map(|step| candidates.op(step)).collect()).collect();
+        let ops = round
+            .iter()
+            .map(|steps| steps.iter().map(|step| candidates.op(step)).collect())
+            .collect();
         let calls = run(frontend, &before, ops);
-        let root = before.handles.remove(&before.root).expect("the root is held during the walk");
+        let root = before
+            .handles
+            .remove(&before.root)
+            .expect("the root is held during the walk");
         let after = walk(frontend, root);
         let order = OrderSearch::new(&model, &calls, &after.nodes, &used).find();
         let (next, new) = order.unwrap_or_else(|| panic!("{}", report(&model, &calls, &after)));
@@ -146,13 +189,23 @@ fn report<H>(before: &Model, calls: &[Vec<Call>], after: &Snapshot<H>) -> String
     let inodes = before.inodes.iter();
     lines.extend(inodes.map(|(id, inode)| format!("  {id}: {:?} {:?}", inode.kind, inode.entries)));
     for (thread, calls) in calls.iter().enumerate() {
-        lines.push(format!("thread {thread}, with the times of call and return:"));
+        lines.push(format!(
+            "thread {thread}, with the times of call and return:"
+        ));
         let line = |call: &Call| {
-            format!("  {}-{} {:?} {:?}", call.called_at, call.returned_at, call.op, call.result)
+            format!(
+                "  {}-{} {:?} {:?}",
+                call.called_at, call.returned_at, call.op, call.result
+            )
         };
         lines.extend(calls.iter().map(line));
     }
     lines.push("the tree after:".to_owned());
-    lines.extend(after.nodes.values().map(|(stat, names)| format!("  {stat:?} {names:?}")));
+    lines.extend(
+        after
+            .nodes
+            .values()
+            .map(|(stat, names)| format!("  {stat:?} {names:?}")),
+    );
     lines.join("\n")
 }

@@ -48,7 +48,13 @@ impl<'a> OrderSearch<'a> {
         after: &'a BTreeMap<u64, (NodeStat, BTreeMap<Name, u64>)>,
         used: &'a BTreeSet<u64>,
     ) -> Self {
-        Self { before, calls, after, used, visited: HashSet::new() }
+        Self {
+            before,
+            calls,
+            after,
+            used,
+            visited: HashSet::new(),
+        }
     }
 
     /// Searches for a valid order. Returns the resulting tree, with placeholders replaced by the drive's real
@@ -56,8 +62,11 @@ impl<'a> OrderSearch<'a> {
     /// valid, they all result in the same tree, because each must match the tree that was read after the
     /// round.
     pub fn find(mut self) -> Option<(Model, BTreeSet<u64>)> {
-        let start =
-            State { applied_calls: [0; THREADS], tree: self.before.clone(), real_numbers: BTreeMap::new() };
+        let start = State {
+            applied_calls: [0; THREADS],
+            tree: self.before.clone(),
+            real_numbers: BTreeMap::new(),
+        };
         let end = self.search_from(&start)?;
         Some((renumbered(&end), end.real_numbers.into_values().collect()))
     }
@@ -69,7 +78,11 @@ impl<'a> OrderSearch<'a> {
         }
         (0..THREADS).find_map(|thread| {
             let next = self.step(state, thread)?;
-            if self.visited.insert(next.clone()) { self.search_from(&next) } else { None }
+            if self.visited.insert(next.clone()) {
+                self.search_from(&next)
+            } else {
+                None
+            }
         })
     }
 
@@ -91,9 +104,14 @@ impl<'a> OrderSearch<'a> {
         match call.result {
             Err(kind) => expected_errors.contains(&kind).then_some(next),
             Ok(number) => {
-                let placeholder = FIRST_PLACEHOLDER | (thread << 32 | state.applied_calls[thread]) as u64;
-                let node = expected_errors.is_empty().then(|| next.tree.apply(&call.op, placeholder))?;
-                number.is_none_or(|number| self.bind_number(&mut next, node, number)).then_some(next)
+                let placeholder =
+                    FIRST_PLACEHOLDER | (thread << 32 | state.applied_calls[thread]) as u64;
+                let node = expected_errors
+                    .is_empty()
+                    .then(|| next.tree.apply(&call.op, placeholder))?;
+                number
+                    .is_none_or(|number| self.bind_number(&mut next, node, number))
+                    .then_some(next)
             }
         }
     }
@@ -107,7 +125,10 @@ impl<'a> OrderSearch<'a> {
             return *bound_number == number;
         }
         let is_new = !self.used.contains(&number)
-            && state.real_numbers.values().all(|bound_number| *bound_number != number);
+            && state
+                .real_numbers
+                .values()
+                .all(|bound_number| *bound_number != number);
         state.real_numbers.insert(node, number);
         is_new
     }
@@ -121,7 +142,8 @@ impl<'a> OrderSearch<'a> {
             }
             let inode = &state.tree.inodes[&node];
             let (stat, names) = self.after.get(&number)?;
-            let size_matches = inode.kind != NodeKind::File || stat.size_bytes == inode.bytes.len() as u64;
+            let size_matches =
+                inode.kind != NodeKind::File || stat.size_bytes == inode.bytes.len() as u64;
             let node_matches = stat.kind == inode.kind && stat.nlink == state.tree.nlink(node);
             if !(size_matches && node_matches && names.keys().eq(inode.entries.keys())) {
                 return None;
@@ -136,10 +158,29 @@ impl<'a> OrderSearch<'a> {
 /// lost their last name.
 fn renumbered(state: &State) -> Model {
     let number = |node: &u64| state.real_numbers.get(node).copied().unwrap_or(*node);
-    let is_reachable = |(node, inode): &(&u64, &Inode)| **node == state.tree.root || inode.name_count > 0;
-    let inodes = state.tree.inodes.iter().filter(is_reachable).map(|(node, inode)| {
-        let entries = inode.entries.iter().map(|(name, node)| (name.clone(), number(node))).collect();
-        (number(node), Inode { entries, ..inode.clone() })
-    });
-    Model { root: state.tree.root, inodes: inodes.collect() }
+    let is_reachable =
+        |(node, inode): &(&u64, &Inode)| **node == state.tree.root || inode.name_count > 0;
+    let inodes = state
+        .tree
+        .inodes
+        .iter()
+        .filter(is_reachable)
+        .map(|(node, inode)| {
+            let entries = inode
+                .entries
+                .iter()
+                .map(|(name, node)| (name.clone(), number(node)))
+                .collect();
+            (
+                number(node),
+                Inode {
+                    entries,
+                    ..inode.clone()
+                },
+            )
+        });
+    Model {
+        root: state.tree.root,
+        inodes: inodes.collect(),
+    }
 }

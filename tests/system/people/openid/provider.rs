@@ -74,13 +74,20 @@ impl TokenKey {
     /// Generates a 2048-bit RSA key with openssl, and stores it in `file`.
     pub fn rsa(file: &Path) -> TokenKey {
         let path = file.display().to_string();
-        let kind = ["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"];
+        let kind = [
+            "genpkey",
+            "-algorithm",
+            "RSA",
+            "-pkeyopt",
+            "rsa_keygen_bits:2048",
+        ];
         process::ok("openssl", &[&kind[..], &["-out", &path]].concat(), 60);
         let private = std::fs::read_to_string(file).expect("the key was written");
         let pair = KeyPair::from_pem(&private).expect("the key is made");
         // The public key is a DER sequence of two integers, the modulus (257 bytes) and the exponent. Source:
         // RFC 8017, appendix A.1.1.
-        let [n, e] = [9..265, 267..270].map(|part| URL_SAFE_NO_PAD.encode(&pair.public_key_raw()[part]));
+        let [n, e] =
+            [9..265, 267..270].map(|part| URL_SAFE_NO_PAD.encode(&pair.public_key_raw()[part]));
         let public = json!({ "kty": "RSA", "alg": "RS256", "kid": "2", "n": n, "e": e });
         TokenKey { pair, public }
     }
@@ -154,9 +161,13 @@ impl State {
         while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head)? > 0 {}
         let field = |name: &str| {
             let mut fields = head.lines().filter_map(|line| line.split_once(": "));
-            fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
+            fields
+                .find(|(key, _)| key.eq_ignore_ascii_case(name))
+                .map(|(_, value)| value.to_owned())
         };
-        let length = field("content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
+        let length = field("content-length")
+            .and_then(|length| length.parse().ok())
+            .unwrap_or(0);
         let mut body = vec![0; length];
         stream.read_exact(&mut body)?;
         let target = head.split(' ').nth(1).unwrap_or_default();
@@ -165,7 +176,9 @@ impl State {
             "/.well-known/openid-configuration" if self.behavior.lock().redirects_discovery => {
                 (302, format!("{}/moved", self.url), json!({}))
             }
-            "/.well-known/openid-configuration" | "/moved" => (200, String::new(), self.discovery_document()),
+            "/.well-known/openid-configuration" | "/moved" => {
+                (200, String::new(), self.discovery_document())
+            }
             "/keys" => {
                 let keys = json!({ "keys": [self.behavior.lock().key.public] });
                 (200, String::new(), keys)
@@ -178,9 +191,10 @@ impl State {
             "/token" => {
                 let form = fields(&String::from_utf8_lossy(&body));
                 let tokens = self.redeem_code(&form, &field("authorization").unwrap_or_default());
-                tokens.map_or((400, String::new(), json!({ "error": "invalid_grant" })), |tokens| {
-                    (200, String::new(), tokens)
-                })
+                tokens.map_or(
+                    (400, String::new(), json!({ "error": "invalid_grant" })),
+                    |tokens| (200, String::new(), tokens),
+                )
             }
             _ => (404, String::new(), json!({})),
         };
@@ -211,12 +225,23 @@ impl State {
 
     /// Logs a browser in. Returns the callback URL to redirect it to.
     fn authorize(&self, params: &HashMap<String, String>) -> String {
-        assert_eq!((&params["response_type"][..], &params["code_challenge_method"][..]), ("code", "S256"));
+        assert_eq!(
+            (
+                &params["response_type"][..],
+                &params["code_challenge_method"][..]
+            ),
+            ("code", "S256")
+        );
         let mut pending = self.pending.lock();
         let code = format!("code {}", params["state"]);
         let [nonce, challenge] = ["nonce", "code_challenge"].map(|name| params[name].clone());
         pending.insert(code.clone(), PendingLogin { nonce, challenge });
-        format!("{}?code={}&state={}", params["redirect_uri"], code.replace(' ', "%20"), params["state"])
+        format!(
+            "{}?code={}&state={}",
+            params["redirect_uri"],
+            code.replace(' ', "%20"),
+            params["state"]
+        )
     }
 
     /// Redeems an authorization code. Returns `None` unless the code, the client credentials and the PKCE
@@ -256,7 +281,10 @@ fn merged(mut defaults: Value, changes: &Value) -> Value {
     for (name, value) in changes.as_object().expect("there is an object") {
         defaults[name] = value.clone();
     }
-    defaults.as_object_mut().expect("there is an object").retain(|_, value| !value.is_null());
+    defaults
+        .as_object_mut()
+        .expect("there is an object")
+        .retain(|_, value| !value.is_null());
     defaults
 }
 
@@ -264,9 +292,12 @@ fn merged(mut defaults: Value, changes: &Value) -> Value {
 fn fields(text: &str) -> HashMap<String, String> {
     let decode = |text: &str| {
         let text = text.replace('+', " ");
-        let bytes = larder_core::percent::decoded(text.as_bytes()).expect("the field is percent-encoded");
+        let bytes =
+            larder_core::percent::decoded(text.as_bytes()).expect("the field is percent-encoded");
         String::from_utf8_lossy(&bytes).into_owned()
     };
     let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(name, value)| (decode(name), decode(value))).collect()
+    pairs
+        .map(|(name, value)| (decode(name), decode(value)))
+        .collect()
 }

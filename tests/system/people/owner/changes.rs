@@ -31,12 +31,21 @@ const OTHER_FILES: usize = 100;
 
 /// Returns true if a process has read part of the video, but not all of it. Source: proc_pid_fdinfo(5).
 fn is_reading(id: i32) -> bool {
-    let opened = fs::read_dir(format!("/proc/{id}/fd")).into_iter().flatten().flatten();
+    let opened = fs::read_dir(format!("/proc/{id}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
     let mut positions = opened.filter_map(|entry| {
         let is_video = fs::read_link(entry.path()).ok()?.ends_with("2026/film");
         let number = entry.file_name().into_string().ok()?;
         let fdinfo = fs::read_to_string(format!("/proc/{id}/fdinfo/{number}")).ok()?;
-        let position = fdinfo.lines().next()?.strip_prefix("pos:")?.trim().parse::<usize>().ok()?;
+        let position = fdinfo
+            .lines()
+            .next()?
+            .strip_prefix("pos:")?
+            .trim()
+            .parse::<usize>()
+            .ok()?;
         is_video.then_some(position)
     });
     positions.any(|position| (1..VIDEO_BYTES).contains(&position))
@@ -70,15 +79,21 @@ fn changes_are_published_after_an_inotify_overflow() {
     // Overflow the queue. Each iteration causes three events: the file is created, closed after writing, and
     // deleted.
     for _ in 0..=max_events / 2 {
-        fs::write(&temporary, "").and_then(|()| fs::remove_file(&temporary)).expect("there is space");
+        fs::write(&temporary, "")
+            .and_then(|()| fs::remove_file(&temporary))
+            .expect("there is space");
     }
     fs::write(sharing.folder.join("2026/sound"), "not reported").expect("the file is written");
     signal(publisher.id(), libc::SIGCONT);
-    assert!(eventually(|| sharing.read("/dav/home/shared/2026/sound") == b"not reported"));
+    assert!(eventually(
+        || sharing.read("/dav/home/shared/2026/sound") == b"not reported"
+    ));
 
     // Later changes are reported again.
     fs::write(sharing.folder.join("2026/sound"), "reported").expect("the file is written");
-    assert!(eventually(|| sharing.read("/dav/home/shared/2026/sound") == b"reported"));
+    assert!(eventually(
+        || sharing.read("/dav/home/shared/2026/sound") == b"reported"
+    ));
     assert!(!sharing.has_file("/dav/home/shared/temporary"));
 }
 
@@ -87,14 +102,25 @@ fn file_edited_during_hashing_is_rehashed() {
     let mut sharing = Sharing::with_video(VIDEO_BYTES);
     let publisher = sharing.publish();
     let published = || sharing.owner.json(&["status"], 60)["published"].clone();
-    let read_bytes = || published()["read_bytes"].as_u64().expect("the value is a number");
-    assert!(eventually(|| published()["complete"] == true && sharing.has_file(VIDEO)));
-    let video = File::options().write(true).open(sharing.folder.join("2026/film")).expect("the video opens");
+    let read_bytes = || {
+        published()["read_bytes"]
+            .as_u64()
+            .expect("the value is a number")
+    };
+    assert!(eventually(
+        || published()["complete"] == true && sharing.has_file(VIDEO)
+    ));
+    let video = File::options()
+        .write(true)
+        .open(sharing.folder.join("2026/film"))
+        .expect("the video opens");
     let mut before_bytes = 0;
     let is_stopped = (1..=ATTEMPTS).any(|attempt| {
         before_bytes = read_bytes();
         // A new mtime makes the publisher hash the file again.
-        video.set_modified(UNIX_EPOCH + Duration::from_secs(attempt)).expect("the time is set");
+        video
+            .set_modified(UNIX_EPOCH + Duration::from_secs(attempt))
+            .expect("the time is set");
         let mut is_stopped = false;
         let is_read = eventually(|| {
             is_stopped = stop_while_reading(publisher.id());
@@ -103,17 +129,30 @@ fn file_edited_during_hashing_is_rehashed() {
         assert!(is_read, "the video is not read again");
         is_stopped
     });
-    assert!(is_stopped, "the video was always hashed before the test could edit it");
+    assert!(
+        is_stopped,
+        "the video was always hashed before the test could edit it"
+    );
 
     // Make one edit in the part that was already read, and one in the rest.
     for at in [0, VIDEO_BYTES - EDIT.len()] {
-        video.write_all_at(EDIT, at as u64).expect("the video is written");
+        video
+            .write_all_at(EDIT, at as u64)
+            .expect("the video is written");
         sharing.video[at..][..EDIT.len()].copy_from_slice(EDIT);
     }
     signal(publisher.id(), libc::SIGCONT);
     let hash = ChunkId::from_body(&sharing.video).to_string();
-    assert!(eventually(|| sharing.video_meta()["hash"] == hash), "{}", sharing.video_meta());
-    assert_eq!(read_bytes() - before_bytes, VIDEO_BYTES as u64, "a torn read was counted as complete");
+    assert!(
+        eventually(|| sharing.video_meta()["hash"] == hash),
+        "{}",
+        sharing.video_meta()
+    );
+    assert_eq!(
+        read_bytes() - before_bytes,
+        VIDEO_BYTES as u64,
+        "a torn read was counted as complete"
+    );
     assert!(sharing.read(VIDEO) == sharing.video);
 }
 
@@ -129,19 +168,32 @@ fn unresponsive_owner_delays_only_changes_to_its_own_files() {
     let folder = owner.path("notes");
     fs::create_dir(&folder).expect("the folder is created");
     let notes: Vec<String> = (0..NOTES).map(|number| format!("note {number}")).collect();
-    notes.iter().for_each(|note| fs::write(folder.join(note), note).expect("the file is written"));
+    notes
+        .iter()
+        .for_each(|note| fs::write(folder.join(note), note).expect("the file is written"));
     let publisher = publish(&owner, &folder);
     let shared = home.mount_point().join("shared");
-    assert!(eventually(|| notes.iter().all(|note| shared.join(note).exists())), "{}", home.log());
+    assert!(
+        eventually(|| notes.iter().all(|note| shared.join(note).exists())),
+        "{}",
+        home.log()
+    );
     freeze(publisher.id());
     // To append to a file, the server needs its last chunk, which only the owner has.
     let append = |note: &String| -> std::io::Result<()> {
-        File::options().append(true).open(shared.join(note))?.write_all(b"changed")
+        File::options()
+            .append(true)
+            .open(shared.join(note))?
+            .write_all(b"changed")
     };
     std::thread::scope(|scope| {
-        let appends: Vec<_> = notes.iter().map(|note| scope.spawn(move || append(note))).collect();
+        let appends: Vec<_> = notes
+            .iter()
+            .map(|note| scope.spawn(move || append(note)))
+            .collect();
         for number in 0..OTHER_FILES {
-            fs::write(home.mount_point().join(number.to_string()), "text").expect("the file is written");
+            fs::write(home.mount_point().join(number.to_string()), "text")
+                .expect("the file is written");
         }
         let is_any_finished = appends.iter().any(|append| append.is_finished());
         signal(publisher.id(), libc::SIGCONT);

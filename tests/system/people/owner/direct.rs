@@ -23,7 +23,11 @@ const ATTEMPTS: usize = 4;
 fn members_on_the_same_network_read_directly_from_the_owner() {
     let home = TestEnv::new();
     let server = home.start();
-    home.run(&["project", "change", "home", "--member-peers", "true"], TIMEOUT_SECS).ok();
+    home.run(
+        &["project", "change", "home", "--member-peers", "true"],
+        TIMEOUT_SECS,
+    )
+    .ok();
     let proxy = Proxy::start(server.address());
     let owner = TestEnv::new();
     owner.log_in(proxy.address());
@@ -32,7 +36,8 @@ fn members_on_the_same_network_read_directly_from_the_owner() {
     let video = Random::seeded().bytes(VIDEO_BYTES);
     fs::write(folder.join("film"), &video).expect("the file is written");
     // The server keeps nothing, so that each download needs the owner.
-    let mut command = owner.command(&["publish", "--direct-port", "0", "--keep-at-server", "never"]);
+    let mut command =
+        owner.command(&["publish", "--direct-port", "0", "--keep-at-server", "never"]);
     let _publisher = LineProcess::start(command.arg(&folder).arg("home/shared"));
     let member = TestEnv::new();
     member.log_in_as(server.address(), ["ben", &add_user(&home, "ben")]);
@@ -40,30 +45,50 @@ fn members_on_the_same_network_read_directly_from_the_owner() {
     let request = json!({ "file_path": "shared/film", "request_mode": "delta" }).to_string();
     let offers_direct = || {
         let mut device = device_client(&member, server.address());
-        let response = device.send("POST", "/api/projects/home/files/download", &[JSON], request.as_bytes());
+        let response = device.send(
+            "POST",
+            "/api/projects/home/files/download",
+            &[JSON],
+            request.as_bytes(),
+        );
         let requested = response.ok().filter(TestResponse::is_success);
         requested.is_some_and(|response| response.json()["transfer_info"]["protocol"] == "http")
     };
-    assert!(eventually(offers_direct), "the server does not know where the owner's machine is");
+    assert!(
+        eventually(offers_direct),
+        "the server does not know where the owner's machine is"
+    );
     let download = |name: &str| {
         let target = member.path(name).display().to_string();
         let url = format!("http://{}", server.address());
-        member.run(&["copy", "home/shared/film", &target, "--server", &url], TIMEOUT_SECS)
+        member.run(
+            &["copy", "home/shared/film", &target, "--server", &url],
+            TIMEOUT_SECS,
+        )
     };
     let is_direct = |attempt: usize| {
         let sent_before = proxy.bytes_to_server();
         let name = format!("copy {attempt}");
         download(&name).ok();
-        assert!(fs::read(member.path(&name)).expect("the file is read") == video, "the content differs");
+        assert!(
+            fs::read(member.path(&name)).expect("the file is read") == video,
+            "the content differs"
+        );
         let relayed_bytes = proxy.bytes_to_server() - sent_before;
         println!("{relayed_bytes} bytes went through the server");
         relayed_bytes < video.len() as u64 / 20
     };
-    assert!((0..ATTEMPTS).any(is_direct), "the video went through the server");
+    assert!(
+        (0..ATTEMPTS).any(is_direct),
+        "the video went through the server"
+    );
 
     server.client().ok("DELETE", "/api/users/ben", &[], b"");
     let rejected = download("later");
-    assert!(rejected.code() > 0 && !member.path("later").exists(), "{rejected}");
+    assert!(
+        rejected.code() > 0 && !member.path("later").exists(),
+        "{rejected}"
+    );
     server.stop();
     home.assert_no_panic();
 }

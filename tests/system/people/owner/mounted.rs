@@ -37,7 +37,15 @@ const OTHER_FILES_TIMEOUT: Duration = Duration::from_secs(40);
 /// Returns the names in a folder.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("the folder is listed");
-    entries.map(|entry| entry.expect("it is readable").file_name().to_string_lossy().into_owned()).collect()
+    entries
+        .map(|entry| {
+            entry
+                .expect("it is readable")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        })
+        .collect()
 }
 
 /// A server, an owner behind a proxy, and a member with another account who has mounted the project.
@@ -75,8 +83,17 @@ impl World {
             "false",
         ]);
         member.log_in_as(server.address(), ["ben", &add_user(&server_env, "ben")]);
-        let mounted = member.mount_home(server.address()).unwrap_or_else(|reason| panic!("{reason}"));
-        Some(World { server_env, server, proxy, owner, member, mounted })
+        let mounted = member
+            .mount_home(server.address())
+            .unwrap_or_else(|reason| panic!("{reason}"));
+        Some(World {
+            server_env,
+            server,
+            proxy,
+            owner,
+            member,
+            mounted,
+        })
     }
 
     /// Publishes `folder`, and waits until the member sees all of it.
@@ -85,7 +102,11 @@ impl World {
         let publisher = LineProcess::start(command.arg(folder).arg("home/shared"));
         let all = files(folder);
         let is_seen = || files(&self.file("")) == all;
-        assert!(within(Duration::from_secs(TIMEOUT_SECS), is_seen), "{}", self.member.log());
+        assert!(
+            within(Duration::from_secs(TIMEOUT_SECS), is_seen),
+            "{}",
+            self.member.log()
+        );
         publisher
     }
 
@@ -108,13 +129,18 @@ impl World {
 
     /// Lets the owner send `bytes` more bytes, and stalls its traffic after that.
     fn allow(&self, bytes: usize) {
-        self.proxy.pause_sending_at(Some(self.proxy.bytes_to_server() + bytes as u64));
+        self.proxy
+            .pause_sending_at(Some(self.proxy.bytes_to_server() + bytes as u64));
     }
 
     /// Waits until the owner has used up its allowance.
     #[track_caller]
     fn wait_until_stalled(&self) {
-        assert!(eventually(|| self.proxy.is_paused()), "the video is not being read\n{}", self.member.log());
+        assert!(
+            eventually(|| self.proxy.is_paused()),
+            "the video is not being read\n{}",
+            self.member.log()
+        );
     }
 
     fn stop(self) {
@@ -132,7 +158,9 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
     while let Some(next) = folders.pop() {
         // While files are still being published, a folder may not be there yet.
         for entry in fs::read_dir(next).into_iter().flatten().flatten() {
-            let Ok(metadata) = entry.metadata() else { continue };
+            let Ok(metadata) = entry.metadata() else {
+                continue;
+            };
             let path = entry.path();
             if metadata.is_dir() {
                 folders.push(path);
@@ -146,20 +174,36 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
 
 #[test]
 fn members_open_individual_files_of_a_published_toolchain() {
-    let Some(world) = World::new(&["rustc"]) else { return };
+    let Some(world) = World::new(&["rustc"]) else {
+        return;
+    };
     let sysroot = PathBuf::from(ok("rustc", &["--print", "sysroot"], 60).stdout.trim());
-    let folder = if is_scaled_up() { sysroot } else { sysroot.join("lib") };
+    let folder = if is_scaled_up() {
+        sysroot
+    } else {
+        sysroot.join("lib")
+    };
     let before_bytes = stored_bytes(&world.server_env.data_dir());
     let _publisher = world.publish(&folder);
     let files = files(&folder);
     let grown_bytes = stored_bytes(&world.server_env.data_dir()).saturating_sub(before_bytes);
     let shared_bytes: u64 = files.values().sum();
-    println!("{} files of {shared_bytes} bytes took {grown_bytes} bytes on the server", files.len());
-    assert!(grown_bytes < shared_bytes / 50, "{grown_bytes} bytes for {shared_bytes}");
+    println!(
+        "{} files of {shared_bytes} bytes took {grown_bytes} bytes on the server",
+        files.len()
+    );
+    assert!(
+        grown_bytes < shared_bytes / 50,
+        "{grown_bytes} bytes for {shared_bytes}"
+    );
 
     // Two members read the same file at the same time.
-    let opened = files.iter().filter(|(_, bytes)| **bytes <= MAX_READ_FILE_BYTES);
-    let (name, bytes) = opened.max_by_key(|(_, bytes)| **bytes).expect("there is a file");
+    let opened = files
+        .iter()
+        .filter(|(_, bytes)| **bytes <= MAX_READ_FILE_BYTES);
+    let (name, bytes) = opened
+        .max_by_key(|(_, bytes)| **bytes)
+        .expect("there is a file");
     let name = name.to_str().expect("the path is UTF-8");
     let expected = fs::read(folder.join(name)).expect("the file is readable");
     let mut client = world.server.client();
@@ -171,7 +215,10 @@ fn members_open_individual_files_of_a_published_toolchain() {
         assert!(other.join().expect("the reader did not panic").body == expected);
     });
     let sent_bytes = world.proxy.bytes_to_server() - sent_before;
-    assert!(sent_bytes < bytes * 3 / 2, "{sent_bytes} bytes left the owner's machine for {bytes} of {name}");
+    assert!(
+        sent_bytes < bytes * 3 / 2,
+        "{sent_bytes} bytes left the owner's machine for {bytes} of {name}"
+    );
     world.stop();
 }
 
@@ -200,22 +247,45 @@ fn mounted_read_survives_host_pauses_and_crashes() {
             "the publisher does not pause"
         );
         world.proxy.pause_sending_at(None);
-        assert!(eventually(|| !world.is_online()), "the server does not learn of the pause");
+        assert!(
+            eventually(|| !world.is_online()),
+            "the server does not learn of the pause"
+        );
         world.owner.run(&["resume", "--up"], 60).ok();
-        assert!(reading.join().expect("no panic").expect("the video arrives") == video);
+        assert!(
+            reading
+                .join()
+                .expect("no panic")
+                .expect("the video arrives")
+                == video
+        );
     });
 
     // The owner is offline again. This affects only the files that the owner's device hosts.
     let mut client = world.server.client();
     for n in 0..OTHER_FILES {
-        client.ok("PUT", &format!("/dav/home/{n}"), &[], n.to_string().as_bytes());
+        client.ok(
+            "PUT",
+            &format!("/dav/home/{n}"),
+            &[],
+            n.to_string().as_bytes(),
+        );
     }
-    assert!(eventually(|| !world.is_online()), "the server does not learn that the owner is gone");
+    assert!(
+        eventually(|| !world.is_online()),
+        "the server does not learn that the owner is gone"
+    );
     let plain = world.member.path("plain");
     fs::create_dir(&plain).expect("the folder is created");
-    let synced = world.member.run(&["sync", &plain.display().to_string(), "home"], TIMEOUT_SECS);
+    let synced = world.member.run(
+        &["sync", &plain.display().to_string(), "home"],
+        TIMEOUT_SECS,
+    );
     assert!(
-        synced.code() == 75 && synced.stdout.contains("Deferred to a later run: shared/later"),
+        synced.code() == 75
+            && synced
+                .stdout
+                .contains("Deferred to a later run: shared/later"),
         "{synced}"
     );
     assert!(plain.join("0").exists(), "{synced}");
@@ -226,18 +296,33 @@ fn mounted_read_survives_host_pauses_and_crashes() {
         for n in 0..OTHER_FILES {
             let file = world.member.mount_point().join(n.to_string());
             assert!(eventually(|| file.exists()), "{n} does not appear");
-            assert_eq!(fs::read(file).expect("the file is on the server"), n.to_string().as_bytes());
+            assert_eq!(
+                fs::read(file).expect("the file is on the server"),
+                n.to_string().as_bytes()
+            );
         }
-        assert_within(started.elapsed(), OTHER_FILES_TIMEOUT, "reading the other files");
+        assert_within(
+            started.elapsed(),
+            OTHER_FILES_TIMEOUT,
+            "reading the other files",
+        );
         let _publisher = world.publish(&folder);
-        assert_eq!(waiting.join().expect("no panic").expect("the owner is back"), b"kept here");
+        assert_eq!(
+            waiting
+                .join()
+                .expect("no panic")
+                .expect("the owner is back"),
+            b"kept here"
+        );
     });
     world.stop();
 }
 
 #[test]
 fn read_times_out_if_the_owner_stays_offline() {
-    let Some(world) = World::with_deadline("2", &[]) else { return };
+    let Some(world) = World::with_deadline("2", &[]) else {
+        return;
+    };
     let folder = world.owner.path("footage");
     fs::create_dir(&folder).expect("the folder is created");
     fs::write(folder.join("film"), "kept here").expect("the file is written");
@@ -245,33 +330,60 @@ fn read_times_out_if_the_owner_stays_offline() {
     let publisher = world.publish(&folder);
     let video = world.file("film");
     // The mount reports which device must be online.
-    let status = || world.member.json(&["status", &video.display().to_string()], 60);
+    let status = || {
+        world
+            .member
+            .json(&["status", &video.display().to_string()], 60)
+    };
     let device = world.video_meta()["held_by"][0]["name"].clone();
-    assert!(eventually(|| status()["held_by"][0] == device), "{device}: {}", status());
+    assert!(
+        eventually(|| status()["held_by"][0] == device),
+        "{device}: {}",
+        status()
+    );
     let mut name = [0; 300];
     let length = getxattr(&video, "user.larder.held_by", &mut name).expect("the attribute exists");
-    assert_eq!(device, String::from_utf8_lossy(&name[..length]).into_owned());
+    assert_eq!(
+        device,
+        String::from_utf8_lossy(&name[..length]).into_owned()
+    );
 
     let time_out = |file: &Path| {
-        assert!(eventually(|| !world.is_online()), "the server does not learn that the owner sends nothing");
+        assert!(
+            eventually(|| !world.is_online()),
+            "the server does not learn that the owner sends nothing"
+        );
         let started = Instant::now();
         assert_eq!(errno(fs::read(file)), Some(Errno::TIMEDOUT.raw_os_error()));
         assert_within(started.elapsed(), Duration::from_secs(15), "a read");
         started.elapsed()
     };
     drop(publisher);
-    assert!(time_out(&video) >= Duration::from_secs(1), "the owner may come back until the deadline");
+    assert!(
+        time_out(&video) >= Duration::from_secs(1),
+        "the owner may come back until the deadline"
+    );
 
     // Reads also time out during a scheduled upload pause. Use a second file, because the first arrives once
     // the owner is back.
     let sound = world.file("sound");
     let _publisher = world.publish(&folder);
-    assert!(eventually(|| world.is_online()), "the owner does not come back");
-    let limit = |limit: &str| eventually(|| world.owner.run(&["limit", "--up", limit], 60).code() == 0);
-    assert!(limit(&pause_around(0)), "the publisher does not accept the limit");
+    assert!(
+        eventually(|| world.is_online()),
+        "the owner does not come back"
+    );
+    let limit =
+        |limit: &str| eventually(|| world.owner.run(&["limit", "--up", limit], 60).code() == 0);
+    assert!(
+        limit(&pause_around(0)),
+        "the publisher does not accept the limit"
+    );
     time_out(&sound);
     assert!(limit("off"), "the publisher does not accept the limit");
-    assert!(eventually(|| fs::read(&sound).is_ok_and(|text| text == b"here, too")), "the pause does not end");
+    assert!(
+        eventually(|| fs::read(&sound).is_ok_and(|text| text == b"here, too")),
+        "the pause does not end"
+    );
     world.stop();
 }
 
@@ -283,28 +395,58 @@ fn member_can_edit_a_video_while_its_owner_is_offline() {
     let video = Random::seeded().bytes(VIDEO_BYTES);
     fs::write(folder.join("film"), &video).expect("the file is written");
     let publisher = world.publish(&folder);
-    let opened = File::options().read(true).write(true).open(world.file("film")).expect("the video opens");
+    let opened = File::options()
+        .read(true)
+        .write(true)
+        .open(world.file("film"))
+        .expect("the video opens");
     // Fetch only the chunks around the edit.
-    opened.read_exact_at(&mut vec![0; VIDEO_BYTES / 4], 0).expect("the owner sends them");
+    opened
+        .read_exact_at(&mut vec![0; VIDEO_BYTES / 4], 0)
+        .expect("the owner sends them");
     drop(publisher);
-    assert!(eventually(|| !world.is_online()), "the server does not learn that the owner is gone");
-    opened.write_all_at(EDIT, MIB).expect("the video is writable");
+    assert!(
+        eventually(|| !world.is_online()),
+        "the server does not learn that the owner is gone"
+    );
+    opened
+        .write_all_at(EDIT, MIB)
+        .expect("the video is writable");
     drop(opened);
     push(&world.member);
-    let rejected =
-        world.server.client().send("GET", "/dav/home/shared/film", &[], b"").expect("the server responds");
-    assert_eq!(rejected.status, 503, "hosted chunks must not be replaced with zeros");
-    let recovered = names(&world.member.mount_point()).into_iter().find(|name| name.starts_with("Recovered"));
+    let rejected = world
+        .server
+        .client()
+        .send("GET", "/dav/home/shared/film", &[], b"")
+        .expect("the server responds");
+    assert_eq!(
+        rejected.status, 503,
+        "hosted chunks must not be replaced with zeros"
+    );
+    let recovered = names(&world.member.mount_point())
+        .into_iter()
+        .find(|name| name.starts_with("Recovered"));
     assert_eq!(recovered, None);
 
     // Once the owner is back, the server completes the changed file. The owner keeps the old version.
     let publisher = world.publish(&folder);
     let is_complete = || world.video_meta()["residency"] == "available";
-    assert!(within(Duration::from_secs(TIMEOUT_SECS), is_complete), "{}", world.video_meta());
+    assert!(
+        within(Duration::from_secs(TIMEOUT_SECS), is_complete),
+        "{}",
+        world.video_meta()
+    );
     drop(publisher);
     assert!(fs::read(folder.join("film")).expect("the file is read") == video);
     let mut changed = video;
     changed[MIB as usize..][..EDIT.len()].copy_from_slice(EDIT);
-    assert!(world.server.client().ok("GET", "/dav/home/shared/film", &[], b"").body == changed);
+    assert!(
+        world
+            .server
+            .client()
+            .ok("GET", "/dav/home/shared/film", &[], b"")
+            .body
+            == changed
+    );
     world.stop();
 }

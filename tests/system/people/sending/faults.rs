@@ -12,7 +12,9 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 fn received_bytes(event: &Value) -> usize {
-    event["received_bytes"].as_u64().expect("the value is a number") as usize
+    event["received_bytes"]
+        .as_u64()
+        .expect("the value is a number") as usize
 }
 
 #[test]
@@ -40,11 +42,19 @@ fn damaged_partial_file_is_downloaded_again() {
     let running = world.receive_half(&sender);
     running.signal(libc::SIGINT);
     let interrupted = running.finish(TIMEOUT_S);
-    assert!(interrupted.code() == 75 && interrupted.stderr.contains("interrupted"), "{interrupted}");
-    let part =
-        fs::read_dir(world.ben.path("in/.film.mkv.larder-part")).expect("the part is kept").flatten().next();
-    let part = fs::File::options().write(true).open(part.expect("it has a file").path());
-    part.and_then(|part| part.write_all_at(&[0; 4096], 8192)).expect("the file is written");
+    assert!(
+        interrupted.code() == 75 && interrupted.stderr.contains("interrupted"),
+        "{interrupted}"
+    );
+    let part = fs::read_dir(world.ben.path("in/.film.mkv.larder-part"))
+        .expect("the part is kept")
+        .flatten()
+        .next();
+    let part = fs::File::options()
+        .write(true)
+        .open(part.expect("it has a file").path());
+    part.and_then(|part| part.write_all_at(&[0; 4096], 8192))
+        .expect("the file is written");
     world.receiver_proxy.pause_at(None);
     assert!(received_bytes(&last_event(world.receive(&sender))) > FILE_BYTES);
     sender.assert_succeeds();
@@ -65,8 +75,13 @@ fn transfer_survives_dropped_connections_and_a_server_restart() {
         [&world.sender_proxy, &world.receiver_proxy]
             .iter()
             .for_each(|proxy| proxy.redirect(Some(world.server.address())));
-        world.receiver_proxy.pause_at(Some(world.receiver_proxy.bytes_to_devices() + FILE_BYTES as u64 / 2));
-        assert!(eventually(|| world.receiver_proxy.is_paused()), "the transfer did not resume");
+        world.receiver_proxy.pause_at(Some(
+            world.receiver_proxy.bytes_to_devices() + FILE_BYTES as u64 / 2,
+        ));
+        assert!(
+            eventually(|| world.receiver_proxy.is_paused()),
+            "the transfer did not resume"
+        );
     }
     world.receiver_proxy.pause_at(None);
     assert!(received_bytes(&last_event(running.finish(TIMEOUT_S))) < 2 * FILE_BYTES + 4 * MIB);
@@ -112,12 +127,20 @@ fn killed_sender_resumes_in_the_same_room() {
         world.receiver_proxy.pause_at(None);
         if is_changed {
             let file = fs::File::options().write(true).open(path);
-            file.and_then(|file| file.write_all_at(b"other", 0)).expect("the file is written");
+            file.and_then(|file| file.write_all_at(b"other", 0))
+                .expect("the file is written");
         }
         let sender = world.send(&["film.mkv", "--room", &code]);
         let received = received_bytes(&last_event(running.finish(TIMEOUT_S)));
-        assert_eq!(received > 2 * FILE_BYTES + 3 * MIB, is_changed, "{received}");
-        assert!(received < 3 * FILE_BYTES + MIB, "parts of the old content must not be retried");
+        assert_eq!(
+            received > 2 * FILE_BYTES + 3 * MIB,
+            is_changed,
+            "{received}"
+        );
+        assert!(
+            received < 3 * FILE_BYTES + MIB,
+            "parts of the old content must not be retried"
+        );
         sender.assert_succeeds();
         world.assert_arrived("film.mkv");
     }
@@ -133,7 +156,10 @@ fn ctrl_c_at_the_sender_stops_both_ends_and_keeps_partial_data() {
     assert_eq!(sender.process.exit_status().code(), Some(75));
     world.receiver_proxy.pause_at(None);
     let finished = running.finish(TIMEOUT_S);
-    assert!(finished.code() == 1 && finished.stderr.contains("the sender canceled"), "{finished}");
+    assert!(
+        finished.code() == 1 && finished.stderr.contains("the sender canceled"),
+        "{finished}"
+    );
     // The transfer resumes even with a new code.
     let sender = world.send(&["film.mkv"]);
     assert!(received_bytes(&last_event(world.receive(&sender))) < 3 * FILE_BYTES - 3 * MIB);
@@ -148,7 +174,8 @@ fn modified_file_fails_at_both_ends() {
     let sender = world.send(&["film.mkv"]);
     let running = world.receive_half(&sender);
     let file = fs::File::options().write(true).open(path);
-    file.and_then(|file| file.write_all_at(b"other", 0)).expect("the file is written");
+    file.and_then(|file| file.write_all_at(b"other", 0))
+        .expect("the file is written");
     world.receiver_proxy.pause_at(None);
     let finished = running.finish(TIMEOUT_S);
     assert!(
@@ -176,7 +203,10 @@ fn full_disk_is_reported_at_both_ends() {
             full.code() == 1 && full.stderr.contains(why) && full.stderr.contains("free up space"),
             "{full}"
         );
-        assert_eq!(sender.next_event("failed")["reason"], "the receiver's disk is full");
+        assert_eq!(
+            sender.next_event("failed")["reason"],
+            "the receiver's disk is full"
+        );
     };
     check(running.finish(TIMEOUT_S), "No space left");
     // The next attempt detects the full disk before it starts.

@@ -14,8 +14,11 @@ const SECRET: &str = "meet me at the old oak. ";
 
 /// Gives the sender a folder with a long text.
 fn write_secret(world: &World) {
-    fs::write(world.create_file("plans/secret.txt", 0), SECRET.repeat(2 * MIB / SECRET.len()))
-        .expect("it is written");
+    fs::write(
+        world.create_file("plans/secret.txt", 0),
+        SECRET.repeat(2 * MIB / SECRET.len()),
+    )
+    .expect("it is written");
 }
 
 /// A room participant that knows only what the server knows: the proof that the sender presented to join the
@@ -30,30 +33,66 @@ impl Relay {
     /// Joins the sender's room, using the proof that is found in the recorded traffic `recorded`.
     fn join(world: &World, sender: &Sender, recorded: &[u8]) -> Relay {
         let text = String::from_utf8_lossy(recorded);
-        let proof = &text.split_once(r#""proof":""#).expect("the proof was sent").1[..64];
+        let proof = &text
+            .split_once(r#""proof":""#)
+            .expect("the proof was sent")
+            .1[..64];
         let room = format!("/api/rooms/{}", &sender.field("code")[..4]);
-        let mut relay =
-            Relay { client: Client::anonymous(world.server.address()), room, token: "7".repeat(64) };
-        assert_eq!(relay.call("POST", "/join", &json!({ "proof": proof })).status, 200);
+        let mut relay = Relay {
+            client: Client::anonymous(world.server.address()),
+            room,
+            token: "7".repeat(64),
+        };
+        assert_eq!(
+            relay
+                .call("POST", "/join", &json!({ "proof": proof }))
+                .status,
+            200
+        );
         relay
     }
 
     fn call(&mut self, method: &str, subpath: &str, body: &Value) -> TestResponse {
-        let fields = [("Content-Type", "application/json"), ("Larder-Room", &self.token)];
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        let response = self.client.send(method, &format!("{}{subpath}", self.room), &fields, body.as_bytes());
+        let fields = [
+            ("Content-Type", "application/json"),
+            ("Larder-Room", &self.token),
+        ];
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let response = self.client.send(
+            method,
+            &format!("{}{subpath}", self.room),
+            &fields,
+            body.as_bytes(),
+        );
         // The server aborts the response body of a canceled transfer.
-        response.unwrap_or(TestResponse { status: 0, headers: Vec::new(), body: Vec::new() })
+        response.unwrap_or(TestResponse {
+            status: 0,
+            headers: Vec::new(),
+            body: Vec::new(),
+        })
     }
 
     /// Accepts the offer without a signature, and asks for the content.
     fn download(&mut self) -> TestResponse {
         let offer = self.call("GET", "", &Value::Null).json()["transfers"][0]["offer_id"].clone();
         let path = |id: &Value, action: &str| {
-            format!("/file-transfer/{}/{action}", id.as_str().expect("there is an id"))
+            format!(
+                "/file-transfer/{}/{action}",
+                id.as_str().expect("there is an id")
+            )
         };
-        let transfer = self.call("POST", &path(&offer, "accept"), &json!({})).json();
-        self.call("GET", &path(&transfer["transfer_id"], "content"), &Value::Null)
+        let transfer = self
+            .call("POST", &path(&offer, "accept"), &json!({}))
+            .json();
+        self.call(
+            "GET",
+            &path(&transfer["transfer_id"], "content"),
+            &Value::Null,
+        )
     }
 }
 
@@ -72,7 +111,10 @@ fn script_receives_only_the_first_offer() {
     let [photo, _planted] = &two_offers(&world);
     let running = process::start(&mut without_drive(&world.ben, &["receive", "-", "in"]));
     let output = running.feed(world.link(photo).as_bytes()).finish(TIMEOUT_S);
-    assert!(output.code() == 1 && output.stderr.contains("also offers \"bin\""), "{output}");
+    assert!(
+        output.code() == 1 && output.stderr.contains("also offers \"bin\""),
+        "{output}"
+    );
     assert_eq!(world.names(), ["photo.jpg"]);
     process::run(world.receiver(photo).arg("--yes"), TIMEOUT_S).ok();
     assert!(world.ben.path("in/bin/sudo").exists());
@@ -86,11 +128,16 @@ fn terminal_asks_about_each_offer() {
     let world = World::new();
     let [photo, _planted] = &two_offers(&world);
     let dir = world.ben.path("in").display().to_string();
-    let mut running =
-        process::start(&mut process::on_terminal(&without_drive(&world.ben, &["receive", "-", &dir])));
+    let mut running = process::start(&mut process::on_terminal(&without_drive(
+        &world.ben,
+        &["receive", "-", &dir],
+    )));
     running.write(format!("{}\nn\ny\n", world.link(photo)).as_bytes());
     let output = running.finish(TIMEOUT_S).ok();
-    assert!(output.stdout.contains("offers photo.jpg (10 B)"), "{output}");
+    assert!(
+        output.stdout.contains("offers photo.jpg (10 B)"),
+        "{output}"
+    );
     assert_eq!(world.names(), ["bin"]);
 }
 
@@ -102,10 +149,18 @@ fn wrong_code_reveals_nothing_about_a_room() {
     let link = world.link(&sender);
     let (room, _) = link.split_once('#').expect("the link has words");
     world.receiver_proxy.record();
-    for (words, code, reason) in [("zoo-zoo-zoo-zoo", 1, "check the code"), ("zoo-zoo-zoo-zooo", 2, "zooo")] {
-        let wrong =
-            process::run(&mut without_drive(&world.ben, &["receive", &format!("{room}#{words}")]), TIMEOUT_S);
-        assert!(wrong.code() == code && wrong.stderr.contains(reason), "{wrong}");
+    for (words, code, reason) in [
+        ("zoo-zoo-zoo-zoo", 1, "check the code"),
+        ("zoo-zoo-zoo-zooo", 2, "zooo"),
+    ] {
+        let wrong = process::run(
+            &mut without_drive(&world.ben, &["receive", &format!("{room}#{words}")]),
+            TIMEOUT_S,
+        );
+        assert!(
+            wrong.code() == code && wrong.stderr.contains(reason),
+            "{wrong}"
+        );
     }
     let recorded = world.receiver_proxy.record();
     assert!(!recorded.is_empty() && !contains(&recorded, "plans") && !contains(&recorded, "admin"));
@@ -134,21 +189,33 @@ fn relay_cannot_read_a_cli_transfer() {
     let downloaded = Relay::join(&world, &sender, &recorded).download();
     assert!(!contains(&downloaded.body, SECRET));
     assert!(
-        sender.next_event("failed")["reason"].as_str().is_some_and(|reason| reason.contains("not signed"))
+        sender.next_event("failed")["reason"]
+            .as_str()
+            .is_some_and(|reason| reason.contains("not signed"))
     );
     world.receive(&sender).ok();
     let words = sender.field("code")[5..].to_owned();
     sender.assert_succeeds();
     world.assert_arrived("plans");
     recorded.extend(world.sender_proxy.record());
-    assert!(recorded.len() > 2 * MIB && !contains(&recorded, SECRET) && !contains(&recorded, &words));
+    assert!(
+        recorded.len() > 2 * MIB && !contains(&recorded, SECRET) && !contains(&recorded, &words)
+    );
     let content = SECRET.repeat(2 * MIB / SECRET.len());
     let hash = blake3::hash(content.as_bytes()).to_string();
-    assert!(!contains(&recorded, &hash), "the hash would let the server guess the content");
+    assert!(
+        !contains(&recorded, &hash),
+        "the hash would let the server guess the content"
+    );
 
     // Only the user can allow an unencrypted transfer.
     let sender = world.send(&["plans", "--plain"]);
-    assert!(contains(&Relay::join(&world, &sender, &world.sender_proxy.record()).download().body, SECRET));
+    assert!(contains(
+        &Relay::join(&world, &sender, &world.sender_proxy.record())
+            .download()
+            .body,
+        SECRET
+    ));
     assert_eq!(sender.next_event("accepted")["encrypted"], false);
     assert_eq!(sender.next_event("delivered")["verified"], false);
     assert_eq!(sender.process.exit_status().code(), Some(0));
@@ -161,22 +228,38 @@ fn relay_cannot_modify_a_cli_transfer() {
     let sender = world.send(&["plans"]);
     let rejected = |reason: &str| {
         let rejected = world.receive(&sender);
-        assert!(rejected.code() == 1 && rejected.stderr.contains(reason), "{reason}: {rejected}");
-        assert!(world.names().iter().all(|name| name == ".plans.larder-part"), "{:?}", world.names());
+        assert!(
+            rejected.code() == 1 && rejected.stderr.contains(reason),
+            "{reason}: {rejected}"
+        );
+        assert!(
+            world
+                .names()
+                .iter()
+                .all(|name| name == ".plans.larder-part"),
+            "{:?}",
+            world.names()
+        );
     };
     world.receiver_proxy.corrupt_content(true);
     rejected("arrived corrupted");
     world.receiver_proxy.corrupt_content(false);
     // Renaming a field, while keeping its length, has the same effect as removing it.
     for (edit, reason) in [
-        ([r#""filename":"plans""#, r#""filename":"plant""#], "not signed"),
+        (
+            [r#""filename":"plans""#, r#""filename":"plant""#],
+            "not signed",
+        ),
         (["secret.txt", "secret.exe"], "not signed"),
         ([r#""file_count""#, r#""file_xxxxx""#], "not signed"),
         ([r#""offer_sealed""#, r#""offer_xxxxxx""#], "not signed"),
         ([r#""sealed""#, r#""xxxxxx""#], "encryption differs"),
         // Substitute the second part for the first.
         (["bytes=0-", "bytes=983080-"], "arrived corrupted"),
-        ([r#"null,"hash_signature":""#, r#""","hash_signature":"00"#], "arrived corrupted"),
+        (
+            [r#"null,"hash_signature":""#, r#""","hash_signature":"00"#],
+            "arrived corrupted",
+        ),
     ] {
         world.receiver_proxy.edit(Some(edit));
         rejected(reason);
@@ -186,7 +269,11 @@ fn relay_cannot_modify_a_cli_transfer() {
     world.receiver_proxy.corrupt_next_reads(1);
     let corrupted = world.receiver_proxy.corrupted_reads();
     world.receive(&sender).ok();
-    assert_eq!(world.receiver_proxy.corrupted_reads(), corrupted + 1, "a corrupt part is sent again");
+    assert_eq!(
+        world.receiver_proxy.corrupted_reads(),
+        corrupted + 1,
+        "a corrupt part is sent again"
+    );
     sender.assert_succeeds();
     world.assert_arrived("plans");
 }
@@ -198,9 +285,15 @@ fn corruption_of_an_unencrypted_transfer_is_detected() {
     let sender = world.send(&["plans", "--plain"]);
     world.receiver_proxy.corrupt_content(true);
     let rejected = world.receive(&sender);
-    assert!(rejected.code() == 1 && rejected.stderr.contains("arrived corrupted"), "{rejected}");
+    assert!(
+        rejected.code() == 1 && rejected.stderr.contains("arrived corrupted"),
+        "{rejected}"
+    );
     assert!(world.names().is_empty());
-    assert_eq!(sender.next_event("failed")["reason"], "the content was modified in transit");
+    assert_eq!(
+        sender.next_event("failed")["reason"],
+        "the content was modified in transit"
+    );
 }
 
 #[test]
@@ -209,9 +302,14 @@ fn file_name_cannot_add_a_line_to_an_error() {
     world.create_file("a\nforged", 2 * MIB);
     let sender = world.send(&["a\nforged"]);
     world.receiver_proxy.corrupt_content(true);
-    let rejected =
-        process::run(&mut without_drive(&world.ben, &["receive", &world.link(&sender)]), TIMEOUT_S);
-    assert!(rejected.stderr.contains("a\\x0aforged arrived corrupted"), "{rejected}");
+    let rejected = process::run(
+        &mut without_drive(&world.ben, &["receive", &world.link(&sender)]),
+        TIMEOUT_S,
+    );
+    assert!(
+        rejected.stderr.contains("a\\x0aforged arrived corrupted"),
+        "{rejected}"
+    );
 }
 
 #[test]
@@ -241,6 +339,9 @@ fn permanently_rejected_part_stops_the_sender() {
     let sender = world.send(&["note", "--plain"]);
     world.sender_proxy.edit(Some(["sha-256=:", "sha-999=:"]));
     let finished = world.receive(&sender);
-    assert!(finished.stderr.contains("the sender cannot continue"), "{finished}");
+    assert!(
+        finished.stderr.contains("the sender cannot continue"),
+        "{finished}"
+    );
     assert_eq!(sender.process.exit_status().code(), Some(2));
 }

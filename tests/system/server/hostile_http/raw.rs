@@ -39,7 +39,11 @@ impl Reply {
     /// If there is more than one response.
     #[track_caller]
     pub fn status(&self) -> u16 {
-        assert!(self.responses.len() < 2, "two responses: {:?}", self.responses);
+        assert!(
+            self.responses.len() < 2,
+            "two responses: {:?}",
+            self.responses
+        );
         self.responses.first().map_or(0, |response| response.status)
     }
 }
@@ -47,23 +51,37 @@ impl Reply {
 /// Returns the headers of a valid request, each terminated by CRLF.
 pub fn valid_headers_for(address: SocketAddr) -> String {
     let authorization = http::base64(format!("admin:{PASSWORD}").as_bytes());
-    format!("Host: {}\r\nAuthorization: Basic {authorization}\r\n", address)
+    format!(
+        "Host: {}\r\nAuthorization: Basic {authorization}\r\n",
+        address
+    )
 }
 
 /// Sends `bytes` and reads responses until the server closes the connection, with a timeout of `timeout_secs`
 /// seconds.
-pub fn send_raw(address: SocketAddr, bytes: &[u8], disconnect: Disconnect, timeout_secs: u64) -> Reply {
+pub fn send_raw(
+    address: SocketAddr,
+    bytes: &[u8],
+    disconnect: Disconnect,
+    timeout_secs: u64,
+) -> Reply {
     let timeout = Duration::from_secs(timeout_secs);
     let started = Instant::now();
     let mut stream = TcpStream::connect_timeout(&address, timeout).expect("the server accepts");
-    stream.set_write_timeout(Some(timeout)).expect("timeout was set");
+    stream
+        .set_write_timeout(Some(timeout))
+        .expect("timeout was set");
     // The server may reject a request and close the connection before reading all of it.
     if stream.write_all(bytes).is_ok() && disconnect == Disconnect::Soon {
-        stream.set_read_timeout(Some(BRIEF_WAIT)).expect("timeout was set");
+        stream
+            .set_read_timeout(Some(BRIEF_WAIT))
+            .expect("timeout was set");
         let _ = stream.peek(&mut [0]);
         let _ = stream.shutdown(Shutdown::Write);
     }
-    stream.set_read_timeout(Some(timeout)).expect("timeout was set");
+    stream
+        .set_read_timeout(Some(timeout))
+        .expect("timeout was set");
     drain(stream, started, disconnect)
 }
 
@@ -79,14 +97,21 @@ pub fn drain(stream: TcpStream, started: Instant, disconnect: Disconnect) -> Rep
                     let _ = stream.get_ref().shutdown(Shutdown::Write);
                 }
             }
-            Err(e) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&e.kind()) => break false,
+            Err(e) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&e.kind()) => {
+                break false;
+            }
             // The connection was closed or reset, or the data is not a response. Read whatever remains.
             Err(_) => {
-                break stream.read_to_end(&mut Vec::new()).is_ok_and(|_| true) || was_reset(&mut stream);
+                break stream.read_to_end(&mut Vec::new()).is_ok_and(|_| true)
+                    || was_reset(&mut stream);
             }
         }
     };
-    Reply { responses, closed, elapsed: started.elapsed() }
+    Reply {
+        responses,
+        closed,
+        elapsed: started.elapsed(),
+    }
 }
 
 fn was_reset(stream: &mut BufReader<TcpStream>) -> bool {

@@ -26,12 +26,25 @@ pub fn entry(id: u64, parent: u64, name: &str, extra_fields: &str) -> String {
 pub fn push_entries(target: &Target, entries: impl FnOnce(u64) -> Vec<String>) -> usize {
     let mut device = target.device(&mut target.editor()).0;
     let mut post = |path: &str, body: &str| {
-        device.ok("POST", &format!("/api/v1/projects/home/{path}"), &[JSON], body.as_bytes()).json()
+        device
+            .ok(
+                "POST",
+                &format!("/api/v1/projects/home/{path}"),
+                &[JSON],
+                body.as_bytes(),
+            )
+            .json()
     };
-    let first = post("ranges", "{}")["range"].as_u64().expect("the value is a number") << 40;
+    let first = post("ranges", "{}")["range"]
+        .as_u64()
+        .expect("the value is a number")
+        << 40;
     let mut applied = 0;
     for batch in entries(first).chunks(256) {
-        let response = post("commits", &format!(r#"{{"held":true,"entries":[{}]}}"#, batch.join(",")));
+        let response = post(
+            "commits",
+            &format!(r#"{{"held":true,"entries":[{}]}}"#, batch.join(",")),
+        );
         applied += response["done"].as_u64().expect("the value is a number") as usize;
         if let Some(rejected) = response.get("refused") {
             println!("rejected: {rejected}");
@@ -56,9 +69,16 @@ pub struct Manifest {
 impl Manifest {
     /// Serializes the manifest in the JSON format that devices send.
     pub fn json(&self) -> String {
-        let Manifest { size, allocated, depth, extents } = self;
+        let Manifest {
+            size,
+            allocated,
+            depth,
+            extents,
+        } = self;
         let extents = base64(extents);
-        format!(r#"{{"size":"{size}","allocated":"{allocated}","depth":{depth},"extents":"{extents}"}}"#)
+        format!(
+            r#"{{"size":"{size}","allocated":"{allocated}","depth":{depth},"extents":"{extents}"}}"#
+        )
     }
 }
 
@@ -75,9 +95,17 @@ pub fn extent(id: &[u8], len_bytes: u64) -> Vec<u8> {
 
 /// Uploads a chunk. Returns its id.
 pub fn put_chunk(device: &mut Client, body: &[u8]) -> Vec<u8> {
-    let frame = [&u32::try_from(body.len()).expect("the body is short").to_le_bytes()[..], body].concat();
+    let frame = [
+        &u32::try_from(body.len())
+            .expect("the body is short")
+            .to_le_bytes()[..],
+        body,
+    ]
+    .concat();
     let kind = [("Content-Type", "application/octet-stream")];
-    device.ok("POST", "/api/v1/projects/home/chunks", &kind, &frame).body
+    device
+        .ok("POST", "/api/v1/projects/home/chunks", &kind, &frame)
+        .body
 }
 
 #[test]
@@ -89,10 +117,15 @@ fn long_names_in_a_request_do_not_inflate_the_response() {
     }
     let names: String = (0..500).map(|n| format!("<a:p{n}/>")).collect();
     let quotes = "\"".repeat(4000);
-    let body = format!("<D:propfind xmlns:D='DAV:' xmlns:a='{quotes}'><D:prop>{names}</D:prop></D:propfind>");
+    let body = format!(
+        "<D:propfind xmlns:D='DAV:' xmlns:a='{quotes}'><D:prop>{names}</D:prop></D:propfind>"
+    );
     let viewer = target.viewer();
     let listing = "PROPFIND /dav/home/\nDepth: 1";
-    assert_eq!(target.attack(|target| target.send_and_abandon(&viewer, listing, &body)), 207);
+    assert_eq!(
+        target.attack(|target| target.send_and_abandon(&viewer, listing, &body)),
+        207
+    );
 }
 
 #[test]
@@ -107,7 +140,10 @@ fn listing_deep_folders_does_not_buffer_their_paths() {
     assert_eq!(push_entries(&target, folders), DEPTH as usize);
     let viewer = target.viewer();
     let recursive_listing = "PROPFIND /dav/home/\nDepth: infinity";
-    assert_eq!(target.attack(|target| target.send_and_abandon(&viewer, recursive_listing, "")), 207);
+    assert_eq!(
+        target.attack(|target| target.send_and_abandon(&viewer, recursive_listing, "")),
+        207
+    );
 }
 
 #[test]
@@ -130,7 +166,10 @@ fn properties_per_node_are_limited() {
     assert!((1..100).contains(&stored), "{stored} properties of 60 KB");
     let viewer = target.viewer();
     let single_listing = "PROPFIND /dav/home/\nDepth: 0";
-    assert_eq!(target.attack(|target| target.send_and_abandon(&viewer, single_listing, "")), 207);
+    assert_eq!(
+        target.attack(|target| target.send_and_abandon(&viewer, single_listing, "")),
+        207
+    );
 }
 
 #[test]
@@ -138,10 +177,12 @@ fn xattrs_from_a_device_are_limited() {
     let target = Target::new();
     let value = base64(&[7; 60_000]);
     let set = |number: u64| {
-        let step = format!(r#"{{"xattr":{{"node":"1","name":"user.{number}","value":"{value}"}}}}"#);
+        let step =
+            format!(r#"{{"xattr":{{"node":"1","name":"user.{number}","value":"{value}"}}}}"#);
         format!(r#"{{"op":"{number:032x}","steps":[{step}]}}"#)
     };
-    let stored = target.attack(|target| push_entries(target, |first| (first..first + 20).map(set).collect()));
+    let stored = target
+        .attack(|target| push_entries(target, |first| (first..first + 20).map(set).collect()));
     assert_eq!(stored, 17, "attributes of 60 KB, 1 MiB in all");
 }
 
@@ -163,11 +204,15 @@ fn an_editor_cannot_forge_entries_or_break_listings() {
             "<D:propertyupdate xmlns:D='DAV:'><D:set><D:prop><x xmlns='u'>{property_value}</x></D:prop></D:set>\
              </D:propertyupdate>"
         );
-        let response =
-            editor.send("PROPPATCH", "/dav/home/f", &[], body.as_bytes()).expect("the server responds");
+        let response = editor
+            .send("PROPPATCH", "/dav/home/f", &[], body.as_bytes())
+            .expect("the server responds");
         assert_eq!(response.status, 400, "{property_value}");
     }
-    let listed = target.owner().ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"").text();
+    let listed = target
+        .owner()
+        .ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"")
+        .text();
     assert_eq!(listed.matches("<D:response>").count(), 2, "{listed}");
 }
 
@@ -186,7 +231,12 @@ fn one_byte_of_a_huge_file_costs_a_few_manifest_pages() {
     let is_accepted = create_file(
         &target,
         "bomb",
-        &Manifest { size, allocated: size, depth: 2, extents: top_extent.repeat(16) },
+        &Manifest {
+            size,
+            allocated: size,
+            depth: 2,
+            extents: top_extent.repeat(16),
+        },
     );
     let mut viewer = target.viewer();
     let owner_reads = target.attack(|target| {
@@ -210,7 +260,12 @@ fn one_byte_of_a_huge_file_costs_a_few_manifest_pages() {
 fn huge_hole_does_not_burn_cpu() {
     let target = Target::new();
     let size = 1 << 40;
-    let hole = Manifest { size, allocated: 0, depth: 0, extents: extent(&[0; 32], size) };
+    let hole = Manifest {
+        size,
+        allocated: 0,
+        depth: 0,
+        extents: extent(&[0; 32], size),
+    };
     assert!(create_file(&target, "hole", &hole), "the file is accepted");
     target.attack(|_| {
         // The server scans for unhashed content every two seconds.
@@ -223,19 +278,43 @@ fn huge_hole_does_not_burn_cpu() {
 fn appending_after_a_huge_hole_copies_nothing() {
     let target = Target::new();
     let hole = |size: u64| extent(&[0; 32], size);
-    let sparse = |size| Manifest { size, allocated: 0, depth: 0, extents: hole(size) };
-    assert!(create_file(&target, "full", &sparse(MAX_FILE_BYTES)), "a file of the maximum size is accepted");
-    assert!(create_file(&target, "long", &sparse(1 << 62)), "a huge file is accepted");
-    let update = [("Content-Type", "application/x-sabredav-partialupdate"), ("X-Update-Range", "append")];
+    let sparse = |size| Manifest {
+        size,
+        allocated: 0,
+        depth: 0,
+        extents: hole(size),
+    };
+    assert!(
+        create_file(&target, "full", &sparse(MAX_FILE_BYTES)),
+        "a file of the maximum size is accepted"
+    );
+    assert!(
+        create_file(&target, "long", &sparse(1 << 62)),
+        "a huge file is accepted"
+    );
+    let update = [
+        ("Content-Type", "application/x-sabredav-partialupdate"),
+        ("X-Update-Range", "append"),
+    ];
     let mut editor = target.editor();
     let started = Instant::now();
     let statuses = target.attack(|_| {
-        let mut append =
-            |path: &str| editor.send("PATCH", path, &update, b"x").expect("the server responds").status;
-        [append("/dav/home/full"), append("/dav/home/long"), append("/dav/home/long")]
+        let mut append = |path: &str| {
+            editor
+                .send("PATCH", path, &update, b"x")
+                .expect("the server responds")
+                .status
+        };
+        [
+            append("/dav/home/full"),
+            append("/dav/home/long"),
+            append("/dav/home/long"),
+        ]
     });
     assert_eq!(statuses, [413, 204, 204]);
     println!("three appends in {:?}", started.elapsed());
-    let tail = target.owner().ok("GET", "/dav/home/long", &[("Range", "bytes=-3")], b"");
+    let tail = target
+        .owner()
+        .ok("GET", "/dav/home/long", &[("Range", "bytes=-3")], b"");
     assert_eq!(tail.body, b"\0xx");
 }

@@ -20,7 +20,9 @@ fn connections_from_one_address_do_not_block_others() {
     target.attack(|target| {
         let mut open = Vec::new();
         for _ in 0..CONNECTIONS {
-            let Ok(mut stream) = http::connect(address) else { continue };
+            let Ok(mut stream) = http::connect(address) else {
+                continue;
+            };
             let head = format!("GET / HTTP/1.1\r\nHost: {address}\r\n\r\n");
             if stream.get_mut().write_all(head.as_bytes()).is_ok() {
                 let _ = http::read_response(&mut stream, false);
@@ -49,15 +51,21 @@ fn unfinished_forms_do_not_block_others() {
     let target = Target::new();
     let address = target.server.address();
     target.attack(|target| {
-        let head = "POST /index.php/login/v2 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nuser";
+        let head =
+            "POST /index.php/login/v2 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nuser";
         let mut open = Vec::new();
         for _ in 0..FORMS {
-            let Ok(mut stream) = http::connect(address) else { continue };
+            let Ok(mut stream) = http::connect(address) else {
+                continue;
+            };
             if stream.get_mut().write_all(head.as_bytes()).is_ok() {
                 open.push(stream);
             }
         }
-        assert!(is_eventually_served(target), "the forms use up all connection slots for their address");
+        assert!(
+            is_eventually_served(target),
+            "the forms use up all connection slots for their address"
+        );
         drop(open);
     });
 }
@@ -66,22 +74,35 @@ fn unfinished_forms_do_not_block_others() {
 fn wrong_passwords_take_no_memory_and_block_no_user() {
     let target = Target::new();
     let address = target.server.address();
-    target.viewer().ok("PROPFIND", "/dav/home/", &[("Depth", "0")], b"");
+    target
+        .viewer()
+        .ok("PROPFIND", "/dav/home/", &[("Depth", "0")], b"");
     target.attack(|target| {
         std::thread::scope(|scope| {
             for thread in 0..8 {
                 scope.spawn(move || {
                     for n in (thread..WRONG_PASSWORDS).step_by(8) {
                         let mut client = Client::new(address, &format!("user{n}"), "wrong");
-                        let response =
-                            client.send("GET", "/dav/home/", &[], b"").expect("the server responds");
-                        assert!(matches!(response.status, 401 | 429 | 503), "{}", response.status);
+                        let response = client
+                            .send("GET", "/dav/home/", &[], b"")
+                            .expect("the server responds");
+                        assert!(
+                            matches!(response.status, 401 | 429 | 503),
+                            "{}",
+                            response.status
+                        );
                     }
                 });
             }
         });
         // Adding a user clears the cache of verified passwords, so the viewer's password is checked again.
         target.env.run(&["user", "add", "new"], 60).ok();
-        assert_eq!(target.viewer().ok("PROPFIND", "/dav/home/", &[("Depth", "0")], b"").status, 207);
+        assert_eq!(
+            target
+                .viewer()
+                .ok("PROPFIND", "/dav/home/", &[("Depth", "0")], b"")
+                .status,
+            207
+        );
     });
 }

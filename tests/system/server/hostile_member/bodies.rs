@@ -29,7 +29,10 @@ fn start_requests(address: SocketAddr, client: &Client, line: &str, count: usize
             stream
         })
         .collect();
-    let mut remaining: Vec<_> = streams.into_iter().map(|stream| (stream, SENT_BYTES)).collect();
+    let mut remaining: Vec<_> = streams
+        .into_iter()
+        .map(|stream| (stream, SENT_BYTES))
+        .collect();
     // Write in rounds, so that all requests are in progress together.
     for _ in 0..20 {
         for (stream, remaining) in &mut remaining {
@@ -42,7 +45,14 @@ fn start_requests(address: SocketAddr, client: &Client, line: &str, count: usize
 fn unfinished_uploads_do_not_exhaust_memory() {
     let target = Target::new();
     let editor = target.editor();
-    target.attack(|target| start_requests(target.server.address(), &editor, "PUT /dav/home/up{n}", REQUESTS));
+    target.attack(|target| {
+        start_requests(
+            target.server.address(),
+            &editor,
+            "PUT /dav/home/up{n}",
+            REQUESTS,
+        )
+    });
 }
 
 #[test]
@@ -57,5 +67,12 @@ fn unfinished_commits_do_not_exhaust_memory() {
 fn unfinished_xml_bodies_do_not_exhaust_memory() {
     let target = Target::new();
     let viewer = target.viewer();
-    target.attack(|target| start_requests(target.server.address(), &viewer, "PROPFIND /dav/home/", REQUESTS));
+    target.attack(|target| {
+        start_requests(
+            target.server.address(),
+            &viewer,
+            "PROPFIND /dav/home/",
+            REQUESTS,
+        )
+    });
 }

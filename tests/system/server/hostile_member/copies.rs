@@ -21,8 +21,9 @@ fn count_completed_copies(target: &Target, attack: usize, duration: Duration) ->
     let path = |number: usize| format!("/dav/home/copy{attack}-{number}");
     target.attack(|target| {
         let copy = |number| format!("COPY /dav/home/big/\nDestination: {}", path(number));
-        let connections: Vec<_> =
-            (0..COPIES).map(|number| target.send_unread(&editor, &copy(number), "")).collect();
+        let connections: Vec<_> = (0..COPIES)
+            .map(|number| target.send_unread(&editor, &copy(number), ""))
+            .collect();
         // Sleep for the duration of the attack. There is no event to wait for.
         let (_sender, never) = std::sync::mpsc::channel::<()>();
         let _ = never.recv_timeout(duration);
@@ -31,7 +32,9 @@ fn count_completed_copies(target: &Target, attack: usize, duration: Duration) ->
     let mut owner = target.owner();
     let exists = |number: &usize| {
         let path = format!("{}/", path(*number));
-        let listed = owner.send("PROPFIND", &path, &[("Depth", "1")], b"").expect("the server responds");
+        let listed = owner
+            .send("PROPFIND", &path, &[("Depth", "1")], b"")
+            .expect("the server responds");
         let exists = listed.status != 404;
         assert!(
             !exists || listed.text().matches("<D:response>").count() == NODES + 1,
@@ -47,15 +50,27 @@ fn abandoned_copies_delay_nobody_and_leave_nothing_behind() {
     let target = Target::new();
     let nodes = |first: u64| {
         let folder = |id, parent, name: &str| entry(id, parent, name, r#""kind":"folder""#);
-        let inside = (first + 1..=first + NODES as u64).map(|id| folder(id, first, &id.to_string()));
-        std::iter::once(folder(first, 1, "big")).chain(inside).collect()
+        let inside =
+            (first + 1..=first + NODES as u64).map(|id| folder(id, first, &id.to_string()));
+        std::iter::once(folder(first, 1, "big"))
+            .chain(inside)
+            .collect()
     };
     assert_eq!(push_entries(&target, nodes), NODES + 1);
     let started = Instant::now();
-    target.owner().ok("COPY", "/dav/home/big/", &[("Destination", "/dav/home/first")], b"");
+    target.owner().ok(
+        "COPY",
+        "/dav/home/big/",
+        &[("Destination", "/dav/home/first")],
+        b"",
+    );
     let duration = started.elapsed().min(MAX_ATTACK_DURATION);
     let is_abandoned = |attack| count_completed_copies(&target, attack, duration) < COPIES;
     assert!((0..MAX_ATTEMPTS).any(is_abandoned), "no copy was abandoned");
     let deleted = target.env.json(&["deleted"], 60);
-    assert_eq!(deleted["deleted"].as_array().map(Vec::len), Some(0), "{deleted}");
+    assert_eq!(
+        deleted["deleted"].as_array().map(Vec::len),
+        Some(0),
+        "{deleted}"
+    );
 }

@@ -26,17 +26,31 @@ fn deep_folder(target: &Target, name: &str) -> String {
     let folders = |first: u64| {
         let parents = std::iter::once(1).chain(first..);
         let folder = |(id, parent)| entry(id, parent, name, r#""kind":"folder""#);
-        (first..first + DEPTH as u64).zip(parents).map(folder).collect()
+        (first..first + DEPTH as u64)
+            .zip(parents)
+            .map(folder)
+            .collect()
     };
     assert_eq!(push_entries(target, folders), DEPTH);
     format!("/dav/home/{}", format!("{name}/").repeat(DEPTH))
 }
 
 /// Sends a request and asserts that the response arrives in time. Returns its status and body.
-fn timed_request(client: &mut Client, method: &str, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
+fn timed_request(
+    client: &mut Client,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> (u16, String) {
     let started = Instant::now();
-    let response = client.send(method, path, headers, b"").expect("the server responds");
-    println!("{method}: {} after {:?}", response.status, started.elapsed());
+    let response = client
+        .send(method, path, headers, b"")
+        .expect("the server responds");
+    println!(
+        "{method}: {} after {:?}",
+        response.status,
+        started.elapsed()
+    );
     assert_within(started.elapsed(), MAX_LATENCY, method);
     (response.status, response.text())
 }
@@ -48,15 +62,38 @@ fn rules_are_matched_once_per_component_of_a_deep_path() {
     let deep = deep_folder(&target, "baaaaaaaa");
     let (mut device, _) = target.device(&mut target.viewer());
     let body =
-        serde_json::json!({ "text": "exclude **/*aaaaaaaab*\n".repeat(RULES), "version": 0 }).to_string();
-    device.ok("PUT", "/api/v1/projects/home/devices/current/rules", &[JSON], body.as_bytes());
-    for (method, depth, status) in [("PROPFIND", "0", 207), ("OPTIONS", "0", 200), ("PROPFIND", "1", 207)] {
-        assert_eq!(timed_request(&mut device, method, &deep, &[("Depth", depth)]).0, status, "{method}");
+        serde_json::json!({ "text": "exclude **/*aaaaaaaab*\n".repeat(RULES), "version": 0 })
+            .to_string();
+    device.ok(
+        "PUT",
+        "/api/v1/projects/home/devices/current/rules",
+        &[JSON],
+        body.as_bytes(),
+    );
+    for (method, depth, status) in [
+        ("PROPFIND", "0", 207),
+        ("OPTIONS", "0", 200),
+        ("PROPFIND", "1", 207),
+    ] {
+        assert_eq!(
+            timed_request(&mut device, method, &deep, &[("Depth", depth)]).0,
+            status,
+            "{method}"
+        );
     }
     target.attack(|target| {
-        assert_eq!(target.send_and_abandon(&device, &format!("PROPFIND {deep}\nDepth: 0"), ""), 207);
-        assert_eq!(target.send_and_abandon(&device, "PROPFIND /dav/home/\nDepth: infinity", ""), 207);
-        assert_eq!(target.send_and_abandon(&device, &format!("GET {deep}"), ""), 200);
+        assert_eq!(
+            target.send_and_abandon(&device, &format!("PROPFIND {deep}\nDepth: 0"), ""),
+            207
+        );
+        assert_eq!(
+            target.send_and_abandon(&device, "PROPFIND /dav/home/\nDepth: infinity", ""),
+            207
+        );
+        assert_eq!(
+            target.send_and_abandon(&device, &format!("GET {deep}"), ""),
+            200
+        );
     });
 }
 
@@ -73,7 +110,9 @@ fn symlinks_and_if_conditions_share_one_step_limit() {
     };
     assert_eq!(push_entries(&target, links), LINKS);
     // Each resource tag is a different URL for the same symlink.
-    let lists: String = (0..LISTS).map(|n| format!("</dav/home/l0?{n}> (<a>) ")).collect();
+    let lists: String = (0..LISTS)
+        .map(|n| format!("</dav/home/l0?{n}> (<a>) "))
+        .collect();
     let mut viewer = target.viewer();
     // Use UNLOCK, because read-only requests ignore the If header.
     let headers = [("Lock-Token", "<a>"), ("If", lists.trim())];
@@ -83,7 +122,10 @@ fn symlinks_and_if_conditions_share_one_step_limit() {
     target.attack(|target| {
         let head = format!("UNLOCK /dav/home/\nLock-Token: <a>\nIf: {lists}");
         assert_eq!(target.send_and_abandon(&viewer, &head, ""), 400);
-        assert_eq!(target.send_and_abandon(&viewer, "PROPFIND /dav/home/\nDepth: 1", ""), 207);
+        assert_eq!(
+            target.send_and_abandon(&viewer, "PROPFIND /dav/home/\nDepth: 1", ""),
+            207
+        );
     });
 }
 
@@ -99,20 +141,36 @@ fn ancestor_locks_are_checked_once_per_listing() {
     let tokens: Vec<String> = (0..LOCKS)
         .map(|_| {
             let response = lock(&mut editor, &deep, &shared, "infinity");
-            response.header("lock-token").expect("there is a token").to_owned()
+            response
+                .header("lock-token")
+                .expect("there is a token")
+                .to_owned()
         })
         .collect();
     let mut viewer = target.viewer();
     let (status, listed) = timed_request(&mut viewer, "PROPFIND", &deep, &[("Depth", "1")]);
     assert_eq!(status, 207);
     let root = format!("<D:lockroot><D:href>{deep}</D:href></D:lockroot>");
-    assert_eq!(listed.matches(&root).count(), LOCKS * (LOCKS + 1), "every entry shows every lock");
+    assert_eq!(
+        listed.matches(&root).count(),
+        LOCKS * (LOCKS + 1),
+        "every entry shows every lock"
+    );
     let if_header: String = tokens.iter().map(|token| format!("({token}) ")).collect();
     assert_eq!(
-        timed_request(&mut editor, "PROPFIND", &deep, &[("Depth", "0"), ("If", if_header.trim())]).0,
+        timed_request(
+            &mut editor,
+            "PROPFIND",
+            &deep,
+            &[("Depth", "0"), ("If", if_header.trim())]
+        )
+        .0,
         207
     );
     target.attack(|target| {
-        assert_eq!(target.send_and_abandon(&viewer, &format!("PROPFIND {deep}\nDepth: 1"), ""), 207);
+        assert_eq!(
+            target.send_and_abandon(&viewer, &format!("PROPFIND {deep}\nDepth: 1"), ""),
+            207
+        );
     });
 }

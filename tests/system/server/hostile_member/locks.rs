@@ -14,8 +14,14 @@ const ITERATIONS: usize = 15;
 
 /// Requests a lock.
 pub fn lock(client: &mut Client, path: &str, body: &str, depth: &str) -> TestResponse {
-    let headers = [("Depth", depth), ("Timeout", "Infinite"), ("Content-Type", "text/xml")];
-    client.send("LOCK", path, &headers, body.as_bytes()).expect("the server responds")
+    let headers = [
+        ("Depth", depth),
+        ("Timeout", "Infinite"),
+        ("Content-Type", "text/xml"),
+    ];
+    client
+        .send("LOCK", path, &headers, body.as_bytes())
+        .expect("the server responds")
 }
 
 /// Repeatedly creates and deletes an empty folder. Returns the server's CPU time rather than wall time,
@@ -37,11 +43,17 @@ fn an_owner_can_remove_a_lock_on_the_whole_drive() {
     owner.ok("MKCOL", "/dav/home/d/", &[], b"");
     owner.ok("PUT", "/dav/home/d/kept", &[], b"as it was");
     let put = |owner: &mut Client| {
-        owner.send("PUT", "/dav/home/d/kept", &[], b"new").expect("the server responds").status
+        owner
+            .send("PUT", "/dav/home/d/kept", &[], b"new")
+            .expect("the server responds")
+            .status
     };
     let response = lock(&mut target.editor(), "/dav/home/", EXCLUSIVE, "infinity");
     assert_eq!((response.status, put(&mut owner)), (200, 423));
-    let token = response.header("lock-token").expect("there is a token").to_owned();
+    let token = response
+        .header("lock-token")
+        .expect("there is a token")
+        .to_owned();
     let mut viewer = target.viewer();
     assert_eq!(
         viewer
@@ -56,7 +68,10 @@ fn an_owner_can_remove_a_lock_on_the_whole_drive() {
     let _ = lock(&mut target.editor(), "/dav/home/d/", EXCLUSIVE, "infinity");
     assert_eq!(put(&mut owner), 423);
     let removed = target.env.json(&["admin", "unlock", "/d/kept"], 60);
-    assert_eq!((&removed[0]["user"], &removed[0]["path"]), (&"ed".into(), &"d".into()));
+    assert_eq!(
+        (&removed[0]["user"], &removed[0]["path"]),
+        (&"ed".into(), &"d".into())
+    );
     assert_eq!(put(&mut owner), 204);
     let none = target.env.run(&["admin", "unlock", "/d/kept"], 60).ok();
     assert_eq!(none.stdout, "No locks\n");
@@ -79,13 +94,28 @@ fn the_locks_of_one_user_do_not_slow_others_down() {
     let shared = EXCLUSIVE.replace("exclusive", "shared");
     let cpu_without_locks = measure_write_cpu(&target);
     let lock_count = target.attack(|_| {
-        (0..).map(|_| lock(&mut editor, &deep, &shared, "infinity").status).take_while(|s| *s == 200).count()
+        (0..)
+            .map(|_| lock(&mut editor, &deep, &shared, "infinity").status)
+            .take_while(|s| *s == 200)
+            .count()
     });
-    assert!((100..=1000).contains(&lock_count), "one user got {lock_count} locks");
+    assert!(
+        (100..=1000).contains(&lock_count),
+        "one user got {lock_count} locks"
+    );
     let cpu_with_locks = measure_write_cpu(&target);
     // Use a new client, because the attack may take longer than an idle connection stays open.
     let mut owner = target.owner();
-    assert_eq!(lock(&mut target.device(&mut owner).0, "/dav/home/of-the-owner", EXCLUSIVE, "0").status, 200);
+    assert_eq!(
+        lock(
+            &mut target.device(&mut owner).0,
+            "/dav/home/of-the-owner",
+            EXCLUSIVE,
+            "0"
+        )
+        .status,
+        200
+    );
     println!(
         "{ITERATIONS} times MKCOL and DELETE: {cpu_without_locks:?} without locks, {cpu_with_locks:?} \
          with {lock_count}"

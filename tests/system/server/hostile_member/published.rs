@@ -23,12 +23,18 @@ fn status(mut response: impl Read) -> String {
 fn commits_to_a_huge_published_file_take_little_memory() {
     let target = Target::new();
     let (mut device, _) = target.device(&mut target.editor());
-    let stored = extent(&put_chunk(&mut device, &[7; CHUNK_BYTES as usize]), CHUNK_BYTES);
+    let stored = extent(
+        &put_chunk(&mut device, &[7; CHUNK_BYTES as usize]),
+        CHUNK_BYTES,
+    );
     let missing = extent(&[8; 32], CHUNK_BYTES);
     // Stores a page filled with copies of `first`, except for `last` in the final slot.
     let mut page = |first: &[u8], last: &[u8], len_bytes| {
         extent(
-            &put_chunk(&mut device, &[first.repeat(EXTENTS_PER_PAGE - 1), last.to_vec()].concat()),
+            &put_chunk(
+                &mut device,
+                &[first.repeat(EXTENTS_PER_PAGE - 1), last.to_vec()].concat(),
+            ),
             len_bytes,
         )
     };
@@ -41,18 +47,38 @@ fn commits_to_a_huge_published_file_take_little_memory() {
     // Seven million chunks, of which only the last is missing from the server.
     let size = 7 * top_bytes;
     let extents = [complete_top_page.repeat(6), incomplete_top_page].concat();
-    let manifest = Manifest { size, allocated: size, depth: 2, extents };
-    let hosted = format!(r#"{{"keep":"cache","files":[{{"node":"7","file":{}}}]}}"#, manifest.json());
-    device.ok("POST", "/api/v1/projects/home/held", &[JSON], hosted.as_bytes());
-    assert!(create_file(&target, "film", &manifest), "the published file is accepted");
+    let manifest = Manifest {
+        size,
+        allocated: size,
+        depth: 2,
+        extents,
+    };
+    let hosted = format!(
+        r#"{{"keep":"cache","files":[{{"node":"7","file":{}}}]}}"#,
+        manifest.json()
+    );
+    device.ok(
+        "POST",
+        "/api/v1/projects/home/held",
+        &[JSON],
+        hosted.as_bytes(),
+    );
+    assert!(
+        create_file(&target, "film", &manifest),
+        "the published file is accepted"
+    );
 
     let editor = target.editor();
     let statuses = target.attack(|target| {
         let copy = |number| format!("COPY /dav/home/film\nDestination: /dav/home/copy{number}");
-        let connections: Vec<_> =
-            (0..COPIES).map(|number| target.send_unread(&editor, &copy(number), "")).collect();
+        let connections: Vec<_> = (0..COPIES)
+            .map(|number| target.send_unread(&editor, &copy(number), ""))
+            .collect();
         let copied: Vec<String> = connections.into_iter().map(status).collect();
-        (copied, status(target.send_unread(&editor, "GET /dav/home/film", "")))
+        (
+            copied,
+            status(target.send_unread(&editor, "GET /dav/home/film", "")),
+        )
     });
     assert_eq!(statuses, (vec!["201".to_owned(); COPIES], "503".to_owned()));
 }

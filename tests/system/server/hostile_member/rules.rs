@@ -22,24 +22,36 @@ fn expensive_device_rules_do_not_delay_others() {
     let mut owner = target.owner();
     owner.ok("MKCOL", "/dav/home/big/", &[], b"");
     for n in 0..FILES {
-        owner.ok("PUT", &format!("/dav/home/big/{}{n:04}", "a".repeat(240)), &[], b"");
+        owner.ok(
+            "PUT",
+            &format!("/dav/home/big/{}{n:04}", "a".repeat(240)),
+            &[],
+            b"",
+        );
     }
     let (mut device, _) = target.device(&mut target.viewer());
     let near_miss_rule = format!("exclude **/*{}b\n", "a".repeat(40));
-    let update =
-        |count| serde_json::json!({ "text": near_miss_rule.repeat(count), "version": 0 }).to_string();
+    let update = |count| {
+        serde_json::json!({ "text": near_miss_rule.repeat(count), "version": 0 }).to_string()
+    };
     let url = "/api/v1/projects/home/devices/current/rules";
-    let rejected =
-        device.send("PUT", url, &[JSON], update(RULES + 1).as_bytes()).expect("the server responds");
+    let rejected = device
+        .send("PUT", url, &[JSON], update(RULES + 1).as_bytes())
+        .expect("the server responds");
     assert_eq!(rejected.status, 400);
     device.ok("PUT", url, &[JSON], update(RULES).as_bytes());
     let mut listing = || {
         let started = Instant::now();
-        let listed = device.ok("PROPFIND", "/dav/home/big/", &[("Depth", "1")], b"").text();
+        let listed = device
+            .ok("PROPFIND", "/dav/home/big/", &[("Depth", "1")], b"")
+            .text();
         assert_eq!(listed.matches("<D:response>").count(), FILES + 1);
         started.elapsed()
     };
-    let fastest = (0..5).map(|_| listing()).min().expect("there is at least one listing");
+    let fastest = (0..5)
+        .map(|_| listing())
+        .min()
+        .expect("there is at least one listing");
     println!("{fastest:?} for {FILES} names and {RULES} rules");
     assert_within(fastest, MAX_LISTING_TIME, "a listing");
     let authorization = device.authorization().to_owned();
@@ -47,12 +59,16 @@ fn expensive_device_rules_do_not_delay_others() {
         let address = target.server.address();
         let connections: Vec<_> = (0..LISTINGS)
             .map(|_| {
-                let mut stream = crate::support::http::connect(address).expect("the client connects");
+                let mut stream =
+                    crate::support::http::connect(address).expect("the client connects");
                 let head = format!(
                     "PROPFIND /dav/home/big/ HTTP/1.1\r\nHost: {address}\r\n\
                      Authorization: {authorization}\r\nDepth: 1\r\n\r\n"
                 );
-                stream.get_mut().write_all(head.as_bytes()).expect("the data is sent");
+                stream
+                    .get_mut()
+                    .write_all(head.as_bytes())
+                    .expect("the data is sent");
                 stream
             })
             .collect();

@@ -52,7 +52,10 @@ impl Target {
         let server = env.start();
         for ((name, password), role) in [(EDITOR, "editor"), (VIEWER, "viewer")] {
             let add = &["user", "add", name, "--role", role, "--password-stdin"];
-            process::start(&mut env.command(add)).feed(password.as_bytes()).finish(60).ok();
+            process::start(&mut env.command(add))
+                .feed(password.as_bytes())
+                .finish(60)
+                .ok();
         }
         Target { env, server }
     }
@@ -75,9 +78,19 @@ impl Target {
     /// Registers a device through `user`, a password-authenticated client. Returns a client with the device's
     /// token, and the device id.
     pub fn device(&self, user: &mut Client) -> (Client, String) {
-        let created = user.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
-        let text = |field: &str| created[field].as_str().expect("the value is a string").to_owned();
-        (Client::bearer(self.server.address(), &text("token")), text("id"))
+        let created = user
+            .ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#)
+            .json();
+        let text = |field: &str| {
+            created[field]
+                .as_str()
+                .expect("the value is a string")
+                .to_owned()
+        };
+        (
+            Client::bearer(self.server.address(), &text("token")),
+            text("id"),
+        )
     }
 
     /// Sends a request on several connections at once, reads nothing for a while, and disconnects. `head` is
@@ -86,12 +99,17 @@ impl Target {
     /// Returns the status of one response, so that the caller can check that the server did not simply reject
     /// the attack.
     pub fn send_and_abandon(&self, client: &Client, head: &str, body: &str) -> u16 {
-        let open: Vec<_> = (0..CONCURRENT_REQUESTS).map(|_| self.send_unread(client, head, body)).collect();
+        let open: Vec<_> = (0..CONCURRENT_REQUESTS)
+            .map(|_| self.send_unread(client, head, body))
+            .collect();
         // Sleep for the duration of the attack. There is no event to wait for.
         let (_sender, never) = std::sync::mpsc::channel::<()>();
         let _ = never.recv_timeout(UNREAD_DURATION);
         let first_status = || open.iter().find_map(|stream| peek_status(stream.get_ref()));
-        assert!(eventually(|| first_status().is_some()), "no request got a response");
+        assert!(
+            eventually(|| first_status().is_some()),
+            "no request got a response"
+        );
         first_status().expect("the server responds")
     }
 
@@ -99,14 +117,20 @@ impl Target {
     pub fn send_unread(&self, client: &Client, head: &str, body: &str) -> BufReader<TcpStream> {
         let mut stream = connect(self.server.address()).expect("the client connects");
         let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
-        let headers: String = headers.lines().map(|header| format!("{header}\r\n")).collect();
+        let headers: String = headers
+            .lines()
+            .map(|header| format!("{header}\r\n"))
+            .collect();
         let request = format!(
             "{line} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {}\r\n{headers}Content-Length: {}\r\n\r\n\
              {body}",
             client.authorization(),
             body.len()
         );
-        stream.get_mut().write_all(request.as_bytes()).expect("the data is sent");
+        stream
+            .get_mut()
+            .write_all(request.as_bytes())
+            .expect("the data is sent");
         stream
     }
 
@@ -117,8 +141,10 @@ impl Target {
     #[track_caller]
     pub fn attack<T>(&self, attack: impl FnOnce(&Target) -> T) -> T {
         let mut owner = self.owner();
-        let baseline_latency =
-            (0..BASELINE_PUTS).map(|_| timed_put(&mut owner)).max().expect("there is at least one PUT");
+        let baseline_latency = (0..BASELINE_PUTS)
+            .map(|_| timed_put(&mut owner))
+            .max()
+            .expect("there is at least one PUT");
         self.reset_peak_rss();
         let idle_kib = self.server.status_kib("VmRSS:");
         let is_finished = AtomicBool::new(false);
@@ -143,9 +169,13 @@ impl Target {
         let slowest = slowest.expect("the owner is served during the attack");
         let idle = within(Duration::from_secs(60), || self.is_idle());
         let used = self.cpu_time() - cpu_at_disconnect.0;
-        let baseline = |thread: &OsString| cpu_at_disconnect.1.get(thread).copied().unwrap_or_default();
+        let baseline =
+            |thread: &OsString| cpu_at_disconnect.1.get(thread).copied().unwrap_or_default();
         let threads = self.thread_cpu_times();
-        let busiest = threads.iter().map(|(thread, used)| used.saturating_sub(baseline(thread))).max();
+        let busiest = threads
+            .iter()
+            .map(|(thread, used)| used.saturating_sub(baseline(thread)))
+            .max();
         let busiest = busiest.unwrap_or_default();
         let peak_kib = self.server.status_kib("VmHWM:").saturating_sub(idle_kib);
         println!(
@@ -159,7 +189,10 @@ impl Target {
             idle && is_within_budget,
             "{used:?} of CPU time after the client disconnected, {busiest:?} by one thread"
         );
-        assert!(peak_kib < MAX_RSS_GROWTH_KIB, "{peak_kib} KiB of memory added to {idle_kib}");
+        assert!(
+            peak_kib < MAX_RSS_GROWTH_KIB,
+            "{peak_kib} KiB of memory added to {idle_kib}"
+        );
         assert_within(slowest, MAX_OWNER_PUT_LATENCY, "the owner's PUT");
         self.env.assert_no_panic();
         outcome
@@ -167,7 +200,8 @@ impl Target {
 
     /// Resets the server's peak RSS. Source: proc_pid_clear_refs(5), value 5.
     fn reset_peak_rss(&self) {
-        std::fs::write(format!("/proc/{}/clear_refs", self.server.id()), "5").expect("the peak was reset");
+        std::fs::write(format!("/proc/{}/clear_refs", self.server.id()), "5")
+            .expect("the peak was reset");
     }
 
     /// Returns the CPU time that the server has used.
@@ -177,10 +211,13 @@ impl Target {
 
     /// Returns the CPU time that each thread of the server has used.
     fn thread_cpu_times(&self) -> HashMap<OsString, Duration> {
-        let threads =
-            std::fs::read_dir(format!("/proc/{}/task", self.server.id())).expect("the server is running");
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.server.id()))
+            .expect("the server is running");
         // Threads may exit during the scan.
-        threads.flatten().filter_map(|thread| Some((thread.file_name(), cpu_time(&thread.path())?))).collect()
+        threads
+            .flatten()
+            .filter_map(|thread| Some((thread.file_name(), cpu_time(&thread.path())?)))
+            .collect()
     }
 
     fn is_idle(&self) -> bool {
@@ -207,17 +244,26 @@ impl Drop for StopGuard<'_> {
 fn cpu_time(folder: &Path) -> Option<Duration> {
     let stat = std::fs::read_to_string(folder.join("stat")).ok()?;
     let fields: Vec<&str> = stat.rsplit(") ").next()?.split(' ').collect();
-    let ticks: u64 =
-        fields.get(11..13)?.iter().map(|field| field.parse::<u64>().expect("the text is a number")).sum();
+    let ticks: u64 = fields
+        .get(11..13)?
+        .iter()
+        .map(|field| field.parse::<u64>().expect("the text is a number"))
+        .sum();
     Some(Duration::from_millis(ticks * 10))
 }
 
 /// Peeks at the status of a response that has started to arrive, without consuming it.
 fn peek_status(stream: &TcpStream) -> Option<u16> {
     let mut prefix = [0; "HTTP/1.1 200".len()];
-    stream.set_nonblocking(true).expect("socket mode was changed");
+    stream
+        .set_nonblocking(true)
+        .expect("socket mode was changed");
     let len = stream.peek(&mut prefix).ok()?;
-    std::str::from_utf8(prefix.get(9..)?).ok()?.parse().ok().filter(|_| len == prefix.len())
+    std::str::from_utf8(prefix.get(9..)?)
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|_| len == prefix.len())
 }
 
 /// Returns how long a small PUT by the owner takes.

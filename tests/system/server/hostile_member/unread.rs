@@ -23,7 +23,12 @@ fn send_many(target: &Target, head: &str, count: usize) -> Vec<BufReader<TcpStre
     send_many_from(ATTACKER, target, head, count)
 }
 
-fn send_many_from(source: IpAddr, target: &Target, head: &str, count: usize) -> Vec<BufReader<TcpStream>> {
+fn send_many_from(
+    source: IpAddr,
+    target: &Target,
+    head: &str,
+    count: usize,
+) -> Vec<BufReader<TcpStream>> {
     let address = target.server.address();
     let send_one = |_| {
         let mut stream = http::connect_from(source, address).ok()?;
@@ -34,7 +39,10 @@ fn send_many_from(source: IpAddr, target: &Target, head: &str, count: usize) -> 
 }
 
 fn head(line: &str, client: &Client) -> String {
-    format!("{line} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {}\r\n", client.authorization())
+    format!(
+        "{line} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {}\r\n",
+        client.authorization()
+    )
 }
 
 /// Holds the connections in `open` for a while. A new client must still be able to connect and get a
@@ -51,7 +59,12 @@ fn hold_connections(target: &Target, open: Vec<BufReader<TcpStream>>) {
 fn fill_folder(target: &Target) {
     let mut owner = target.owner();
     for n in 0..FILES {
-        owner.ok("PUT", &format!("/dav/home/a-file-with-a-name-of-some-length-number-{n}"), &[], b"");
+        owner.ok(
+            "PUT",
+            &format!("/dav/home/a-file-with-a-name-of-some-length-number-{n}"),
+            &[],
+            b"",
+        );
     }
 }
 
@@ -68,7 +81,9 @@ fn rejected_uploads_that_never_end_do_not_block_others() {
     let sources = (1..=16).map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 6, n)));
     let head = "PUT /dav/home/x HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 100\r\n\r\nhalf";
     target.attack(|target| {
-        let open = sources.flat_map(|source| send_many_from(source, target, head, 64)).collect();
+        let open = sources
+            .flat_map(|source| send_many_from(source, target, head, 64))
+            .collect();
         hold_connections(target, open);
     });
 }
@@ -76,7 +91,9 @@ fn rejected_uploads_that_never_end_do_not_block_others() {
 #[test]
 fn unread_downloads_do_not_block_others() {
     let target = Target::new();
-    target.owner().ok("PUT", "/dav/home/long", &[], &vec![7; 64 << 20]);
+    target
+        .owner()
+        .ok("PUT", "/dav/home/long", &[], &vec![7; 64 << 20]);
     let request = format!("{}\r\n", head("GET /dav/home/long", &target.viewer()));
     target.attack(|target| hold_connections(target, send_many(target, &request, REQUESTS)));
 }
@@ -85,7 +102,10 @@ fn unread_downloads_do_not_block_others() {
 fn unread_listings_take_no_memory() {
     let target = Target::new();
     fill_folder(&target);
-    let request = format!("{}Depth: 1\r\n\r\n", head("PROPFIND /dav/home/", &target.viewer()));
+    let request = format!(
+        "{}Depth: 1\r\n\r\n",
+        head("PROPFIND /dav/home/", &target.viewer())
+    );
     target.attack(|target| hold_connections(target, send_many(target, &request, REQUESTS / 2)));
 }
 
@@ -114,7 +134,10 @@ fn unread_rest_api_lists_take_no_memory() {
         format!("{}\r\n", head(&format!("GET {path}"), client))
     });
     target.attack(|target| {
-        let open = requests.iter().flat_map(|request| send_many(target, request, REQUESTS / 4)).collect();
+        let open = requests
+            .iter()
+            .flat_map(|request| send_many(target, request, REQUESTS / 4))
+            .collect();
         hold_connections(target, open);
     });
 }
@@ -127,11 +150,18 @@ fn unread_upload_part_lists_take_no_memory() {
     // response.
     let url = |slashes: usize| format!("/remote.php/dav/uploads/ed{}17", "/".repeat(slashes));
     let upload = url(1);
-    editor.ok("MKCOL", &upload, &[("OC-Total-Length", &PARTS.to_string())], b"");
+    editor.ok(
+        "MKCOL",
+        &upload,
+        &[("OC-Total-Length", &PARTS.to_string())],
+        b"",
+    );
     for n in 0..PARTS {
         editor.ok("PUT", &format!("{upload}/{n}"), &[], b"x");
     }
-    let rejected = editor.send("PROPFIND", &url(5000), &[], b"").expect("the server responds");
+    let rejected = editor
+        .send("PROPFIND", &url(5000), &[], b"")
+        .expect("the server responds");
     assert_eq!(rejected.status, 400);
     let request = format!("{}\r\n", head(&format!("PROPFIND {}", url(900)), &editor));
     target.attack(|target| hold_connections(target, send_many(target, &request, REQUESTS / 2)));

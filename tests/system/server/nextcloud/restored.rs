@@ -13,7 +13,11 @@ const ETAG_PROPFIND: &[u8] = b"<propfind xmlns='DAV:'><prop><getetag/></prop></p
 /// Stops the server, copies its data directory, and starts it again.
 fn back_up(env: &TestEnv, server: Server) -> Server {
     server.stop();
-    process::ok("cp", &["-a", text(&env.data_dir()), text(&env.path("copy"))], TIMEOUT_SECS);
+    process::ok(
+        "cp",
+        &["-a", text(&env.data_dir()), text(&env.path("copy"))],
+        TIMEOUT_SECS,
+    );
     env.start()
 }
 
@@ -31,7 +35,9 @@ fn restored_server_does_not_reuse_etags() {
     let etag_after_put = |server: &Server, content: &[u8]| {
         let mut client = server.client();
         client.ok("PUT", "/dav/home/file", &[], content);
-        let listed = client.ok("PROPFIND", HOME, &[("Depth", "0")], ETAG_PROPFIND).text();
+        let listed = client
+            .ok("PROPFIND", HOME, &[("Depth", "0")], ETAG_PROPFIND)
+            .text();
         listed.split("getetag>").nth(1).map(str::to_owned)
     };
     let server = back_up(&env, env.start());
@@ -51,7 +57,12 @@ fn clients_keep_files_newer_than_a_restored_server() {
     // Clients identify a server by its URL, which the proxy keeps stable across restarts.
     let proxy = Proxy::start(server.address());
     let login = ["admin", PASSWORD];
-    let sync = || process::run(&mut sync_command("nextcloudcmd", &env, proxy.address(), login), TIMEOUT_SECS);
+    let sync = || {
+        process::run(
+            &mut sync_command("nextcloudcmd", &env, proxy.address(), login),
+            TIMEOUT_SECS,
+        )
+    };
     let home = env.path("synced/home");
     fs::create_dir(env.path("synced")).expect("the folder is created");
     server.client().ok("PUT", "/dav/home/changed", &[], b"old");
@@ -65,17 +76,30 @@ fn clients_keep_files_newer_than_a_restored_server() {
     }
     sync().ok();
     for (name, content) in &newer {
-        assert_eq!(server.client().ok("GET", &format!("/dav/home/{name}"), &[], b"").text(), *content);
+        assert_eq!(
+            server
+                .client()
+                .ok("GET", &format!("/dav/home/{name}"), &[], b"")
+                .text(),
+            *content
+        );
     }
 
     let server = restore(&env, server);
     proxy.redirect(Some(server.address()));
     // Ignore the exit status, which is nonzero when the client reports a conflict.
     sync();
-    let files = fs::read_dir(&home).expect("it is listed").map(|entry| entry.expect("it is readable").path());
-    let contents: Vec<Vec<u8>> = files.map(|file| fs::read(file).expect("the file is read")).collect();
+    let files = fs::read_dir(&home)
+        .expect("it is listed")
+        .map(|entry| entry.expect("it is readable").path());
+    let contents: Vec<Vec<u8>> = files
+        .map(|file| fs::read(file).expect("the file is read"))
+        .collect();
     for (name, content) in &newer {
-        assert!(contents.iter().any(|found| found == content.as_bytes()), "{name} was lost");
+        assert!(
+            contents.iter().any(|found| found == content.as_bytes()),
+            "{name} was lost"
+        );
     }
     server.stop();
 }

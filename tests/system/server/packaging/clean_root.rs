@@ -44,9 +44,15 @@ pub struct CleanRoot(tempfile::TempDir);
 impl CleanRoot {
     /// Creates a chroot about the size of a container image, with `packages` and their dependencies.
     pub fn with_packages(packages: &[&str]) -> CleanRoot {
-        let folder = tempfile::Builder::new().prefix("larder-test-").tempdir().expect("it is created");
+        let folder = tempfile::Builder::new()
+            .prefix("larder-test-")
+            .tempdir()
+            .expect("it is created");
         let mut command = Command::new("sh");
-        command.args(["-c", COPY_PACKAGES_SCRIPT, "sh"]).args(packages).current_dir(folder.path());
+        command
+            .args(["-c", COPY_PACKAGES_SCRIPT, "sh"])
+            .args(packages)
+            .current_dir(folder.path());
         run(&mut command, TIMEOUT_SECS).ok();
         CleanRoot(folder)
     }
@@ -59,8 +65,20 @@ impl CleanRoot {
     /// Builds a command that runs as root inside the chroot.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-c", CHROOT_SCRIPT]).arg(self.0.path());
-        command.args(arguments).env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+        command
+            .args([
+                "--mount",
+                "--propagation",
+                "private",
+                "sh",
+                "-c",
+                CHROOT_SCRIPT,
+            ])
+            .arg(self.0.path());
+        command
+            .args(arguments)
+            .env_clear()
+            .env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         command
     }
 }

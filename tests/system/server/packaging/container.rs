@@ -15,8 +15,13 @@ const COMPOSE_FILE: &str = include_str!("../../../../compose.yaml");
 
 /// Returns the arguments of each `instruction` in the last stage of the Dockerfile.
 fn instructions(instruction: &str) -> Vec<&'static str> {
-    let (_, stage) = DOCKERFILE.rsplit_once("\nFROM ").expect("the Dockerfile has a stage");
-    stage.lines().filter_map(|line| line.strip_prefix(instruction)?.strip_prefix(' ')).collect()
+    let (_, stage) = DOCKERFILE
+        .rsplit_once("\nFROM ")
+        .expect("the Dockerfile has a stage");
+    stage
+        .lines()
+        .filter_map(|line| line.strip_prefix(instruction)?.strip_prefix(' '))
+        .collect()
 }
 
 #[test]
@@ -31,14 +36,38 @@ fn the_dockerfile_starts_a_server() {
     assert!(COMPOSE_FILE.contains(&format!(":{port}\"]")));
 
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let Some(package) = package(folder.path()) else { return };
-    let Some(network) = Namespace::new() else { return skip("no network namespace can be created") };
+    let Some(package) = package(folder.path()) else {
+        return;
+    };
+    let Some(network) = Namespace::new() else {
+        return skip("no network namespace can be created");
+    };
     let root = CleanRoot::with_packages(&[]);
-    run(Command::new("dpkg-deb").arg("--extract").arg(package).arg(root.path("")), TIMEOUT_SECS).ok();
+    run(
+        Command::new("dpkg-deb")
+            .arg("--extract")
+            .arg(package)
+            .arg(root.path("")),
+        TIMEOUT_SECS,
+    )
+    .ok();
     let (uid, gid) = user.split_once(':').expect("the user has a group");
-    run(&mut root.command(&["install", "-d", "-o", uid, "-g", gid, volume]), TIMEOUT_SECS).ok();
+    run(
+        &mut root.command(&["install", "-d", "-o", uid, "-g", gid, volume]),
+        TIMEOUT_SECS,
+    )
+    .ok();
 
-    let mut arguments = vec!["setpriv", "--reuid", uid, "--regid", gid, "--clear-groups", "env", "-i"];
+    let mut arguments = vec![
+        "setpriv",
+        "--reuid",
+        uid,
+        "--regid",
+        gid,
+        "--clear-groups",
+        "env",
+        "-i",
+    ];
     for assignments in instructions("ENV") {
         arguments.extend(assignments.split(' '));
     }
@@ -50,7 +79,10 @@ fn the_dockerfile_starts_a_server() {
     assert!(server.line(TIMEOUT_SECS).contains("password "));
     while !server.line(TIMEOUT_SECS).starts_with("Ready") {}
     let url = format!("https://{}:{port}/healthz", network.address());
-    let response = run(Command::new("curl").args(["-fsS", "--insecure", &url]), TIMEOUT_SECS);
+    let response = run(
+        Command::new("curl").args(["-fsS", "--insecure", &url]),
+        TIMEOUT_SECS,
+    );
     assert_eq!(response.stdout.trim(), "ok", "{response}");
     signal(server.id(), libc::SIGTERM);
     assert!(server.exit_status().success());

@@ -15,14 +15,23 @@ pub fn package(folder: &Path) -> Option<PathBuf> {
         skip("only root can install packages");
         return None;
     }
-    if let Some(reason) = missing_requirement(false, &["dpkg-shlibdeps", "man", "python3", "systemctl"]) {
+    if let Some(reason) =
+        missing_requirement(false, &["dpkg-shlibdeps", "man", "python3", "systemctl"])
+    {
         skip(&reason);
         return None;
     }
-    let target = Path::new(binary()).ancestors().nth(2).expect("the binary is in cargo's target directory");
-    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/debian/package"));
+    let target = Path::new(binary())
+        .ancestors()
+        .nth(2)
+        .expect("the binary is in cargo's target directory");
+    let mut command =
+        Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/debian/package"));
     // Disable compression, which would take longer than the rest of the test.
-    command.arg(folder).env("CARGO_TARGET_DIR", target).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
+    command
+        .arg(folder)
+        .env("CARGO_TARGET_DIR", target)
+        .env("DPKG_DEB_COMPRESSOR_TYPE", "none");
     run(&mut command, TIMEOUT_SECS).ok();
     let mut files = std::fs::read_dir(folder)
         .expect("the folder is listed")
@@ -65,8 +74,14 @@ const SMOKE_TEST_SCRIPT: &str = r#"
 #[test]
 fn the_package_works_and_leaves_only_data() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let Some(package) = package(folder.path()) else { return };
+    let Some(package) = package(folder.path()) else {
+        return;
+    };
     let root = CleanRoot::with_packages(&["systemd", "man-db"]);
     std::fs::copy(package, root.path("tmp/larder.deb")).expect("the file is copied");
-    run(&mut root.command(&["sh", "-c", SMOKE_TEST_SCRIPT]), TIMEOUT_SECS).ok();
+    run(
+        &mut root.command(&["sh", "-c", SMOKE_TEST_SCRIPT]),
+        TIMEOUT_SECS,
+    )
+    .ok();
 }

@@ -156,10 +156,13 @@ const LOCAL_USERS_SCRIPT: &str = r#"
 /// Runs a script in a chroot with the package installed and the service running.
 fn with_service(script: &str) {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    if let Some(reason) = missing_requirement(true, &["unshare", "setpriv", "curl", "fusermount3"]) {
+    if let Some(reason) = missing_requirement(true, &["unshare", "setpriv", "curl", "fusermount3"])
+    {
         return skip(&reason);
     }
-    let Some(package) = package(folder.path()) else { return };
+    let Some(package) = package(folder.path()) else {
+        return;
+    };
     let root = CleanRoot::with_packages(&["systemd", "fuse3", "curl", "ca-certificates"]);
     std::fs::copy(package, root.path("tmp/larder.deb")).expect("the file is copied");
     let script = [SETUP_SCRIPT, EDIT_SCRIPT, script].concat();
@@ -174,7 +177,11 @@ fn with_service(script: &str) {
         "--kill-child",
         "--mount-proc",
     ];
-    run(&mut root.command(&[&unshare[..], &["sh", "-c", &script]].concat()), TIMEOUT_SECS).ok();
+    run(
+        &mut root.command(&[&unshare[..], &["sh", "-c", &script]].concat()),
+        TIMEOUT_SECS,
+    )
+    .ok();
 }
 
 #[test]
@@ -193,15 +200,33 @@ fn documented_fstab_line_mounts_with_the_service() {
     if !is_root() || !std::path::Path::new(generator).exists() {
         return skip("needs root and systemd-fstab-generator");
     }
-    let line = SERVER_GUIDE.lines().find(|line| line.starts_with("/var/lib/larder /mnt/larder "));
+    let line = SERVER_GUIDE
+        .lines()
+        .find(|line| line.starts_with("/var/lib/larder /mnt/larder "));
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let fstab = folder.path().join("fstab");
-    std::fs::write(&fstab, format!("{}\n", line.expect("the guide has a line"))).expect("it is written");
+    std::fs::write(&fstab, format!("{}\n", line.expect("the guide has a line")))
+        .expect("it is written");
     let units = ["normal", "early", "late"].map(|name| folder.path().join(name));
-    units.iter().for_each(|unit| std::fs::create_dir(unit).expect("the folder is created"));
-    run(Command::new(generator).args(&units).env("SYSTEMD_FSTAB", &fstab), TIMEOUT_SECS).ok();
+    units
+        .iter()
+        .for_each(|unit| std::fs::create_dir(unit).expect("the folder is created"));
+    run(
+        Command::new(generator)
+            .args(&units)
+            .env("SYSTEMD_FSTAB", &fstab),
+        TIMEOUT_SECS,
+    )
+    .ok();
     let unit = std::fs::read_to_string(units[0].join("mnt-larder.mount")).expect("there is a unit");
     // The service waits for local-fs.target, so the mount must not be part of that target.
-    assert!(unit.contains("\nRequires=larder.service") && !unit.contains("\nBefore="), "{unit}");
-    assert!(units[0].join("larder.service.wants/mnt-larder.mount").exists());
+    assert!(
+        unit.contains("\nRequires=larder.service") && !unit.contains("\nBefore="),
+        "{unit}"
+    );
+    assert!(
+        units[0]
+            .join("larder.service.wants/mnt-larder.mount")
+            .exists()
+    );
 }

@@ -51,8 +51,14 @@ const SELECTIVE_SYNC_BODY: &[u8] = br#"{
 /// Returns a client with the token of a new device.
 fn device(server: &Server, name: &str) -> Client {
     let body = json!({ "name": name }).to_string();
-    let registered = server.client().ok("POST", "/api/devices", &[JSON], body.as_bytes()).json();
-    Client::bearer(server.address(), registered["token"].as_str().expect("there is a token"))
+    let registered = server
+        .client()
+        .ok("POST", "/api/devices", &[JSON], body.as_bytes())
+        .json();
+    Client::bearer(
+        server.address(),
+        registered["token"].as_str().expect("there is a token"),
+    )
 }
 
 fn sha256(bytes: &[u8]) -> String {
@@ -69,7 +75,10 @@ fn check_fields(actual: &Value, documented: &Value) {
             continue;
         }
         let is_same = std::mem::discriminant(actual_value) == std::mem::discriminant(value);
-        assert!(is_same, "{field}: {actual_value} instead of {value}\n{actual}");
+        assert!(
+            is_same,
+            "{field}: {actual_value} instead of {value}\n{actual}"
+        );
     }
 }
 
@@ -85,7 +94,10 @@ fn send_chunk(client: &mut Client, path: &str, chunk: &[u8]) -> TestResponse {
                 Content-Type: application/octet-stream";
     let hash = "Content-Disposition: form-data; name=\"chunk_hash\"";
     let begin = format!("--{boundary}\r\n{file}\r\n\r\n");
-    let end = format!("\r\n--{boundary}\r\n{hash}\r\n\r\n{}\r\n--{boundary}--\r\n", sha256(chunk));
+    let end = format!(
+        "\r\n--{boundary}\r\n{hash}\r\n\r\n{}\r\n--{boundary}--\r\n",
+        sha256(chunk)
+    );
     let body = [begin.as_bytes(), chunk, end.as_bytes()].concat();
     let media = format!("multipart/form-data; boundary={boundary}");
     client.ok("POST", path, &[("Content-Type", &media)], &body)
@@ -97,12 +109,24 @@ fn documented_uploads_settings_and_schedules_work() {
     let server = env.start();
     let mut client = device(&server, "laptop-123");
     let started = post(&mut client, "/api/sync/upload/start", START_UPLOAD_BODY);
-    let documented = json!({ "upload_id": "", "chunk_size": 0, "total_chunks": 0, "resume_token": "" });
+    let documented =
+        json!({ "upload_id": "", "chunk_size": 0, "total_chunks": 0, "resume_token": "" });
     check_fields(&started, &documented);
-    assert_eq!((&started["chunk_size"], &started["total_chunks"]), (&json!(CHUNK_BYTES), &json!(205)));
+    assert_eq!(
+        (&started["chunk_size"], &started["total_chunks"]),
+        (&json!(CHUNK_BYTES), &json!(205))
+    );
 
-    let upload = format!("/api/sync/upload/{}", started["upload_id"].as_str().expect("there is an id"));
-    let received = send_chunk(&mut client, &format!("{upload}/chunk/0"), &vec![7; CHUNK_BYTES]).json();
+    let upload = format!(
+        "/api/sync/upload/{}",
+        started["upload_id"].as_str().expect("there is an id")
+    );
+    let received = send_chunk(
+        &mut client,
+        &format!("{upload}/chunk/0"),
+        &vec![7; CHUNK_BYTES],
+    )
+    .json();
     for (field, value) in [
         ("chunk_number", json!(0)),
         ("completed_chunks", json!(1)),
@@ -112,25 +136,54 @@ fn documented_uploads_settings_and_schedules_work() {
     ] {
         assert_eq!(received[field], value, "{field}");
     }
-    let progress = client.ok("GET", &format!("{upload}/progress"), &[], b"").json();
-    check_fields(&progress, &json!({ "total_size": 0, "uploaded_bytes": 0, "completed_chunks": 0 }));
-    let token = json!({ "resume_token": started["resume_token"], "device_id": "laptop-123" }).to_string();
+    let progress = client
+        .ok("GET", &format!("{upload}/progress"), &[], b"")
+        .json();
+    check_fields(
+        &progress,
+        &json!({ "total_size": 0, "uploaded_bytes": 0, "completed_chunks": 0 }),
+    );
+    let token =
+        json!({ "resume_token": started["resume_token"], "device_id": "laptop-123" }).to_string();
     for body in [&b""[..], b"{}", b"null", token.as_bytes()] {
-        assert_eq!(post(&mut client, &format!("{upload}/resume"), body)["resume_from_chunk"], 1);
+        assert_eq!(
+            post(&mut client, &format!("{upload}/resume"), body)["resume_from_chunk"],
+            1
+        );
     }
     client.ok("DELETE", &upload, &[], b"");
 
     // The server knows the device under a different name. Unlike in the document, `schedule_id` is a string.
     let schedule = post(&mut client, "/api/sync/schedule/create", SCHEDULE_BODY);
-    check_fields(&schedule, &json!({ "device_id": "", "schedule_type": "", "next_run_at": "" }));
+    check_fields(
+        &schedule,
+        &json!({ "device_id": "", "schedule_type": "", "next_run_at": "" }),
+    );
     let id = schedule["schedule_id"].as_str().expect("there is an id");
-    assert_eq!(client.ok("GET", "/api/sync/schedule/list", &[], b"").json()["items"][0]["schedule_id"], id);
-    client.ok("POST", &format!("/api/sync/schedule/{id}/disable"), &[], b"");
+    assert_eq!(
+        client.ok("GET", "/api/sync/schedule/list", &[], b"").json()["items"][0]["schedule_id"],
+        id
+    );
+    client.ok(
+        "POST",
+        &format!("/api/sync/schedule/{id}/disable"),
+        &[],
+        b"",
+    );
 
-    let selection = post(&mut client, "/api/sync/selective/configure", SELECTIVE_SYNC_BODY);
-    check_fields(&selection, &json!({ "device_id": "", "folders_configured": 0 }));
+    let selection = post(
+        &mut client,
+        "/api/sync/selective/configure",
+        SELECTIVE_SYNC_BODY,
+    );
+    check_fields(
+        &selection,
+        &json!({ "device_id": "", "folders_configured": 0 }),
+    );
     assert_eq!(selection["folders_configured"], 3);
-    let listed = client.ok("GET", "/api/sync/selective/list/laptop-123", &[], b"").json();
+    let listed = client
+        .ok("GET", "/api/sync/selective/list/laptop-123", &[], b"")
+        .json();
     assert_eq!(listed["folders"], selection["folders"]);
 
     let limits = json!({
@@ -140,13 +193,29 @@ fn documented_uploads_settings_and_schedules_work() {
         "throttle_start_hour": 9,
         "throttle_end_hour": 17,
     });
-    let set = post(&mut client, "/api/sync/bandwidth/limit", limits.to_string().as_bytes());
+    let set = post(
+        &mut client,
+        "/api/sync/bandwidth/limit",
+        limits.to_string().as_bytes(),
+    );
     check_fields(&set, &limits);
-    assert_eq!(client.ok("GET", "/api/sync/bandwidth/limit", &[], b"").json(), set);
+    assert_eq!(
+        client
+            .ok("GET", "/api/sync/bandwidth/limit", &[], b"")
+            .json(),
+        set
+    );
     // The data model in the specification also has a `user_id` field, which must be accepted.
     let mut extra_fields = limits;
     extra_fields["user_id"] = json!(7);
-    assert_eq!(post(&mut client, "/api/sync/bandwidth/limit", extra_fields.to_string().as_bytes()), set);
+    assert_eq!(
+        post(
+            &mut client,
+            "/api/sync/bandwidth/limit",
+            extra_fields.to_string().as_bytes()
+        ),
+        set
+    );
     server.stop();
     env.assert_no_panic();
 }
@@ -156,8 +225,17 @@ fn documented_uploads_settings_and_schedules_work() {
 fn request_download(client: &mut Client, extra_fields: &Value) -> (Value, String) {
     let mut body = json!({ "file_path": "/documents/report.pdf", "request_mode": "full" });
     let fields = body.as_object_mut().expect("there is an object");
-    fields.extend(extra_fields.as_object().expect("there is an object").clone());
-    let requested = post(client, "/api/projects/home/files/download", body.to_string().as_bytes());
+    fields.extend(
+        extra_fields
+            .as_object()
+            .expect("there is an object")
+            .clone(),
+    );
+    let requested = post(
+        client,
+        "/api/projects/home/files/download",
+        body.to_string().as_bytes(),
+    );
     let id = requested["download_id"].as_str().expect("there is an id");
     let transfer = format!("/api/projects/home/transfers/{id}");
     (requested, transfer)
@@ -183,10 +261,16 @@ fn documented_transfers_are_requested_reported_and_followed() {
         }
     };
 
-    let listed = owner.ok("GET", "/api/projects/home/files-paginated?path=/documents&cursor=", &[], b"");
+    let listed = owner.ok(
+        "GET",
+        "/api/projects/home/files-paginated?path=/documents&cursor=",
+        &[],
+        b"",
+    );
     let file = json!({ "path": "", "size": 0, "hash": "", "mime_type": "", "modified_at": "" });
     check_fields(&listed.json()["items"][0], &file);
-    let (requested, transfer) = request_download(&mut member, &json!({ "file_hash": sha256(&content) }));
+    let (requested, transfer) =
+        request_download(&mut member, &json!({ "file_hash": sha256(&content) }));
     let documented = json!({
         "success": true,
         "download_id": "",
@@ -200,13 +284,24 @@ fn documented_transfers_are_requested_reported_and_followed() {
         Some(&Value::Null),
         "the server has the content"
     );
-    assert_eq!(event("download_requested")["file_path"], "/documents/report.pdf");
-    let pending = owner.ok("GET", "/api/projects/home/transfers?status=pending", &[], b"").json();
+    assert_eq!(
+        event("download_requested")["file_path"],
+        "/documents/report.pdf"
+    );
+    let pending = owner
+        .ok(
+            "GET",
+            "/api/projects/home/transfers?status=pending",
+            &[],
+            b"",
+        )
+        .json();
     assert_eq!(pending["items"][0]["id"], requested["download_id"]);
 
     // The document uses a different file size. An in-progress transfer stays below 100 %, whatever byte count
     // is reported.
-    let report = br#"{ "status": "in_progress", "bytes_transferred": 524288000, "completed_at": null }"#;
+    let report =
+        br#"{ "status": "in_progress", "bytes_transferred": 524288000, "completed_at": null }"#;
     owner.ok("PATCH", &transfer, &[JSON], report);
     let seen = owner.ok("GET", &transfer, &[], b"").json();
     let documented = json!({
@@ -218,14 +313,31 @@ fn documented_transfers_are_requested_reported_and_followed() {
         "speed_mbps": 0.0,
     });
     check_fields(&seen, &documented);
-    assert_eq!((&seen["status"], &seen["percent_complete"]), (&json!("in_progress"), &json!(99)));
-    assert!(seen.get("eta_seconds").is_some() && seen.get("source_device").is_some(), "{seen}");
+    assert_eq!(
+        (&seen["status"], &seen["percent_complete"]),
+        (&json!("in_progress"), &json!(99))
+    );
+    assert!(
+        seen.get("eta_seconds").is_some() && seen.get("source_device").is_some(),
+        "{seen}"
+    );
     let progress = event("file_transfer_progress");
-    check_fields(&progress, &json!({ "file_path": "", "status": "", "percent": 0, "speed_mbps": 0.0 }));
+    check_fields(
+        &progress,
+        &json!({ "file_path": "", "status": "", "percent": 0, "speed_mbps": 0.0 }),
+    );
     assert!(progress.get("eta_seconds").is_some(), "{progress}");
-    owner.ok("PATCH", &transfer, &[JSON], br#"{ "status": "completed", "unknown": 1 }"#);
+    owner.ok(
+        "PATCH",
+        &transfer,
+        &[JSON],
+        br#"{ "status": "completed", "unknown": 1 }"#,
+    );
     let complete = event("file_transfer_complete");
-    check_fields(&complete, &json!({ "file_path": "", "hash": "", "size": 0, "completed_at": "" }));
+    check_fields(
+        &complete,
+        &json!({ "file_path": "", "hash": "", "size": 0, "completed_at": "" }),
+    );
     assert_eq!(
         (&complete["file_path"], &complete["size"]),
         (&json!("/documents/report.pdf"), &json!(1_024_000))
@@ -242,7 +354,12 @@ fn documented_download_is_paused_resumed_and_canceled() {
     client.ok("MKCOL", "/dav/home/documents", &[], b"");
     client.ok("PUT", "/dav/home/documents/report.pdf", &[], &[7; 1000]);
     let (_, transfer) = request_download(&mut client, &json!({ "priority": 10, "ttl_ms": 0 }));
-    client.ok("PATCH", &transfer, &[JSON], br#"{ "status": "in_progress", "bytes_transferred": 500 }"#);
+    client.ok(
+        "PATCH",
+        &transfer,
+        &[JSON],
+        br#"{ "status": "in_progress", "bytes_transferred": 500 }"#,
+    );
     let progress = client.ok("GET", &transfer, &[], b"").json();
     let documented = json!({
         "filename": "",
@@ -257,10 +374,15 @@ fn documented_download_is_paused_resumed_and_canceled() {
     });
     check_fields(&progress, &documented);
     assert!(progress.get("eta_seconds").is_some(), "a number or null");
-    assert_eq!((&progress["percentage_complete"], &progress["priority"]), (&json!(50), &json!(10)));
+    assert_eq!(
+        (&progress["percentage_complete"], &progress["priority"]),
+        (&json!(50), &json!(10))
+    );
     for status in ["paused", "pending", "cancelled"] {
         let change = json!({ "status": status }).to_string();
-        let changed = client.ok("PATCH", &transfer, &[JSON], change.as_bytes()).json();
+        let changed = client
+            .ok("PATCH", &transfer, &[JSON], change.as_bytes())
+            .json();
         assert_eq!(changed["status"], status);
     }
     let (_, again) = request_download(&mut client, &json!({ "priority": 10, "ttl_ms": 0 }));

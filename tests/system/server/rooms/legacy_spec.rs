@@ -20,32 +20,93 @@ fn documented_paths_are_enough_for_a_transfer() {
     let env = TestEnv::new();
     let server = env.start();
     let password = text(&env.json(&["user", "add", "ben"], 60), "password");
-    let mut clients = [server.client(), Client::new(server.address(), "ben", &password)];
+    let mut clients = [
+        server.client(),
+        Client::new(server.address(), "ben", &password),
+    ];
     open_room(&mut clients[0]);
     for client in &mut clients {
-        client.ok("POST", &format!("{ROOM}/join"), &[JSON], json!({ "proof": PROOF }).to_string().as_bytes());
+        client.ok(
+            "POST",
+            &format!("{ROOM}/join"),
+            &[JSON],
+            json!({ "proof": PROOF }).to_string().as_bytes(),
+        );
     }
     let _socket = WebSocket::open(&clients[0], &format!("{ROOM}/ws"));
     let mut id = String::new();
     for (client_index, line, status, state) in [
-        (0, "POST /rooms/{room_id}/file-transfer/offer", 201, "pending"),
-        (1, "POST /rooms/{room_id}/file-transfer/{transfer_id}/reject", 200, "rejected"),
-        (0, "POST /rooms/{room_id}/file-transfer/offer", 201, "pending"),
-        (1, "POST /rooms/{room_id}/file-transfer/{transfer_id}/accept", 200, "pending"),
-        (0, "POST /rooms/{room_id}/file-transfer/{transfer_id}/pause", 200, "paused"),
-        (1, "POST /rooms/{room_id}/file-transfer/{transfer_id}/resume", 200, "pending"),
-        (1, "DELETE /rooms/{room_id}/file-transfer/{transfer_id}", 204, ""),
-        (0, "GET /rooms/{room_id}/file-transfer/{transfer_id}/progress", 200, "cancelled"),
+        (
+            0,
+            "POST /rooms/{room_id}/file-transfer/offer",
+            201,
+            "pending",
+        ),
+        (
+            1,
+            "POST /rooms/{room_id}/file-transfer/{transfer_id}/reject",
+            200,
+            "rejected",
+        ),
+        (
+            0,
+            "POST /rooms/{room_id}/file-transfer/offer",
+            201,
+            "pending",
+        ),
+        (
+            1,
+            "POST /rooms/{room_id}/file-transfer/{transfer_id}/accept",
+            200,
+            "pending",
+        ),
+        (
+            0,
+            "POST /rooms/{room_id}/file-transfer/{transfer_id}/pause",
+            200,
+            "paused",
+        ),
+        (
+            1,
+            "POST /rooms/{room_id}/file-transfer/{transfer_id}/resume",
+            200,
+            "pending",
+        ),
+        (
+            1,
+            "DELETE /rooms/{room_id}/file-transfer/{transfer_id}",
+            204,
+            "",
+        ),
+        (
+            0,
+            "GET /rooms/{room_id}/file-transfer/{transfer_id}/progress",
+            200,
+            "cancelled",
+        ),
     ] {
-        let filled = line.replace("{room_id}", "room_123").replace("{transfer_id}", &id);
-        let (method, path) = filled.split_once(' ').expect("the line has a method and a path");
-        let offer = json!({ "receiver_id": "ben", "filename": "document.pdf", "file_size": 10485760 });
-        let body = if status == 201 { offer.to_string() } else { String::new() };
+        let filled = line
+            .replace("{room_id}", "room_123")
+            .replace("{transfer_id}", &id);
+        let (method, path) = filled
+            .split_once(' ')
+            .expect("the line has a method and a path");
+        let offer =
+            json!({ "receiver_id": "ben", "filename": "document.pdf", "file_size": 10485760 });
+        let body = if status == 201 {
+            offer.to_string()
+        } else {
+            String::new()
+        };
         let response = clients[client_index].ok(method, path, &[JSON], body.as_bytes());
         assert_eq!(response.status, status, "{line}");
         if status != 204 {
             let transfer = response.json();
-            assert_eq!([&transfer["status"], &transfer["sender_id"]], [state, "admin"], "{line}");
+            assert_eq!(
+                [&transfer["status"], &transfer["sender_id"]],
+                [state, "admin"],
+                "{line}"
+            );
             id = text(&transfer, "transfer_id");
         }
     }
@@ -57,31 +118,48 @@ fn documented_messages_work_over_the_websocket() {
     let server = env.start();
     let (mut anna, mut ben) = room_with_two(&server);
     let [unwanted, wanted] = [(); 2].map(|()| {
-        anna.socket.send(&json!({ "type": "FILE_SHARE_OFFER", "filename": "a", "size": 70000, "chunks": 2 }));
+        anna.socket.send(
+            &json!({ "type": "FILE_SHARE_OFFER", "filename": "a", "size": 70000, "chunks": 2 }),
+        );
         ben.next_message("FILE_SHARE_OFFER")["transfer"]["transfer_id"].clone()
     });
-    ben.socket.send(&json!({ "type": "FILE_SHARE_REJECT", "transfer_id": unwanted, "reason": "no" }));
+    ben.socket
+        .send(&json!({ "type": "FILE_SHARE_REJECT", "transfer_id": unwanted, "reason": "no" }));
     assert_eq!(anna.next_message("FILE_SHARE_REJECT")["reason"], "no");
-    ben.socket.send(&json!({ "type": "FILE_SHARE_ACCEPT", "transfer_id": wanted }));
+    ben.socket
+        .send(&json!({ "type": "FILE_SHARE_ACCEPT", "transfer_id": wanted }));
     let id = anna.next_message("FILE_SHARE_ACCEPT")["transfer"]["transfer_id"].clone();
     // The sender cannot mark the transfer as complete.
-    anna.socket.send(&json!({ "type": "FILE_SHARE_COMPLETE", "transfer_id": id }));
-    anna.socket.send(&json!({ "type": "SIGNAL", "to": ben.id, "from": "a lie", "sdp": "v=0" }));
+    anna.socket
+        .send(&json!({ "type": "FILE_SHARE_COMPLETE", "transfer_id": id }));
+    anna.socket
+        .send(&json!({ "type": "SIGNAL", "to": ben.id, "from": "a lie", "sdp": "v=0" }));
     assert_eq!(
         ben.next_message("SIGNAL"),
         json!({ "type": "SIGNAL", "from": anna.id, "to": ben.id, "sdp": "v=0" })
     );
-    for invalid in
-        [json!([]), json!({ "type": "X" }), json!({ "type": "SIGNAL", "sdp": "x".repeat(16 << 10) })]
-    {
+    for invalid in [
+        json!([]),
+        json!({ "type": "X" }),
+        json!({ "type": "SIGNAL", "sdp": "x".repeat(16 << 10) }),
+    ] {
         ben.socket.send(&invalid);
         assert_eq!(ben.next_message("ERROR")["status"], 400);
     }
-    ben.socket.send(&json!({ "type": "FILE_SHARE_PROGRESS", "transfer_id": id, "bytes_transferred": 65536 }));
-    assert_eq!(anna.next_message("FILE_SHARE_PROGRESS")["transfer"]["chunks_sent"], 1);
-    ben.socket.send(&json!({ "type": "FILE_SHARE_COMPLETE", "transfer_id": id }));
+    ben.socket.send(
+        &json!({ "type": "FILE_SHARE_PROGRESS", "transfer_id": id, "bytes_transferred": 65536 }),
+    );
+    assert_eq!(
+        anna.next_message("FILE_SHARE_PROGRESS")["transfer"]["chunks_sent"],
+        1
+    );
+    ben.socket
+        .send(&json!({ "type": "FILE_SHARE_COMPLETE", "transfer_id": id }));
     for person in [&mut anna, &mut ben] {
-        assert_eq!(person.next_message("FILE_SHARE_COMPLETE")["transfer"]["status"], "completed");
+        assert_eq!(
+            person.next_message("FILE_SHARE_COMPLETE")["transfer"]["status"],
+            "completed"
+        );
     }
 }
 
@@ -113,20 +191,35 @@ fn reconnected_participant_lists_and_resumes_paused_transfers() {
     drop(ben.socket);
 
     let mut ben = Participant::join(ben.client, &ben.token);
-    let listed = ben.client.ok("GET", &format!("{ROOM}/file-transfers"), &[("Larder-Room", &ben.token)], b"");
+    let listed = ben.client.ok(
+        "GET",
+        &format!("{ROOM}/file-transfers"),
+        &[("Larder-Room", &ben.token)],
+        b"",
+    );
     let listed = listed.json();
-    let all = listed["transfers"].as_array().expect("there is a list").iter();
+    let all = listed["transfers"]
+        .as_array()
+        .expect("there is a list")
+        .iter();
     let paused = all.filter(|transfer| transfer["status"] == "paused");
-    let paused: Vec<_> = paused.map(|transfer| text(transfer, "transfer_id")).collect();
+    let paused: Vec<_> = paused
+        .map(|transfer| text(transfer, "transfer_id"))
+        .collect();
     assert_eq!(paused, bens_transfers[..2]);
     for id in paused {
-        assert_eq!(ben.post(&format!("{id}/resume"), json!({}))["status"], "pending");
+        assert_eq!(
+            ben.post(&format!("{id}/resume"), json!({}))["status"],
+            "pending"
+        );
         assert_eq!(anna.relay(&mut ben, &id, b"hello", &[]).body, b"hello");
     }
 }
 
 fn offer_status(sender: &mut Participant, offer: &Value) -> u16 {
-    sender.send("POST offer", &[JSON], offer.to_string().as_bytes()).status
+    sender
+        .send("POST offer", &[JSON], offer.to_string().as_bytes())
+        .status
 }
 
 #[test]
@@ -141,26 +234,46 @@ fn room_limits_are_configurable() {
     let server = env.start();
     let (mut anna, mut ben) = room_with_two(&server);
     let file = [b"\x89PNG\r\n\x1a\n", &test_bytes((2 << 20) - 8)[..]].concat();
-    let offer =
-        |name: &str, size: usize| json!({ "filename": name, "file_size": size, "receiver_id": ben.id });
-    let [text_file, too_large, picture] =
-        [offer("a.txt", 1), offer("a.png", file.len() + 1), offer("a.png", file.len())];
-    assert_eq!([offer_status(&mut anna, &text_file), offer_status(&mut anna, &too_large)], [415, 413]);
+    let offer = |name: &str, size: usize| json!({ "filename": name, "file_size": size, "receiver_id": ben.id });
+    let [text_file, too_large, picture] = [
+        offer("a.txt", 1),
+        offer("a.png", file.len() + 1),
+        offer("a.png", file.len()),
+    ];
+    assert_eq!(
+        [
+            offer_status(&mut anna, &text_file),
+            offer_status(&mut anna, &too_large)
+        ],
+        [415, 413]
+    );
     rates::assert_rate_limited(f64::from(2 << 20), || {
         let id = text(&anna.post("offer", picture.clone()), "transfer_id");
         assert_eq!(offer_status(&mut anna, &picture), 429);
         ben.post(&format!("{id}/accept"), json!({}));
-        vec![Transfer::measure(|| anna.relay(&mut ben, &id, &file, &[]).body.len())]
+        vec![Transfer::measure(|| {
+            anna.relay(&mut ben, &id, &file, &[]).body.len()
+        })]
     });
 }
 
 /// Sends a chunk given in the plan's format. The ids go in the path, the data in the body, and the checksum
 /// in a header.
 fn put(sender: &mut Participant, chunk: &Value) -> u16 {
-    let line = format!("PUT {}/chunks/{}", text(chunk, "transfer_id"), chunk["chunk_index"]);
+    let line = format!(
+        "PUT {}/chunks/{}",
+        text(chunk, "transfer_id"),
+        chunk["chunk_index"]
+    );
     let digest = base64(&hex::decode(&text(chunk, "checksum")).expect("it has digits"));
     let data = STANDARD.decode(text(chunk, "data")).expect("it is base64");
-    sender.send(&line, &[("Content-Digest", &format!("sha-256=:{digest}:"))], &data).status
+    sender
+        .send(
+            &line,
+            &[("Content-Digest", &format!("sha-256=:{digest}:"))],
+            &data,
+        )
+        .status
 }
 
 #[test]
@@ -201,30 +314,53 @@ fn chunk_is_requested_again_until_its_checksum_matches() {
 /// Speed is covered by the benchmarks, and cleanup by the tests in `larder-rooms`.
 #[test]
 fn ten_transfers_use_less_than_ten_megabytes_each() {
-    let env = TestEnv::new().with_args(&["--room-file-max", "500MB", "--room-user-transfers", "20"]);
+    let env =
+        TestEnv::new().with_args(&["--room-file-max", "500MB", "--room-user-transfers", "20"]);
     let server = env.start();
     let (mut anna, mut ben) = room_with_two(&server);
-    let offer = |size: u64| json!({ "filename": "a", "file_size": size, "receiver_id": ben.id }).to_string();
+    let offer = |size: u64| {
+        json!({ "filename": "a", "file_size": size, "receiver_id": ben.id }).to_string()
+    };
     let [too_large, small] = [500_000_001, 1].map(offer);
-    assert_eq!(anna.send("POST offer", &[JSON], too_large.as_bytes()).status, 413);
+    assert_eq!(
+        anna.send("POST offer", &[JSON], too_large.as_bytes())
+            .status,
+        413
+    );
     let ids = [(); 10].map(|()| anna.offer_to(&mut ben, 500_000_000));
-    assert_eq!(anna.send("POST offer", &[JSON], small.as_bytes()).status, 429);
+    assert_eq!(
+        anna.send("POST offer", &[JSON], small.as_bytes()).status,
+        429
+    );
 
     let before_kib = server.status_kib("RssAnon:");
     let downloads = ids.each_ref().map(|id| super::start_download(&ben, id));
     // The receiver reads nothing, so each upload loop stops when all buffers are full.
     let part = test_bytes(15 << 16);
     for id in &ids {
-        let sent =
-            (0..).take_while(|n| anna.send(&format!("PUT {id}/chunks/{}", 15 * n), &[], &part).status == 204);
+        let sent = (0..).take_while(|n| {
+            anna.send(&format!("PUT {id}/chunks/{}", 15 * n), &[], &part)
+                .status
+                == 204
+        });
         assert!((7..30).contains(&sent.count()));
     }
     let grown_bytes = server.status_kib("RssAnon:").saturating_sub(before_kib) << 10;
     assert!(grown_bytes < 10 * 10_000_000, "{grown_bytes} bytes");
 
     // By the time the response arrives, the slot is free and the download is closed.
-    assert_eq!(ben.send(&format!("DELETE {}", ids[0]), &[], b"").status, 204);
-    assert_eq!(anna.send("POST offer", &[JSON], small.as_bytes()).status, 201);
+    assert_eq!(
+        ben.send(&format!("DELETE {}", ids[0]), &[], b"").status,
+        204
+    );
+    assert_eq!(
+        anna.send("POST offer", &[JSON], small.as_bytes()).status,
+        201
+    );
     let [mut canceled, ..] = downloads;
-    assert!(canceled.read_to_end(&mut Vec::new()).is_ok_and(|bytes| bytes < 30 << 20));
+    assert!(
+        canceled
+            .read_to_end(&mut Vec::new())
+            .is_ok_and(|bytes| bytes < 30 << 20)
+    );
 }

@@ -13,10 +13,16 @@ const TUS_JS: &str = "LARDER_TEST_TUS_JS";
 
 /// Builds a command that runs a script from this repository with an app password.
 fn command(world: &World, interpreter: &str, script: &str) -> Command {
-    let created = world.env.json(&["access", "create", "program", "--scope", "write"], TIMEOUT_S);
+    let created = world.env.json(
+        &["access", "create", "program", "--scope", "write"],
+        TIMEOUT_S,
+    );
     let mut command = Command::new(interpreter);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
-    command.env("LARDER_TOKEN", created["token"].as_str().expect("there is a token"));
+    command.env(
+        "LARDER_TOKEN",
+        created["token"].as_str().expect("there is a token"),
+    );
     // A killed script leaves its temporary file behind.
     command.env("TMPDIR", world.env.path("home"));
     command
@@ -71,15 +77,24 @@ fn curl_example_resumes_after_a_lost_connection() {
 /// Builds a command that uploads to the file `name` using tus. The client remembers unfinished uploads
 /// between runs.
 fn tus_command(world: &World, interpreter: &str, script: &str, name: &str) -> Command {
-    let mut command = command(world, interpreter, &format!("tests/system/server/uploads/{script}"));
-    command.arg(format!("{}/api/tus", world.url())).arg(&world.file).arg(name);
+    let mut command = command(
+        world,
+        interpreter,
+        &format!("tests/system/server/uploads/{script}"),
+    );
+    command
+        .arg(format!("{}/api/tus", world.url()))
+        .arg(&world.file)
+        .arg(name);
     command.arg(world.env.path("unfinished"));
     command
 }
 
 #[test]
 fn tuspy_resumes_after_a_kill() {
-    let Some(library) = library(TUSPY, "python3") else { return };
+    let Some(library) = library(TUSPY, "python3") else {
+        return;
+    };
     let world = World::new();
     world.check_resumption("by-tuspy", || {
         let mut command = tus_command(&world, "python3", "with_tuspy.py", "by-tuspy");
@@ -91,7 +106,9 @@ fn tuspy_resumes_after_a_kill() {
 
 #[test]
 fn tus_js_client_resumes_after_a_kill() {
-    let Some(library) = library(TUS_JS, "node") else { return };
+    let Some(library) = library(TUS_JS, "node") else {
+        return;
+    };
     let world = World::new();
     let client = |name: &str| {
         let mut command = tus_command(&world, "node", "with_tus_js.cjs", name);

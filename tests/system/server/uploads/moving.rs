@@ -27,7 +27,10 @@ struct LoopDisk {
 
 impl LoopDisk {
     fn new(env: &TestEnv) -> Self {
-        let disk = Self { image: env.path("image"), dir: env.path("disk") };
+        let disk = Self {
+            image: env.path("image"),
+            dir: env.path("disk"),
+        };
         fs::create_dir(&disk.dir).expect("the folder is created");
         process::ok("mkfs.ext4", &["-q", text(&disk.image), "1G"], TIMEOUT_S);
         disk.mount();
@@ -35,7 +38,11 @@ impl LoopDisk {
     }
 
     fn mount(&self) {
-        process::ok("mount", &["-o", "loop", text(&self.image), text(&self.dir)], TIMEOUT_S);
+        process::ok(
+            "mount",
+            &["-o", "loop", text(&self.image), text(&self.dir)],
+            TIMEOUT_S,
+        );
     }
 
     /// Mounts a copy of the image, because another mount namespace may keep the old file system alive.
@@ -51,7 +58,16 @@ impl LoopDisk {
     fn cut_power(&self) {
         let dir = File::open(&self.dir).expect("the folder opens");
         // SAFETY: the descriptor is open, and the call only reads one integer.
-        assert_eq!(unsafe { libc::ioctl(dir.as_raw_fd(), EXT4_IOC_SHUTDOWN, &EXT4_GOING_FLAGS_LOGFLUSH) }, 0);
+        assert_eq!(
+            unsafe {
+                libc::ioctl(
+                    dir.as_raw_fd(),
+                    EXT4_IOC_SHUTDOWN,
+                    &EXT4_GOING_FLAGS_LOGFLUSH,
+                )
+            },
+            0
+        );
     }
 }
 
@@ -89,7 +105,11 @@ fn files_move_within_a_nearly_full_disk_despite_kills_and_power_cuts() {
         }
     }
     let filler_bytes = (900 * MB - total_bytes).max(1).to_string();
-    process::ok("fallocate", &["-l", &filler_bytes, text(&env.path("filler"))], TIMEOUT_S);
+    process::ok(
+        "fallocate",
+        &["-l", &filler_bytes, text(&env.path("filler"))],
+        TIMEOUT_S,
+    );
     process::ok("sync", &["-f", text(&photos)], TIMEOUT_S);
     let expected = snapshot_tree(&photos, |_| String::new());
 
@@ -102,8 +122,12 @@ fn files_move_within_a_nearly_full_disk_despite_kills_and_power_cuts() {
         // Keep the client from finishing before the last fault.
         proxy.redirect(Some(server.address()));
         proxy.pause_sending_at(Some(proxy.bytes_to_server() + total_bytes / 5));
-        let client =
-            LineProcess::start(outside.command(&arguments).args(["--server", &url]).stderr(Stdio::null()));
+        let client = LineProcess::start(
+            outside
+                .command(&arguments)
+                .args(["--server", &url])
+                .stderr(Stdio::null()),
+        );
         for _ in 0..count / 12 {
             assert!(client.line(TIMEOUT_S).contains(r#""moved":true"#));
         }
@@ -120,14 +144,28 @@ fn files_move_within_a_nearly_full_disk_despite_kills_and_power_cuts() {
             // Recovery depends on the boot id, which would have changed.
             let script = r#"cd /proc/sys/kernel/random && mount --bind uuid boot_id && exec "$@""#;
             let mut recover = Command::new("unshare");
-            recover.args(["--mount", "sh", "-c", script, "sh", binary(), "admin", "stats", "--data"]);
+            recover.args([
+                "--mount",
+                "sh",
+                "-c",
+                script,
+                "sh",
+                binary(),
+                "admin",
+                "stats",
+                "--data",
+            ]);
             process::run(recover.arg(env.data_dir()), TIMEOUT_S).ok();
         }
         server = env.start();
     }
     env.run(&arguments, TIMEOUT_S).ok();
     assert!(!photos.exists());
-    env.run(&["copy", "home/photos", text(&outside.path("back"))], TIMEOUT_S).ok();
+    env.run(
+        &["copy", "home/photos", text(&outside.path("back"))],
+        TIMEOUT_S,
+    )
+    .ok();
     assert!(snapshot_tree(&outside.path("back"), |_| String::new()) == expected);
     server.stop();
     env.assert_no_panic();
@@ -148,11 +186,21 @@ fn file_larger_than_the_free_space_stays_until_there_is_room() {
     let server = env.start();
     let arguments = ["copy", "--move", text(&tree), "home"];
     let output = env.run(&arguments, TIMEOUT_S);
-    assert!(output.code() == 1 && output.stderr.contains("tree/film"), "{output}");
+    assert!(
+        output.code() == 1 && output.stderr.contains("tree/film"),
+        "{output}"
+    );
     assert!(tree.join("film").exists() && !tree.join("note").exists());
     disk.grow();
     env.run(&arguments, TIMEOUT_S).ok();
-    assert!(!tree.exists() && server.client().ok("GET", "/dav/home/tree/film", &[], b"").body == film);
+    assert!(
+        !tree.exists()
+            && server
+                .client()
+                .ok("GET", "/dav/home/tree/film", &[], b"")
+                .body
+                == film
+    );
     server.stop();
 }
 
@@ -182,7 +230,10 @@ fn download_skips_a_damaged_file() {
     let to = env.path("copy");
     for sources in [&["home"][..], &["home/old", "home/text"]] {
         let output = env.run(&[&["copy"], sources, &[text(&to)]].concat(), TIMEOUT_S);
-        assert!(output.code() == 1 && output.stderr.contains("skipped old: the file is damaged"), "{output}");
+        assert!(
+            output.code() == 1 && output.stderr.contains("skipped old: the file is damaged"),
+            "{output}"
+        );
         assert!(!to.join("old").exists());
         fs::remove_file(to.join("text")).expect("the other file was copied");
     }
@@ -199,11 +250,20 @@ fn file_stays_if_its_deduplicated_copy_is_damaged() {
     write(&tree.join("text"), "text");
     let arguments = ["copy", "--move", text(&tree), "home"];
     let output = env.run(&arguments, TIMEOUT_S);
-    assert!(output.code() == 1 && output.stderr.contains("failed verification"), "{output}");
+    assert!(
+        output.code() == 1 && output.stderr.contains("failed verification"),
+        "{output}"
+    );
     assert!(tree.join("photo").exists() && !tree.join("text").exists());
     env.run(&["admin", "scrub"], TIMEOUT_S);
     env.run(&arguments, TIMEOUT_S).ok();
-    assert!(server.client().ok("GET", "/dav/home/tree/photo", &[], b"").body == photo);
+    assert!(
+        server
+            .client()
+            .ok("GET", "/dav/home/tree/photo", &[], b"")
+            .body
+            == photo
+    );
     server.stop();
 }
 
@@ -215,9 +275,18 @@ fn root_leaves_no_state_in_the_drive_of_another_user() {
     let env = TestEnv::new();
     let server = env.start();
     let data = env.data_dir();
-    process::ok("chown", &["12345", text(&data.join("superblock")), text(&data.join("segments"))], TIMEOUT_S);
+    process::ok(
+        "chown",
+        &[
+            "12345",
+            text(&data.join("superblock")),
+            text(&data.join("segments")),
+        ],
+        TIMEOUT_S,
+    );
     write(&env.path("notes"), "to do");
-    env.run(&["copy", text(&env.path("notes")), "home"], TIMEOUT_S).ok();
+    env.run(&["copy", text(&env.path("notes")), "home"], TIMEOUT_S)
+        .ok();
     assert!(!data.join(".larder-sync").exists());
     server.stop();
 }
@@ -233,12 +302,27 @@ fn mounts_and_synced_folders_and_the_drive_are_left_alone() {
     for name in ["mount/a/file", "synced/file", "plain/file"] {
         write(&env.path(name), name);
     }
-    env.run(&["sync", text(&env.path("synced")), "home/synced"], TIMEOUT_S).ok();
+    env.run(
+        &["sync", text(&env.path("synced")), "home/synced"],
+        TIMEOUT_S,
+    )
+    .ok();
     for source in ["mount/a", "synced/file", "data/segments", ""] {
-        let output = env.run(&["copy", "--move", text(&env.path(source)), "home"], TIMEOUT_S);
-        assert!(output.code() == 1 && output.stderr.contains("skipped"), "{output}");
+        let output = env.run(
+            &["copy", "--move", text(&env.path(source)), "home"],
+            TIMEOUT_S,
+        );
+        assert!(
+            output.code() == 1 && output.stderr.contains("skipped"),
+            "{output}"
+        );
     }
-    for name in ["mount/a/file", "synced/file", "data/superblock", "home/.config/larder/servers"] {
+    for name in [
+        "mount/a/file",
+        "synced/file",
+        "data/superblock",
+        "home/.config/larder/servers",
+    ] {
         assert!(env.path(name).exists(), "{name}");
     }
     assert!(!env.path("plain").exists());
@@ -254,23 +338,46 @@ fn certificates_and_secrets_are_left_alone() {
         ("tls/configured-cert", "unrecognizable"),
         ("tls/secret", "unrecognizable"),
         ("tls/pkcs8", "-----BEGIN PRIVATE KEY-----\n"),
-        ("tls/sec1", "Bag Attributes\r\n-----BEGIN EC PRIVATE KEY-----\r\n"),
+        (
+            "tls/sec1",
+            "Bag Attributes\r\n-----BEGIN EC PRIVATE KEY-----\r\n",
+        ),
         ("tls/chain", "-----BEGIN CERTIFICATE-----\n"),
     ];
     for (name, content) in kept {
         write(&env.path(name), content);
     }
-    write(&env.path("tls/notes"), "Keys start with -----BEGIN PRIVATE KEY-----\n");
+    write(
+        &env.path("tls/notes"),
+        "Keys start with -----BEGIN PRIVATE KEY-----\n",
+    );
     let (folder, config) = (env.path("tls"), env.path("tls.toml"));
-    std::os::unix::fs::symlink("configured-cert", folder.join("link")).expect("the link is created");
+    std::os::unix::fs::symlink("configured-cert", folder.join("link"))
+        .expect("the link is created");
     let settings = format!(
         "tls-key = '{0}/configured-key'\ntls-cert = '{0}/link'\noidc-client-secret = '{0}/secret'",
         folder.display()
     );
     fs::write(&config, settings).expect("the file is written");
-    let output = env.run(&["copy", "--move", text(&folder), "home", "--config", text(&config)], TIMEOUT_S);
-    assert!(output.code() == 1 && !folder.join("notes").exists(), "{output}");
-    assert!(folder.join("link").exists() && kept.iter().all(|(name, _)| env.path(name).exists()), "{output}");
+    let output = env.run(
+        &[
+            "copy",
+            "--move",
+            text(&folder),
+            "home",
+            "--config",
+            text(&config),
+        ],
+        TIMEOUT_S,
+    );
+    assert!(
+        output.code() == 1 && !folder.join("notes").exists(),
+        "{output}"
+    );
+    assert!(
+        folder.join("link").exists() && kept.iter().all(|(name, _)| env.path(name).exists()),
+        "{output}"
+    );
     server.stop();
 }
 
@@ -283,9 +390,15 @@ fn published_folder_is_left_alone_even_by_another_user() {
     let shared = host.path("shared");
     write(&shared.join("file"), "hosted");
     let _publisher = publish(&host, &shared);
-    assert!(eventually(|| env.run(&["search", "file"], TIMEOUT_S).stdout.contains("shared/file")));
+    assert!(eventually(|| env
+        .run(&["search", "file"], TIMEOUT_S)
+        .stdout
+        .contains("shared/file")));
     let output = env.run(&["copy", "--move", text(&shared), "home"], TIMEOUT_S);
-    assert!(output.code() == 1 && output.stderr.contains("published folder"), "{output}");
+    assert!(
+        output.code() == 1 && output.stderr.contains("published folder"),
+        "{output}"
+    );
     assert!(shared.join("file").exists());
     server.stop();
 }
@@ -302,20 +415,35 @@ fn nextcloud_users_get_their_files_in_their_private_projects() {
     for name in files {
         write(&data.join("anna/files").join(name), name);
     }
-    for name in [".ncdata", "admin/files/a", "Ben Berg/files/b", "anna/files_versions/v", "appdata_x/files/c"]
-    {
+    for name in [
+        ".ncdata",
+        "admin/files/a",
+        "Ben Berg/files/b",
+        "anna/files_versions/v",
+        "appdata_x/files/c",
+    ] {
         write(&data.join(name), name);
     }
     let encrypted = data.join("Ben Berg/files/secret");
-    write(&encrypted, "HBEGIN:oc_encryption_module:OC_DEFAULT_MODULE:cipher:AES-256-CTR:HEND");
+    write(
+        &encrypted,
+        "HBEGIN:oc_encryption_module:OC_DEFAULT_MODULE:cipher:AES-256-CTR:HEND",
+    );
     let import = |options: &[&str]| {
-        let mut command =
-            Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/import-nextcloud.py"));
-        command.env("LARDER", binary()).env("LARDER_DATA", env.data_dir()).env("HOME", env.path("home"));
+        let mut command = Command::new(
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/import-nextcloud.py"),
+        );
+        command
+            .env("LARDER", binary())
+            .env("LARDER_DATA", env.data_dir())
+            .env("HOME", env.path("home"));
         process::run(command.arg(&data).args(options), TIMEOUT_S)
     };
     let refused = import(&["--move"]);
-    assert!(refused.code() == 1 && refused.stderr.contains("encryption:decrypt-all"), "{refused}");
+    assert!(
+        refused.code() == 1 && refused.stderr.contains("encryption:decrypt-all"),
+        "{refused}"
+    );
     assert!(refused.stdout.is_empty(), "nothing is imported: {refused}");
     fs::remove_file(encrypted).expect("the file is removed");
 
@@ -325,21 +453,47 @@ fn nextcloud_users_get_their_files_in_their_private_projects() {
         import(&["--move"]).ok();
     }
     for user in ["admin", "anna", "Ben Berg"] {
-        assert!(snapshot_tree(&data.join(user).join("files"), |_| String::new()).is_empty(), "{user}");
+        assert!(
+            snapshot_tree(&data.join(user).join("files"), |_| String::new()).is_empty(),
+            "{user}"
+        );
     }
     assert!(data.join("anna/files_versions/v").exists() && data.join("appdata_x/files/c").exists());
     let projects = env.json(&["project", "list"], TIMEOUT_S);
     for user in ["anna", "Ben-Berg"] {
         let mut projects = projects.as_array().expect("it is a list").iter();
-        assert!(projects.any(|project| project["payer"] == user && project["private"] == true), "{user}");
+        assert!(
+            projects.any(|project| project["payer"] == user && project["private"] == true),
+            "{user}"
+        );
     }
-    let password = copied.stdout.lines().find_map(|line| line.strip_prefix("Added anna with the password "));
+    let password = copied
+        .stdout
+        .lines()
+        .find_map(|line| line.strip_prefix("Added anna with the password "));
     let laptop = TestEnv::new();
-    laptop.log_in_as(server.address(), ["anna", password.expect("the password is shown")]);
+    laptop.log_in_as(
+        server.address(),
+        ["anna", password.expect("the password is shown")],
+    );
     let url = format!("http://{}", server.address());
-    laptop.run(&["copy", "private", text(&laptop.path("back")), "--server", &url], TIMEOUT_S).ok();
+    laptop
+        .run(
+            &[
+                "copy",
+                "private",
+                text(&laptop.path("back")),
+                "--server",
+                &url,
+            ],
+            TIMEOUT_S,
+        )
+        .ok();
     for name in files {
-        assert_eq!(fs::read_to_string(laptop.path("back").join(name)).expect("the file is read"), name);
+        assert_eq!(
+            fs::read_to_string(laptop.path("back").join(name)).expect("the file is read"),
+            name
+        );
     }
     server.stop();
 }

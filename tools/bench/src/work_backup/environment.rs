@@ -31,10 +31,17 @@ impl<'a> Environment<'a> {
         }
         let folder = options.scratch.join(workload);
         fs::create_dir_all(&folder)?;
-        let mut key =
-            fs::File::options().create_new(true).write(true).mode(0o600).open(folder.join("key"))?;
+        let mut key = fs::File::options()
+            .create_new(true)
+            .write(true)
+            .mode(0o600)
+            .open(folder.join("key"))?;
         key.write_all("5a".repeat(32).as_bytes())?;
-        Ok(Self { options, bucket: Bucket::start(), folder })
+        Ok(Self {
+            options,
+            bucket: Bucket::start(),
+            folder,
+        })
     }
 
     /// Creates and returns the folder for a server or a mount.
@@ -47,26 +54,39 @@ impl<'a> Environment<'a> {
     /// Returns the flags for backing up to the bucket. The first element is `--backup`.
     pub fn backup_flags(&self) -> Vec<String> {
         let key = self.folder.join("key").display().to_string();
-        vec!["--backup".into(), self.bucket.url("drive"), "--backup-key".into(), key]
+        vec![
+            "--backup".into(),
+            self.bucket.url("drive"),
+            "--backup-key".into(),
+            key,
+        ]
     }
 
     fn larder(&self, name: &str) -> io::Result<Command> {
         let mut command = Command::new(&self.options.larder);
-        command.arg("--data").arg(self.dir(name)?.join("data")).arg("--json");
-        command.envs(Bucket::ENV).env("LARDER_ADMIN_PASSWORD", PASSWORD);
+        command
+            .arg("--data")
+            .arg(self.dir(name)?.join("data"))
+            .arg("--json");
+        command
+            .envs(Bucket::ENV)
+            .env("LARDER_ADMIN_PASSWORD", PASSWORD);
         Ok(command)
     }
 
     /// Starts a server without waiting for it to be ready.
     pub fn launch(&self, name: &str, port: u16, flags: &[String]) -> io::Result<Server> {
         let mut command = self.larder(name)?;
-        command.args(["up", "--no-mount", "--listen", &format!("127.0.0.1:{port}")]).args(flags);
+        command
+            .args(["up", "--no-mount", "--listen", &format!("127.0.0.1:{port}")])
+            .args(flags);
         Server::launch(ServerKind::Larder, command, &self.dir(name)?, port)
     }
 
     /// Starts a server and waits until it responds.
     pub fn start(&self, name: &str, flags: &[String]) -> io::Result<Server> {
-        self.launch(name, free_port()?, flags)?.wait_until_ready(&self.dir(name)?)
+        self.launch(name, free_port()?, flags)?
+            .wait_until_ready(&self.dir(name)?)
     }
 
     /// Runs a `larder` command on the drive of the server `name`, and returns its stdout.
@@ -77,7 +97,9 @@ impl<'a> Environment<'a> {
     /// Mounts a drive that is backed up to the bucket.
     pub fn mount_larder(&self, name: &str) -> io::Result<Mounted> {
         let mut command = self.larder(name)?;
-        command.args(["up", "--listen", &format!("127.0.0.1:{}", free_port()?)]).args(self.backup_flags());
+        command
+            .args(["up", "--listen", &format!("127.0.0.1:{}", free_port()?)])
+            .args(self.backup_flags());
         self.mount("larder", name, command)
     }
 
@@ -86,9 +108,18 @@ impl<'a> Environment<'a> {
         let rclone = find_executable("rclone", &self.options.tools)
             .ok_or(io::Error::other("rclone is not installed"))?;
         let mut command = Command::new(rclone);
-        command.args(["--config", "/dev/null", "--s3-provider", "Other", "--s3-env-auth"]);
+        command.args([
+            "--config",
+            "/dev/null",
+            "--s3-provider",
+            "Other",
+            "--s3-env-auth",
+        ]);
         command.args(["--s3-no-check-bucket", "--s3-region", Bucket::REGION]);
-        command.args(["--s3-endpoint", &format!("http://{}", self.bucket.address())]);
+        command.args([
+            "--s3-endpoint",
+            &format!("http://{}", self.bucket.address()),
+        ]);
         command.envs(Bucket::ENV).env_remove("AWS_CA_BUNDLE");
         Ok(command)
     }
@@ -96,15 +127,27 @@ impl<'a> Environment<'a> {
     /// Mounts a prefix of the bucket with rclone, with read caching enabled to match Larder.
     pub fn mount_rclone(&self, name: &str, prefix: &str) -> io::Result<Mounted> {
         let mut command = self.rclone()?;
-        command.args(["mount", "--vfs-cache-mode", "full", "--cache-dir"]).arg(self.dir(name)?.join("cache"));
+        command
+            .args(["mount", "--vfs-cache-mode", "full", "--cache-dir"])
+            .arg(self.dir(name)?.join("cache"));
         command.arg(format!(":s3:{}/{prefix}", Bucket::NAME));
         self.mount("rclone mount", name, command)
     }
 
-    fn mount(&self, contender: &'static str, name: &str, mut command: Command) -> io::Result<Mounted> {
+    fn mount(
+        &self,
+        contender: &'static str,
+        name: &str,
+        mut command: Command,
+    ) -> io::Result<Mounted> {
         let dir = self.dir(name)?;
         command.arg(self.dir(&format!("{name}/mount"))?);
-        Mounted::wait_for(self.options, contender, Process::start(command, &dir.join("log"))?, &dir)
+        Mounted::wait_for(
+            self.options,
+            contender,
+            Process::start(command, &dir.join("log"))?,
+            &dir,
+        )
     }
 }
 

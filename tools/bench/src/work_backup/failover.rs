@@ -49,8 +49,10 @@ pub fn writes(env: &Environment, table: &mut Table) -> io::Result<()> {
     for (name, server) in [(BASELINE, &plain), ("larder", &ours)] {
         env.options.prepare_machine()?;
         let mut http = Connection::connect(server)?;
-        let (rate, commits) =
-            run_with_probe(|| upload(server, env.options.size_bytes), || put_small(&mut http))?;
+        let (rate, commits) = run_with_probe(
+            || upload(server, env.options.size_bytes),
+            || put_small(&mut http),
+        )?;
         table.record("tail_put", name, rate);
         table.record("tail_p99", name, p99(&commits));
     }
@@ -74,12 +76,22 @@ pub fn large_upload(env: &Environment, table: &mut Table) -> io::Result<()> {
             let bytes = fresh_bytes(length);
             env.options.prepare_machine()?;
             let started = Instant::now();
-            Connection::connect(server)?.put("/large", &bytes)?.success("PUT")?;
+            Connection::connect(server)?
+                .put("/large", &bytes)?
+                .success("PUT")?;
             let acknowledged = rate(length, started);
             env.run(name, "backup run")?;
             let in_bucket = rate(length, started);
             verify_download(server, "/large", &bytes)?;
-            table.record("tail_bulk", name, if *name == "larder" { acknowledged } else { in_bucket });
+            table.record(
+                "tail_bulk",
+                name,
+                if *name == "larder" {
+                    acknowledged
+                } else {
+                    in_bucket
+                },
+            );
         }
     }
     Ok(())
@@ -95,8 +107,13 @@ pub fn failovers(env: &Environment, table: &mut Table) -> io::Result<()> {
         // A standby does not listen until it takes over, so both servers can use the same port.
         let next = env.launch(&name, primary.port, &flags)?;
         let log = env.dir(&name)?.join("log");
-        if !wait_until(TIMEOUT, || fs::read_to_string(&log).is_ok_and(|text| text.contains("\"standby\""))) {
-            return Err(io::Error::other(format!("no standby: {}", fs::read_to_string(&log)?)));
+        if !wait_until(TIMEOUT, || {
+            fs::read_to_string(&log).is_ok_and(|text| text.contains("\"standby\""))
+        }) {
+            return Err(io::Error::other(format!(
+                "no standby: {}",
+                fs::read_to_string(&log)?
+            )));
         }
         small_files(&primary)?;
         sleep(CATCH_UP_DELAY);
@@ -110,7 +127,11 @@ pub fn failovers(env: &Environment, table: &mut Table) -> io::Result<()> {
             Ok(())
         };
         let ((), waits) = run_with_probe(stop_primary, || put_with_retries(&next))?;
-        table.record(if is_killed { "take_over" } else { "hand_over" }, "larder", longest(&waits) / 1000.0);
+        table.record(
+            if is_killed { "take_over" } else { "hand_over" },
+            "larder",
+            longest(&waits) / 1000.0,
+        );
         primary = next;
     }
     Ok(())
@@ -118,7 +139,14 @@ pub fn failovers(env: &Environment, table: &mut Table) -> io::Result<()> {
 
 /// Writes a small file, retrying until a server on this port accepts it.
 fn put_with_retries(server: &Server) -> io::Result<()> {
-    let is_stored =
-        wait_until(TIMEOUT, || Connection::connect(server).and_then(|mut http| put_small(&mut http)).is_ok());
-    if is_stored { Ok(()) } else { Err(io::Error::other("no server has taken over")) }
+    let is_stored = wait_until(TIMEOUT, || {
+        Connection::connect(server)
+            .and_then(|mut http| put_small(&mut http))
+            .is_ok()
+    });
+    if is_stored {
+        Ok(())
+    } else {
+        Err(io::Error::other("no server has taken over"))
+    }
 }

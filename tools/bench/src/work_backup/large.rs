@@ -59,7 +59,11 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let [disk, drive, stored] = options.large_sizes();
     let length = (disk / FILES_PER_DISK).min(64 * MIB);
     let count = drive.div_ceil(length);
-    let files = Files { count, length, stored_bytes: (stored / count).min(length) };
+    let files = Files {
+        count,
+        length,
+        stored_bytes: (stored / count).min(length),
+    };
     let [disk_mib, drive_mib, stored_mib] = [disk, drive, stored].map(|bytes| bytes / MIB);
     table.note(format!(
         "large: {count} files totaling {drive_mib} MiB, of which {stored_mib} MiB are nonzero, on a \
@@ -68,28 +72,56 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let env = Environment::new(options, "large")?;
     let image = env.dir("disk")?.join("image");
     File::create(&image)?.set_len(disk)?;
-    output(Command::new("mkfs.ext4").args(["-q", "-m", "0", "-b", "4096"]).arg(&image))?;
-    output(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(env.dir("drive")?))?;
-    let flags = [env.backup_flags(), vec!["--drive-size".into(), "100TiB".into()]].concat();
+    output(
+        Command::new("mkfs.ext4")
+            .args(["-q", "-m", "0", "-b", "4096"])
+            .arg(&image),
+    )?;
+    output(
+        Command::new("mount")
+            .args(["-o", "loop"])
+            .arg(&image)
+            .arg(env.dir("drive")?),
+    )?;
+    let flags = [
+        env.backup_flags(),
+        vec!["--drive-size".into(), "100TiB".into()],
+    ]
+    .concat();
     let server = env.start("drive", &flags)?;
     write(&server, &files, table)?;
     env.run("drive", "backup run")?;
     browse(&server, &files, table)?;
     // Read twice the disk's capacity, sampled from across the drive.
-    table.record("large_stream", "larder", files.read(&server, (stored / disk / 2).max(1))?);
-    table.record("large_scrub", "larder", timed_ms(|| env.run("drive", "admin scrub --rate off"))? / 1000.0);
+    table.record(
+        "large_stream",
+        "larder",
+        files.read(&server, (stored / disk / 2).max(1))?,
+    );
+    table.record(
+        "large_scrub",
+        "larder",
+        timed_ms(|| env.run("drive", "admin scrub --rate off"))? / 1000.0,
+    );
     let mut http = Connection::connect(&server)?;
     for file in (0..count).filter(|file| file % KEPT_STEP != 0) {
-        http.request("DELETE", &Files::path(file), "", Body::Empty)?.success("DELETE")?;
+        http.request("DELETE", &Files::path(file), "", Body::Empty)?
+            .success("DELETE")?;
     }
     let started = Instant::now();
     for command in ["deleted --purge", "admin gc", "backup run"] {
-        table.note(format!("large: `larder {command}`: {}", env.run("drive", command)?));
+        table.note(format!(
+            "large: `larder {command}`: {}",
+            env.run("drive", command)?
+        ));
     }
     table.record("large_compact", "larder", started.elapsed().as_secs_f64());
     table.record("large_kept", "larder", files.read(&server, KEPT_STEP)?);
     env.run("drive", "admin scrub --rate off")?;
-    table.note(format!("large: `larder backup status`: {}", env.run("drive", "backup status")?));
+    table.note(format!(
+        "large: `larder backup status`: {}",
+        env.run("drive", "backup status")?
+    ));
     Ok(())
 }
 
@@ -108,12 +140,18 @@ fn write(server: &Server, files: &Files, table: &mut Table) -> io::Result<()> {
             .put(&Files::path(file), &content)
             .and_then(|response| response.success("PUT"))
         {
-            tries.next().ok_or_else(|| io::Error::other(format!("file {file}: {error}")))?;
+            tries
+                .next()
+                .ok_or_else(|| io::Error::other(format!("file {file}: {error}")))?;
             rejections += 1;
             sleep(Duration::from_secs(1));
         }
     }
-    table.record("large_write", "larder", rate(files.count * files.length, started));
+    table.record(
+        "large_write",
+        "larder",
+        rate(files.count * files.length, started),
+    );
     table.record("large_refusals", "larder", rejections.into());
     Ok(())
 }
@@ -123,15 +161,23 @@ fn browse(server: &Server, files: &Files, table: &mut Table) -> io::Result<()> {
     let mut listing = Vec::new();
     let mut times = Vec::new();
     for folder in 0..files.count.div_ceil(FOLDER_FILES) {
-        times.push(timed_ms(|| http.propfind(&format!("/f{folder}/"), b"", &mut listing))?);
+        times.push(timed_ms(|| {
+            http.propfind(&format!("/f{folder}/"), b"", &mut listing)
+        })?);
     }
     table.record("large_browse", "larder", longest(&times));
     let name = format!("film-{}.mkv", files.count - 1);
     let started = Instant::now();
     let found = http.read_text(&format!("/api/projects/home/search?q={name}"))?;
-    table.record("large_search", "larder", started.elapsed().as_secs_f64() * 1000.0);
+    table.record(
+        "large_search",
+        "larder",
+        started.elapsed().as_secs_f64() * 1000.0,
+    );
     if found.contains(&name) && String::from_utf8_lossy(&listing).contains(&name) {
         return Ok(());
     }
-    Err(io::Error::other(format!("{name} is missing from the listing or the search results")))
+    Err(io::Error::other(format!(
+        "{name} is missing from the listing or the search results"
+    )))
 }

@@ -40,7 +40,10 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         ("bulk", failover::large_upload),
         ("takeover", failover::failovers),
     ];
-    for (name, work) in workloads.into_iter().filter(|(name, _)| options.includes_workload(name)) {
+    for (name, work) in workloads
+        .into_iter()
+        .filter(|(name, _)| options.includes_workload(name))
+    {
         let started = Instant::now();
         if let Err(error) = Environment::new(options, name).and_then(|env| work(&env, table)) {
             table.note(format!("{name} stopped early: {error}"));
@@ -52,12 +55,20 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 
 fn writes(env: &Environment, table: &mut Table) -> io::Result<()> {
     let length = env.options.size_bytes / 2;
-    let servers = [("larder", env.start("copy", &env.backup_flags())?), (BASELINE, env.start("plain", &[])?)];
+    let servers = [
+        ("larder", env.start("copy", &env.backup_flags())?),
+        (BASELINE, env.start("plain", &[])?),
+    ];
     for _ in 0..env.options.rounds {
         for (name, server) in &servers {
             // Pending backup uploads would slow down the next step.
-            let flush_backup =
-                || if *name == BASELINE { Ok(()) } else { env.run("copy", "backup run").map(drop) };
+            let flush_backup = || {
+                if *name == BASELINE {
+                    Ok(())
+                } else {
+                    env.run("copy", "backup run").map(drop)
+                }
+            };
             env.options.prepare_machine()?;
             let cpu_before = cpu_seconds(server.process.id());
             let started = Instant::now();
@@ -81,7 +92,8 @@ fn restore(env: &Environment, table: &mut Table) -> io::Result<()> {
     let server = env.start("lost", &env.backup_flags())?;
     let mut http = Connection::connect(&server)?;
     for folder in 0..files.div_ceil(FOLDER_FILES) {
-        http.request("MKCOL", &format!("/f{folder}/"), "", Body::Empty)?.success("MKCOL")?;
+        http.request("MKCOL", &format!("/f{folder}/"), "", Body::Empty)?
+            .success("MKCOL")?;
     }
     fill_files(&server, "", files)?;
     env.run("lost", "backup run")?;
@@ -97,8 +109,10 @@ fn restore(env: &Environment, table: &mut Table) -> io::Result<()> {
         Connection::connect(&server)?.get("/f0/file-0", &mut |_| Ok(()))?;
         table.record("restore", "larder", started.elapsed().as_secs_f64());
         let last = files - 1;
-        Connection::connect(&server)?
-            .get(&format!("/f{}/file-{last}", last / FOLDER_FILES), &mut |_| Ok(()))?;
+        Connection::connect(&server)?.get(
+            &format!("/f{}/file-{last}", last / FOLDER_FILES),
+            &mut |_| Ok(()),
+        )?;
         server.process.kill();
     }
     Ok(())
@@ -107,7 +121,10 @@ fn restore(env: &Environment, table: &mut Table) -> io::Result<()> {
 /// Uploads a new file and returns the throughput in MiB/s.
 fn upload(server: &Server, length: u64) -> io::Result<f64> {
     let started = Instant::now();
-    let body = Body::Generated { length, fill: &mut |block| fill(fresh_seed(), block) };
+    let body = Body::Generated {
+        length,
+        fill: &mut |block| fill(fresh_seed(), block),
+    };
     Connection::connect(server)?
         .request("PUT", &format!("/large-{}", fresh_seed()), "", body)?
         .success("PUT")?;
@@ -115,7 +132,12 @@ fn upload(server: &Server, length: u64) -> io::Result<f64> {
 }
 
 fn put_small(http: &mut Connection) -> io::Result<()> {
-    http.put(&format!("/small-{}", fresh_seed()), &fresh_bytes(SMALL_BYTES as u64))?.success("PUT").map(drop)
+    http.put(
+        &format!("/small-{}", fresh_seed()),
+        &fresh_bytes(SMALL_BYTES as u64),
+    )?
+    .success("PUT")
+    .map(drop)
 }
 
 /// Writes small files over several connections and returns the rate in files per second.
@@ -145,7 +167,11 @@ fn run_with_probe<T: Send>(
             let is_last = work.is_finished();
             times.push(timed_ms(&mut probe)?);
             if is_last {
-                return Ok((work.join().map_err(|_| io::Error::other("a workload panicked"))??, times));
+                return Ok((
+                    work.join()
+                        .map_err(|_| io::Error::other("a workload panicked"))??,
+                    times,
+                ));
             }
             crate::machine::sleep(Duration::from_millis(5));
         }

@@ -53,15 +53,29 @@ pub fn reads(env: &Environment, table: &mut Table) -> io::Result<()> {
         env.options.prepare_machine()?;
         let mut http = Connection::connect(&server)?;
         let get = |name: &str, range| timed_ms(|| s3.get(name, range).map_err(io::Error::other));
-        table.record("cold_byte", "larder", median_ms("file", |name| first_byte(&mut http, name))?);
-        table.record("cold_byte", S3_CLIENT, median_ms("file", |name| get(name, Some(0..1)))?);
-        let ours = median_ms("chunk", |name| timed_ms(|| http.get(&format!("/{name}"), &mut |_| Ok(()))))?;
+        table.record(
+            "cold_byte",
+            "larder",
+            median_ms("file", |name| first_byte(&mut http, name))?,
+        );
+        table.record(
+            "cold_byte",
+            S3_CLIENT,
+            median_ms("file", |name| get(name, Some(0..1)))?,
+        );
+        let ours = median_ms("chunk", |name| {
+            timed_ms(|| http.get(&format!("/{name}"), &mut |_| Ok(())))
+        })?;
         let theirs = median_ms("chunk", |name| get(name, None))?;
         table.record("cold_chunk", "larder", ours);
         table.record("cold_chunk", S3_CLIENT, theirs);
         table.record("cold_extra", "larder", ours - theirs);
         let started = Instant::now();
-        table.record("cold_read", "larder", rate(http.get("/large", &mut |_| Ok(()))?, started));
+        table.record(
+            "cold_read",
+            "larder",
+            rate(http.get("/large", &mut |_| Ok(()))?, started),
+        );
         verify_download(&server, "/large", &large)?;
         if let Err(error) = rclone_reads(env, &format!("rclone-{round}"), length, table) {
             table.note(format!("cold: {error}"));
@@ -71,12 +85,21 @@ pub fn reads(env: &Environment, table: &mut Table) -> io::Result<()> {
 }
 
 fn client(env: &Environment) -> larder_core::Result<S3> {
-    let key = S3Credentials { id: Bucket::KEY_ID.into(), secret: Bucket::SECRET.into(), session_token: None };
+    let key = S3Credentials {
+        id: Bucket::KEY_ID.into(),
+        secret: Bucket::SECRET.into(),
+        session_token: None,
+    };
     S3::new(&env.bucket.url("plain").parse()?, key)
 }
 
 /// Offloads everything while repeatedly reading a small file.
-fn offload(env: &Environment, server: &Server, min_bytes: u64, table: &mut Table) -> io::Result<()> {
+fn offload(
+    env: &Environment,
+    server: &Server,
+    min_bytes: u64,
+    table: &mut Table,
+) -> io::Result<()> {
     let before = occupied_bytes(env)?;
     let mut http = Connection::connect(server)?;
     let (ms, reads) = run_with_probe(
@@ -97,13 +120,26 @@ fn offload(env: &Environment, server: &Server, min_bytes: u64, table: &mut Table
 }
 
 fn occupied_bytes(env: &Environment) -> io::Result<u64> {
-    let printed = output(Command::new("du").args(["-s", "-B1"]).arg(env.dir("drive")?))?;
-    printed.split('\t').next().unwrap_or_default().parse().map_err(io::Error::other)
+    let printed = output(
+        Command::new("du")
+            .args(["-s", "-B1"])
+            .arg(env.dir("drive")?),
+    )?;
+    printed
+        .split('\t')
+        .next()
+        .unwrap_or_default()
+        .parse()
+        .map_err(io::Error::other)
 }
 
 /// Calls `read` with the name of each file of this kind, and returns the median result.
 fn median_ms(kind: &str, mut read: impl FnMut(&str) -> io::Result<f64>) -> io::Result<f64> {
-    Ok(median(&(0..FILES).map(|file| read(&format!("{kind}-{file}"))).collect::<io::Result<Vec<_>>>()?))
+    Ok(median(
+        &(0..FILES)
+            .map(|file| read(&format!("{kind}-{file}")))
+            .collect::<io::Result<Vec<_>>>()?,
+    ))
 }
 
 /// Downloads a file and returns the time to first byte in milliseconds.
@@ -120,7 +156,8 @@ fn first_byte(http: &mut Connection, name: &str) -> io::Result<f64> {
 fn rclone_reads(env: &Environment, name: &str, length: u64, table: &mut Table) -> io::Result<()> {
     env.options.prepare_machine()?;
     let mut cat = env.rclone()?;
-    cat.args(["cat", &format!(":s3:{}/plain/large", Bucket::NAME)]).stdout(Stdio::null());
+    cat.args(["cat", &format!(":s3:{}/plain/large", Bucket::NAME)])
+        .stdout(Stdio::null());
     let started = Instant::now();
     output(&mut cat)?;
     table.record("cold_read", S3_CLIENT, rate(length, started));
@@ -134,7 +171,10 @@ fn rclone_reads(env: &Environment, name: &str, length: u64, table: &mut Table) -
     );
     env.options.prepare_machine()?;
     let started = Instant::now();
-    let read = io::copy(&mut io::BufReader::with_capacity(MIB as usize, open("large")?), &mut io::sink())?;
+    let read = io::copy(
+        &mut io::BufReader::with_capacity(MIB as usize, open("large")?),
+        &mut io::sink(),
+    )?;
     table.record("cold_read", mount.name, rate(read, started));
     drop(mount);
     fs::remove_dir_all(env.dir(name)?)
@@ -144,7 +184,11 @@ fn rclone_reads(env: &Environment, name: &str, length: u64, table: &mut Table) -
 pub fn mounted_writes(env: &Environment, table: &mut Table) -> io::Result<()> {
     // Do not interleave the contenders, because rclone keeps uploading long after the writes finish.
     for is_ours in [true, false] {
-        let mount = if is_ours { env.mount_larder("drive")? } else { env.mount_rclone("rclone", "plain")? };
+        let mount = if is_ours {
+            env.mount_larder("drive")?
+        } else {
+            env.mount_rclone("rclone", "plain")?
+        };
         mount.arm_watchdog(MOUNT_TIMEOUT);
         for _ in 0..env.options.rounds {
             let started = Instant::now();
@@ -155,7 +199,11 @@ pub fn mounted_writes(env: &Environment, table: &mut Table) -> io::Result<()> {
                 file.sync_all()?;
                 files += 1.0;
             }
-            table.record("copy_mounted", mount.name, files / started.elapsed().as_secs_f64());
+            table.record(
+                "copy_mounted",
+                mount.name,
+                files / started.elapsed().as_secs_f64(),
+            );
         }
     }
     Ok(())

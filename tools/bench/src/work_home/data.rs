@@ -13,7 +13,9 @@ use crate::options::Options;
 const TREE_FILES: usize = 2000;
 const TREE_FOLDERS: usize = 280;
 const TREE_BYTES: f64 = 14e6;
-const EXTENSIONS: [&str; 10] = ["c", "h", "py", "md", "txt", "json", "sh", "html", "css", "yml"];
+const EXTENSIONS: [&str; 10] = [
+    "c", "h", "py", "md", "txt", "json", "sh", "html", "css", "yml",
+];
 /// The number of distinct words in a text, chosen so that the server stores the tree in 45 % of its size.
 const WORDS: usize = 400;
 
@@ -26,15 +28,26 @@ struct Text {
 impl Text {
     fn new() -> Text {
         let mut random = Random::new(1);
-        let mut word = |n| (0..3 + n % 8).map(|_| char::from(b'a' + random.below(26) as u8)).collect();
-        Text { words: (0..WORDS).map(&mut word).collect(), random }
+        let mut word = |n| {
+            (0..3 + n % 8)
+                .map(|_| char::from(b'a' + random.below(26) as u8))
+                .collect()
+        };
+        Text {
+            words: (0..WORDS).map(&mut word).collect(),
+            random,
+        }
     }
 
     fn generate(&mut self, bytes: usize) -> String {
         let mut text = String::new();
         while text.len() < bytes {
             text += &self.words[skewed(&mut self.random, WORDS)];
-            text += if self.random.one_in(6) { ";\n    " } else { " " };
+            text += if self.random.one_in(6) {
+                ";\n    "
+            } else {
+                " "
+            };
         }
         text
     }
@@ -63,18 +76,34 @@ pub fn tree(_: &Options, root: &Path) -> io::Result<()> {
     let mut text = Text::new();
     let folders = make_folders(root, TREE_FOLDERS, &mut random)?;
     // The sum of uniform numbers is close to a normal distribution, here with a deviation of 1.3.
-    let mut weight = |_| (0..20).map(|_| random.below(1000) as f64 / 1000.0).sum::<f64>().exp();
+    let mut weight = |_| {
+        (0..20)
+            .map(|_| random.below(1000) as f64 / 1000.0)
+            .sum::<f64>()
+            .exp()
+    };
     let weights: Vec<f64> = (0..TREE_FILES).map(&mut weight).collect();
     let scale = TREE_BYTES / weights.iter().sum::<f64>();
     let mut sample = fs::File::create(root.with_extension("sample"))?;
     for (n, weight) in weights.iter().enumerate() {
-        let folder = if n < TREE_FOLDERS { n } else { TREE_FOLDERS - 1 - skewed(&mut random, TREE_FOLDERS) };
+        let folder = if n < TREE_FOLDERS {
+            n
+        } else {
+            TREE_FOLDERS - 1 - skewed(&mut random, TREE_FOLDERS)
+        };
         let extension = EXTENSIONS[skewed(&mut random, EXTENSIONS.len())];
         let path = folders[folder].join(format!("{:02x}-{n}.{extension}", random.below(256)));
         if n % 100 == 99 {
-            writeln!(sample, "{}", path.strip_prefix(root).unwrap_or(&path).display())?;
+            writeln!(
+                sample,
+                "{}",
+                path.strip_prefix(root).unwrap_or(&path).display()
+            )?;
         }
-        fs::write(path, text.generate((weight * scale) as usize) + &format!("\nEND {n}\n"))?;
+        fs::write(
+            path,
+            text.generate((weight * scale) as usize) + &format!("\nEND {n}\n"),
+        )?;
     }
     Ok(())
 }
@@ -84,12 +113,24 @@ pub fn repository(options: &Options, root: &Path) -> io::Result<()> {
     tree(options, root)?;
     let script = "git init -q --template=; echo old > README; git add .
         git -c user.name=b -c user.email=b@localhost commit -qm all; git repack -adq; echo new > README";
-    output(Command::new("sh").args(["-ec", script]).current_dir(root).env("HOME", root)).map(drop)
+    output(
+        Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(root)
+            .env("HOME", root),
+    )
+    .map(drop)
 }
 
 /// The `site-packages` folder of a virtual environment with numpy, including its bytecode.
 pub fn packages(options: &Options, root: &Path) -> io::Result<()> {
-    output(Command::new("cp").arg("-a").arg(options.tools.join("numpy/.")).arg(root)).map(drop)
+    output(
+        Command::new("cp")
+            .arg("-a")
+            .arg(options.tools.join("numpy/."))
+            .arg(root),
+    )
+    .map(drop)
 }
 
 /// 40 photos of about 2 MB.
@@ -106,7 +147,10 @@ pub fn photos(_: &Options, root: &Path) -> io::Result<()> {
 pub fn folders(_: &Options, root: &Path) -> io::Result<()> {
     let folders = make_folders(root, 1000, &mut Random::new(4))?;
     for n in 0..8000 {
-        fs::write(folders[n % folders.len()].join(format!("file-{n}.txt")), n.to_string())?;
+        fs::write(
+            folders[n % folders.len()].join(format!("file-{n}.txt")),
+            n.to_string(),
+        )?;
     }
     Ok(())
 }
@@ -128,12 +172,18 @@ pub fn program(_: &Options, root: &Path) -> io::Result<()> {
         let folder = root.join(format!("include/lib{}", n % 20));
         fs::create_dir_all(&folder)?;
         let comment = text.generate(500 + skewed(&mut random, 16_000));
-        fs::write(folder.join(format!("{n}.h")), format!("/* {comment} */\n#define VALUE_{n} {n}\n"))?;
+        fs::write(
+            folder.join(format!("{n}.h")),
+            format!("/* {comment} */\n#define VALUE_{n} {n}\n"),
+        )?;
     }
     for n in 0..40 {
         let folder = root.join(format!("src/part{}", n % 4));
         fs::create_dir_all(&folder)?;
-        let mut source = format!("/* {} */\n", text.generate(2000 + skewed(&mut random, 40_000)));
+        let mut source = format!(
+            "/* {} */\n",
+            text.generate(2000 + skewed(&mut random, 40_000))
+        );
         for function in 0..8 {
             let header = skewed(&mut random, 400);
             source += &format!("#include <lib{}/{header}.h>\n", header % 20);
@@ -158,7 +208,10 @@ pub fn music(_: &Options, root: &Path) -> io::Result<()> {
         }
         let id3v2 = format!("ID3\x03\0\0\0\0\0\x12TIT2\0\0\0\x08\0\0\0Song {n:02}");
         let id3v1 = format!("TAG{:\0<30}{:\0<95}", "", "Artist");
-        fs::write(folder.join(format!("{n:02}.mp3")), [id3v2.as_bytes(), &audio, id3v1.as_bytes()].concat())?;
+        fs::write(
+            folder.join(format!("{n:02}.mp3")),
+            [id3v2.as_bytes(), &audio, id3v1.as_bytes()].concat(),
+        )?;
     }
     Ok(())
 }

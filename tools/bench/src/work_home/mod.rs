@@ -46,12 +46,23 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     // The peers mount concurrently, and must not both set this up.
     fuse_control(&options.scratch)?;
     for (generate, workloads) in workloads::ALL {
-        let selected: Vec<_> = workloads.iter().filter(|work| options.includes_workload(work.name)).collect();
-        let Some(first) = selected.first() else { continue };
-        let result = DataSet::upload(options, generate)
-            .and_then(|data| selected.iter().try_for_each(|work| compare(&data, work, table)));
+        let selected: Vec<_> = workloads
+            .iter()
+            .filter(|work| options.includes_workload(work.name))
+            .collect();
+        let Some(first) = selected.first() else {
+            continue;
+        };
+        let result = DataSet::upload(options, generate).and_then(|data| {
+            selected
+                .iter()
+                .try_for_each(|work| compare(&data, work, table))
+        });
         if let Err(error) = result {
-            table.note(format!("home: the data set of {} stopped early: {error}", first.name));
+            table.note(format!(
+                "home: the data set of {} stopped early: {error}",
+                first.name
+            ));
         }
     }
     Ok(())
@@ -73,30 +84,57 @@ impl<'a> DataSet<'a> {
         fs::create_dir_all(&source)?;
         generate(options, &source)?;
         let server = Server::start(ServerKind::Larder, &options.larder, &dir, &[])?;
-        let device = LoggedInDevice::start(options, &format!("uploader-{}", fresh_seed()), server.port)?;
-        let data = DataSet { options, source, server, dir };
-        output(device.command(options).arg("sync").arg(data.copy_to(&device.dir)?).arg("home/data"))?;
+        let device =
+            LoggedInDevice::start(options, &format!("uploader-{}", fresh_seed()), server.port)?;
+        let data = DataSet {
+            options,
+            source,
+            server,
+            dir,
+        };
+        output(
+            device
+                .command(options)
+                .arg("sync")
+                .arg(data.copy_to(&device.dir)?)
+                .arg("home/data"),
+        )?;
         Ok(data)
     }
 
     /// Returns a new copy of the folder for an upload, because `larder sync` adds its own files.
     fn copy_to(&self, dir: &Path) -> io::Result<PathBuf> {
-        output(command("cp".as_ref(), dir).arg("-al").arg(&self.source).arg(dir))?;
+        output(
+            command("cp".as_ref(), dir)
+                .arg("-al")
+                .arg(&self.source)
+                .arg(dir),
+        )?;
         Ok(dir.join("data"))
     }
 
     /// Returns a figure from `larder admin stats` for the server or device whose folder is `dir`.
     fn statistic(&self, dir: &Path, name: &str) -> io::Result<u64> {
         let mut stats = command(&self.options.larder, dir);
-        stats.args(["admin", "stats", "--json", "--data"]).arg(dir.join("data"));
-        field(&output(&mut stats)?, name)?.parse().map_err(io::Error::other)
+        stats
+            .args(["admin", "stats", "--json", "--data"])
+            .arg(dir.join("data"));
+        field(&output(&mut stats)?, name)?
+            .parse()
+            .map_err(io::Error::other)
     }
 
     /// Returns the uncompressed content that a device has received. Its cache would not show unread guesses.
     fn fetched_bytes(&self, dir: &Path) -> io::Result<u64> {
         let mut stats = command(&self.options.larder, dir);
-        let metrics = output(stats.args(["admin", "stats", "--metrics", "--data"]).arg(dir.join("data")))?;
-        let value = metrics.lines().find_map(|line| line.strip_prefix("larder_fetched_bytes_total "));
+        let metrics = output(
+            stats
+                .args(["admin", "stats", "--metrics", "--data"])
+                .arg(dir.join("data")),
+        )?;
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("larder_fetched_bytes_total "));
         value.unwrap_or_default().parse().map_err(io::Error::other)
     }
 
@@ -107,11 +145,24 @@ impl<'a> DataSet<'a> {
     fn run(&self, script: &str, folder: &Path, dir: &Path, timeout: Duration) -> io::Result<()> {
         fs::create_dir_all(dir.join("out"))?;
         let mut bash = command("timeout".as_ref(), dir);
-        bash.args(["-s", "KILL", &timeout.as_secs_f64().to_string(), "bash", "-eo", "pipefail", "-c"]);
-        bash.arg(format!("{FUNCTIONS} cd \"$FOLDER\"\n{script}")).env("LC_ALL", "C");
-        bash.env("FOLDER", folder).env("SOURCE", &self.source).env("OUT", dir.join("out"));
-        bash.env("LARDER", &self.options.larder).env("TOOLS", &self.options.tools);
-        bash.stdout(File::create(dir.join("stdout"))?).stderr(File::create(dir.join("stderr"))?);
+        bash.args([
+            "-s",
+            "KILL",
+            &timeout.as_secs_f64().to_string(),
+            "bash",
+            "-eo",
+            "pipefail",
+            "-c",
+        ]);
+        bash.arg(format!("{FUNCTIONS} cd \"$FOLDER\"\n{script}"))
+            .env("LC_ALL", "C");
+        bash.env("FOLDER", folder)
+            .env("SOURCE", &self.source)
+            .env("OUT", dir.join("out"));
+        bash.env("LARDER", &self.options.larder)
+            .env("TOOLS", &self.options.tools);
+        bash.stdout(File::create(dir.join("stdout"))?)
+            .stderr(File::create(dir.join("stderr"))?);
         let start = Instant::now();
         if bash.stdin(Stdio::null()).status()?.success() {
             return Ok(());
@@ -119,8 +170,11 @@ impl<'a> DataSet<'a> {
         if start.elapsed() >= timeout {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        let text = fs::read_to_string(dir.join("stdout"))? + &fs::read_to_string(dir.join("stderr"))?;
-        Err(io::Error::other(text.lines().last().unwrap_or("no error message").to_owned()))
+        let text =
+            fs::read_to_string(dir.join("stdout"))? + &fs::read_to_string(dir.join("stderr"))?;
+        Err(io::Error::other(
+            text.lines().last().unwrap_or("no error message").to_owned(),
+        ))
     }
 
     /// Runs a script in the original folder, and returns its sorted output.
@@ -133,7 +187,10 @@ impl<'a> DataSet<'a> {
 
 /// Returns the output of a client's last script. It is sorted, because file systems list in different orders.
 fn printed_lines(dir: &Path) -> io::Result<Vec<String>> {
-    let mut lines: Vec<String> = fs::read_to_string(dir.join("stdout"))?.lines().map(String::from).collect();
+    let mut lines: Vec<String> = fs::read_to_string(dir.join("stdout"))?
+        .lines()
+        .map(String::from)
+        .collect();
     lines.sort();
     Ok(lines)
 }
@@ -141,35 +198,77 @@ fn printed_lines(dir: &Path) -> io::Result<Vec<String>> {
 /// Runs a workload with all contenders.
 fn compare(data: &DataSet, work: &Workload, table: &mut Table) -> io::Result<()> {
     let options = data.options;
-    let needed_bytes =
-        data.run_locally(work.needs)?.concat().parse::<NonZeroU64>().map_err(io::Error::other)?.get();
-    let rate = if work.kind == Kind::Upload { UP_BYTES_PER_S } else { DOWN_BYTES_PER_S };
+    let needed_bytes = data
+        .run_locally(work.needs)?
+        .concat()
+        .parse::<NonZeroU64>()
+        .map_err(io::Error::other)?
+        .get();
+    let rate = if work.kind == Kind::Upload {
+        UP_BYTES_PER_S
+    } else {
+        DOWN_BYTES_PER_S
+    };
     let limit_seconds = RTT.as_secs_f64() + needed_bytes as f64 / rate;
     let cutoff = match work.target {
         Target::Rclone(_) => TIMEOUT,
-        _ => Duration::from_secs_f64((MIN_CUTOFF_LIMITS * limit_seconds).max(options.cutoff_seconds.into())),
+        _ => Duration::from_secs_f64(
+            (MIN_CUTOFF_LIMITS * limit_seconds).max(options.cutoff_seconds.into()),
+        ),
     };
     let has_peers = matches!(work.kind, Kind::Read | Kind::FirstListing);
-    let expected = has_peers.then(|| data.run_locally(work.script)).transpose()?;
-    let trial = &Trial { data, work, expected, cutoff };
+    let expected = has_peers
+        .then(|| data.run_locally(work.script))
+        .transpose()?;
+    let trial = &Trial {
+        data,
+        work,
+        expected,
+        cutoff,
+    };
     let mut outcomes = Vec::new();
     // The peers mostly wait for their links, so they run at the same time.
-    let groups: [&[&str]; 2] = [&["larder"], if has_peers { &["rclone mount", "sshfs"] } else { &[] }];
+    let groups: [&[&str]; 2] = [
+        &["larder"],
+        if has_peers {
+            &["rclone mount", "sshfs"]
+        } else {
+            &[]
+        },
+    ];
     for group in groups {
         std::thread::scope(|scope| {
-            let names = group.iter().copied().filter(|name| options.includes_contender(name));
-            let threads: Vec<_> =
-                names.map(|name| (name, scope.spawn(move || trial.measure(name)))).collect();
+            let names = group
+                .iter()
+                .copied()
+                .filter(|name| options.includes_contender(name));
+            let threads: Vec<_> = names
+                .map(|name| (name, scope.spawn(move || trial.measure(name))))
+                .collect();
             for (name, thread) in threads {
-                match thread.join().unwrap_or_else(|_| Err(io::Error::other("a workload panicked"))) {
+                match thread
+                    .join()
+                    .unwrap_or_else(|_| Err(io::Error::other("a workload panicked")))
+                {
                     Ok(outcome) => outcomes.push((name, outcome)),
-                    Err(error) => table.note(format!("home: {}: {name} failed: {error}", work.name)),
+                    Err(error) => {
+                        table.note(format!("home: {}: {name} failed: {error}", work.name))
+                    }
                 }
             }
         });
     }
     let stored_bytes = data.statistic(&data.dir, "stored_bytes")?;
-    report::add(table, work, &Bounds { needed_bytes, limit_seconds, stored_bytes }, &outcomes);
+    report::add(
+        table,
+        work,
+        &Bounds {
+            needed_bytes,
+            limit_seconds,
+            stored_bytes,
+        },
+        &outcomes,
+    );
     Ok(())
 }
 
@@ -191,7 +290,12 @@ impl Trial<'_> {
         let dir = options.scratch.join(&name);
         let empty_server;
         let port = if work.kind == Kind::Upload {
-            empty_server = Server::start(ServerKind::Larder, &options.larder, &dir.join("server"), &[])?;
+            empty_server = Server::start(
+                ServerKind::Larder,
+                &options.larder,
+                &dir.join("server"),
+                &[],
+            )?;
             empty_server.port
         } else if contender == "sshfs" {
             sshfs::serve(options, &data.dir.join("files"))?
@@ -211,7 +315,11 @@ impl Trial<'_> {
             Kind::Download => folder = dir.clone(),
             Kind::FirstListing => {}
         }
-        let awaited = if work.kind == Kind::Fetch { data.run_locally("find . -type f")? } else { Vec::new() };
+        let awaited = if work.kind == Kind::Fetch {
+            data.run_locally("find . -type f")?
+        } else {
+            Vec::new()
+        };
         prepare(&options.scratch, MEMORY_BYTES)?;
         link.set_bypassed(false);
         link.take_traffic();
@@ -222,7 +330,9 @@ impl Trial<'_> {
         }
         let is_finished = match data.run(work.script, &folder, &dir, self.cutoff) {
             Ok(()) => awaited.iter().all(|file| {
-                wait_until(self.cutoff.saturating_sub(start.elapsed()), || is_cached(&folder.join(file)))
+                wait_until(self.cutoff.saturating_sub(start.elapsed()), || {
+                    is_cached(&folder.join(file))
+                })
             }),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => false,
             Err(error) => return Err(error),
@@ -248,12 +358,23 @@ impl Trial<'_> {
         let traffic = link.take_traffic();
         let has_cache = contender == "larder" && mounted.is_some();
         let fetched_bytes = has_cache.then(|| data.fetched_bytes(&dir)).transpose()?;
-        if self.expected.as_ref().is_some_and(|expected| *expected != printed) {
-            return Err(io::Error::other("the output differs from the output in the original folder"));
+        if self
+            .expected
+            .as_ref()
+            .is_some_and(|expected| *expected != printed)
+        {
+            return Err(io::Error::other(
+                "the output differs from the output in the original folder",
+            ));
         }
         link.set_bypassed(true);
         data.run(work.check, &folder, &dir, TIMEOUT)?;
-        Ok(Outcome { seconds, cut_off_at: None, traffic, fetched_bytes })
+        Ok(Outcome {
+            seconds,
+            cut_off_at: None,
+            traffic,
+            fetched_bytes,
+        })
     }
 
     /// Mounts the server on the client `name`. Unless the listing is being measured, waits until Larder has
@@ -262,7 +383,11 @@ impl Trial<'_> {
         let Trial { data, work, .. } = *self;
         let dir = data.options.scratch.join(name);
         let mounted = match contender {
-            "larder" => Some(LoggedInDevice { dir: dir.clone() }.mount(data.options, link.port)?.mounted),
+            "larder" => Some(
+                LoggedInDevice { dir: dir.clone() }
+                    .mount(data.options, link.port)?
+                    .mounted,
+            ),
             "sshfs" => sshfs::mount(data.options, &dir, link.port)?,
             _ => rclone(data.options, name, link.port)?,
         };
@@ -270,7 +395,10 @@ impl Trial<'_> {
         mounted.arm_watchdog(self.cutoff + 2 * TIMEOUT);
         if contender == "larder" && work.kind != Kind::FirstListing {
             let nodes = data.statistic(&data.dir, "nodes")?;
-            let knows_all = || data.statistic(&dir, "nodes").is_ok_and(|known| known >= nodes);
+            let knows_all = || {
+                data.statistic(&dir, "nodes")
+                    .is_ok_and(|known| known >= nodes)
+            };
             if !wait_until(TIMEOUT, || link.idle_time() >= QUIET_TIME && knows_all()) {
                 return Err(io::Error::other("the project was not listed in time"));
             }
@@ -281,11 +409,18 @@ impl Trial<'_> {
 
 /// Returns true if all of a file in a Larder mount is on the device.
 fn is_cached(file: &Path) -> bool {
-    let Ok(path) = CString::new(file.as_os_str().as_bytes()) else { return false };
+    let Ok(path) = CString::new(file.as_os_str().as_bytes()) else {
+        return false;
+    };
     let mut state = [0_u8; 32];
     // SAFETY: both strings are NUL-terminated, and the call writes at most `state.len()` bytes.
     unsafe {
-        libc::getxattr(path.as_ptr(), c"user.larder.state".as_ptr(), state.as_mut_ptr().cast(), state.len())
+        libc::getxattr(
+            path.as_ptr(),
+            c"user.larder.state".as_ptr(),
+            state.as_mut_ptr().cast(),
+            state.len(),
+        )
     };
     state.starts_with(b"available")
 }

@@ -34,8 +34,15 @@ pub struct Outcome {
 
 /// Adds the results of a workload to `table`.
 pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&str, Outcome)]) {
-    let Bounds { needed_bytes, limit_seconds, .. } = *bounds;
-    let rclone = outcomes.iter().find(|(name, _)| *name == "rclone mount").map(|(_, outcome)| outcome);
+    let Bounds {
+        needed_bytes,
+        limit_seconds,
+        ..
+    } = *bounds;
+    let rclone = outcomes
+        .iter()
+        .find(|(name, _)| *name == "rclone mount")
+        .map(|(_, outcome)| outcome);
     let mut ours = String::from("–");
     let mut peers = Vec::new();
     let (mut target, mut is_met) = (String::new(), None);
@@ -47,8 +54,13 @@ pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&st
             Some(_) => ("> ", "lower bounds", 1.0),
         };
         let seconds = outcome.seconds * scale;
-        let Traffic { requests, down_bytes, up_bytes } = outcome.traffic;
-        let [requests, down, up] = [requests, down_bytes, up_bytes].map(|n| (n as f64 * scale) as u64);
+        let Traffic {
+            requests,
+            down_bytes,
+            up_bytes,
+        } = outcome.traffic;
+        let [requests, down, up] =
+            [requests, down_bytes, up_bytes].map(|n| (n as f64 * scale) as u64);
         if *name == "larder" {
             let megabytes = (down + up) as f64 / 1e6;
             ours = format!("{mark}{seconds:.2} ({requests} req., {megabytes:.2} MB)");
@@ -71,7 +83,10 @@ pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&st
             table.note(CUTOFF_NOTE.into());
         }
     }
-    let label = format!("home connection: {} (s; limit {limit_seconds:.2})", work.label);
+    let label = format!(
+        "home connection: {} (s; limit {limit_seconds:.2})",
+        work.label
+    );
     table.append(&markdown_row(&label, &ours, &peers, &target, is_met), &json);
 }
 
@@ -84,18 +99,28 @@ fn judge(
 ) -> (String, Option<bool>) {
     match target {
         Target::None => (String::new(), None),
-        Target::Limit(max) => (format!("≤ {max} × limit"), Some(ours.seconds <= max * bounds.limit_seconds)),
+        Target::Limit(max) => (
+            format!("≤ {max} × limit"),
+            Some(ours.seconds <= max * bounds.limit_seconds),
+        ),
         Target::Rclone(min) => (
             format!("≥ {min} × as fast as rclone"),
             rclone.map(|rclone| rclone.seconds >= min * ours.seconds),
         ),
-        Target::Requests(max) => (format!("≤ {max} requests"), Some(ours.traffic.requests <= max)),
+        Target::Requests(max) => (
+            format!("≤ {max} requests"),
+            Some(ours.traffic.requests <= max),
+        ),
         Target::Needed(max) => (
             format!("fetched ≤ {max} × needed"),
-            ours.fetched_bytes.map(|bytes| bytes as f64 <= max * bounds.needed_bytes as f64),
+            ours.fetched_bytes
+                .map(|bytes| bytes as f64 <= max * bounds.needed_bytes as f64),
         ),
         Target::Stored(max) => (
-            format!("down ≤ {max} × the stored {:.3} MB", bounds.stored_bytes as f64 / 1e6),
+            format!(
+                "down ≤ {max} × the stored {:.3} MB",
+                bounds.stored_bytes as f64 / 1e6
+            ),
             Some(ours.traffic.down_bytes as f64 <= max * bounds.stored_bytes as f64),
         ),
     }
@@ -109,14 +134,22 @@ mod tests {
     #[test]
     fn a_run_that_was_cut_off_is_marked_and_misses_its_target() {
         let grep = &ALL[0].1[0];
-        let bounds = Bounds { needed_bytes: 0, limit_seconds: 2.0, stored_bytes: 0 };
+        let bounds = Bounds {
+            needed_bytes: 0,
+            limit_seconds: 2.0,
+            stored_bytes: 0,
+        };
         for (cut_off_at, time, verdict) in [
             (None, "| 3.00 (", "| yes |"),
             (Some(0.25), "| ≈ 12.00 (", "| **no** |"),
             (Some(0.0), "| > 3.00 (", "| **no** |"),
         ] {
             let mut table = Table::default();
-            let outcome = Outcome { seconds: 3.0, cut_off_at, ..Outcome::default() };
+            let outcome = Outcome {
+                seconds: 3.0,
+                cut_off_at,
+                ..Outcome::default()
+            };
             add(&mut table, grep, &bounds, &[("larder", outcome)]);
             let text = table.markdown();
             assert!(text.contains(time) && text.contains(verdict), "{text}");

@@ -25,17 +25,30 @@ pub fn serve(options: &Options, folder: &Path) -> io::Result<u16> {
     std::thread::spawn(move || {
         let (stream, _) = listener.accept()?;
         stream.set_nodelay(true)?;
-        command.stdin(OwnedFd::from(stream.try_clone()?)).stdout(OwnedFd::from(stream)).status()
+        command
+            .stdin(OwnedFd::from(stream.try_clone()?))
+            .stdout(OwnedFd::from(stream))
+            .status()
     });
     Ok(port)
 }
 
 /// Mounts the folder that is served on `port` at `dir/mount`. Returns `None` if sshfs is not installed.
 pub fn mount(options: &Options, dir: &Path, port: u16) -> io::Result<Option<Mounted>> {
-    let Some(sshfs) = find_executable("sshfs", &options.tools) else { return Ok(None) };
+    let Some(sshfs) = find_executable("sshfs", &options.tools) else {
+        return Ok(None);
+    };
     let folder = dir.join("mount");
     fs::create_dir_all(&folder)?;
     let mut command = Command::new(sshfs);
-    command.args(["-f", "-o", &format!("directport={port}"), "127.0.0.1:"]).arg(folder);
-    Mounted::wait_for(options, "sshfs", Process::start(command, &dir.join("log"))?, dir).map(Some)
+    command
+        .args(["-f", "-o", &format!("directport={port}"), "127.0.0.1:"])
+        .arg(folder);
+    Mounted::wait_for(
+        options,
+        "sshfs",
+        Process::start(command, &dir.join("log"))?,
+        dir,
+    )
+    .map(Some)
 }

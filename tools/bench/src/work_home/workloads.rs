@@ -81,22 +81,51 @@ pub const FUNCTIONS: &str = r#"
     python() { "$TOOLS/python3" -Bu "$@"; }
 "#;
 
-const fn read(name: &'static str, label: &'static str, script: &'static str, target: Target) -> Workload {
+const fn read(
+    name: &'static str,
+    label: &'static str,
+    script: &'static str,
+    target: Target,
+) -> Workload {
     let needs = "find . -path ./.git/objects -prune -o -type f -exec cat {} + | wc -c";
-    Workload { name, label, kind: Kind::Read, script, needs, check: "", target }
+    Workload {
+        name,
+        label,
+        kind: Kind::Read,
+        script,
+        needs,
+        check: "",
+        target,
+    }
 }
 
-const fn transfer(name: &'static str, label: &'static str, script: &'static str, kind: Kind) -> Workload {
+const fn transfer(
+    name: &'static str,
+    label: &'static str,
+    script: &'static str,
+    kind: Kind,
+) -> Workload {
     let check = match kind {
         Kind::Fetch => "same .",
-        Kind::Upload => r#"mkdir "$OUT/data"; "$LARDER" sync "$OUT/data" home/data; same "$OUT/data""#,
+        Kind::Upload => {
+            r#"mkdir "$OUT/data"; "$LARDER" sync "$OUT/data" home/data; same "$OUT/data""#
+        }
         _ => r#"same "$OUT/data""#,
     };
-    Workload { kind, check, ..read(name, label, script, Target::Limit(1.5)) }
+    Workload {
+        kind,
+        check,
+        ..read(name, label, script, Target::Limit(1.5))
+    }
 }
 
 const TREE: &[Workload] = &[
-    read("grep", "`grep -r`, 2,000 files", "grep -r --line-buffered END .", Target::Limit(2.0)),
+    read(
+        "grep",
+        "`grep -r`, 2,000 files",
+        "grep -r --line-buffered END .",
+        Target::Limit(2.0),
+    ),
     Workload {
         check: r#"same "$OUT/data""#,
         ..read(
@@ -110,25 +139,63 @@ const TREE: &[Workload] = &[
         check: r#"cd "$OUT"; mkdir data; tar xf tar -C data; same data"#,
         ..read("tar", "`tar c`", r#"tar cvf "$OUT/tar" ."#, Target::None)
     },
-    Workload { check: r#"same "$OUT""#, ..read("rsync", "`rsync -a`", r#"rsync -a . "$OUT""#, Target::None) },
-    transfer("pin", "`larder pin`", r#""$LARDER" pin "$PWD""#, Kind::Fetch),
-    transfer("fetch", "`larder fetch`", r#""$LARDER" fetch "$PWD""#, Kind::Fetch),
+    Workload {
+        check: r#"same "$OUT""#,
+        ..read("rsync", "`rsync -a`", r#"rsync -a . "$OUT""#, Target::None)
+    },
+    transfer(
+        "pin",
+        "`larder pin`",
+        r#""$LARDER" pin "$PWD""#,
+        Kind::Fetch,
+    ),
+    transfer(
+        "fetch",
+        "`larder fetch`",
+        r#""$LARDER" fetch "$PWD""#,
+        Kind::Fetch,
+    ),
     transfer(
         "sync-down",
         "`larder sync`, down",
         r#"mkdir "$OUT/data"; "$LARDER" sync "$OUT/data" home/data"#,
         Kind::Download,
     ),
-    transfer("copy-down", "`larder copy`, down", r#""$LARDER" copy home/data "$OUT""#, Kind::Download),
-    transfer("sync-up", "`larder sync`, up", r#""$LARDER" sync "$PWD" home/data"#, Kind::Upload),
-    transfer("copy-up", "`larder copy`, up", r#""$LARDER" copy "$PWD" home"#, Kind::Upload),
+    transfer(
+        "copy-down",
+        "`larder copy`, down",
+        r#""$LARDER" copy home/data "$OUT""#,
+        Kind::Download,
+    ),
+    transfer(
+        "sync-up",
+        "`larder sync`, up",
+        r#""$LARDER" sync "$PWD" home/data"#,
+        Kind::Upload,
+    ),
+    transfer(
+        "copy-up",
+        "`larder copy`, up",
+        r#""$LARDER" copy "$PWD" home"#,
+        Kind::Upload,
+    ),
     Workload {
         needs: "cat $(sample 1) | wc -c",
-        ..read("one", "one small file", "cksum $(sample 1)", Target::Needed(1.0))
+        ..read(
+            "one",
+            "one small file",
+            "cksum $(sample 1)",
+            Target::Needed(1.0),
+        )
     },
     Workload {
         needs: "cat $(sample 20) | wc -c",
-        ..read("sample", "1 % of the files at random", "cksum $(sample 20)", Target::Needed(3.0))
+        ..read(
+            "sample",
+            "1 % of the files at random",
+            "cksum $(sample 20)",
+            Target::Needed(3.0),
+        )
     },
 ];
 
@@ -157,13 +224,23 @@ print(sum(os.path.getsize(f) for f in files if f.startswith(os.getcwd())) + 1024
 
 const PHOTOS: Workload = Workload {
     needs: "cat IMG_{01..30}.jpg | wc -c",
-    ..read("photos", "30 photos, one after the other", "cksum IMG_{01..30}.jpg", Target::Limit(1.2))
+    ..read(
+        "photos",
+        "30 photos, one after the other",
+        "cksum IMG_{01..30}.jpg",
+        Target::Limit(1.2),
+    )
 };
 
 const LISTING: Workload = Workload {
     kind: Kind::FirstListing,
     needs: "find . -printf %f%s%T@ | wc -c",
-    ..read("listing", "first listing of 1,000 folders", "stdbuf -oL find .", Target::Requests(20))
+    ..read(
+        "listing",
+        "first listing of 1,000 folders",
+        "stdbuf -oL find .",
+        Target::Requests(20),
+    )
 };
 
 const LOG: Workload = read("log", "a text log", "cksum log", Target::Stored(1.2));

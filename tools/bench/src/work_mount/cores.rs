@@ -26,7 +26,11 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     sleep(IDLE_TIME);
     let before = cpu_ms(mounted.pid())?;
     sleep(IDLE_TIME);
-    table.record("idle_cpu", "larder", (cpu_ms(mounted.pid())? - before) / IDLE_TIME.as_secs_f64());
+    table.record(
+        "idle_cpu",
+        "larder",
+        (cpu_ms(mounted.pid())? - before) / IDLE_TIME.as_secs_f64(),
+    );
     drop(mounted);
 
     // A separate thread is pinned, so that the rest of the benchmark keeps all cores.
@@ -55,9 +59,17 @@ fn measure(
 ) -> io::Result<Mounted> {
     fs::remove_dir_all(options.scratch.join("larder"))?;
     let mounted = Mounted::start(options, "larder")?.ok_or(io::Error::other("not installed"))?;
-    let contents: Vec<_> = (0..options.count(FILES)).map(|_| fresh_bytes(SMALL_BYTES as u64)).collect();
+    let contents: Vec<_> = (0..options.count(FILES))
+        .map(|_| fresh_bytes(SMALL_BYTES as u64))
+        .collect();
     let path = |n: usize| mounted.folder.join(format!("file-{n}"));
-    let check = |is_intact| if is_intact { Ok(()) } else { Err(io::Error::other("a file is damaged")) };
+    let check = |is_intact| {
+        if is_intact {
+            Ok(())
+        } else {
+            Err(io::Error::other("a file is damaged"))
+        }
+    };
     options.prepare_machine()?;
     mounted.arm_watchdog(WORK_TIMEOUT);
     let mut created = 0;
@@ -66,9 +78,15 @@ fn measure(
         fs::write(path(n), &contents[n])
     })?;
     table.record(create, contender, rate);
-    let rate = measure_rate(created, |n| check(fs::metadata(path(n))?.len() == SMALL_BYTES as u64))?;
+    let rate = measure_rate(created, |n| {
+        check(fs::metadata(path(n))?.len() == SMALL_BYTES as u64)
+    })?;
     table.record(stat, contender, rate);
-    table.record(read, contender, measure_rate(created, |n| check(fs::read(path(n))? == contents[n]))?);
+    table.record(
+        read,
+        contender,
+        measure_rate(created, |n| check(fs::read(path(n))? == contents[n]))?,
+    );
     Ok(mounted)
 }
 
@@ -80,13 +98,20 @@ fn pin_to_current_core() -> io::Result<()> {
         libc::CPU_SET(libc::sched_getcpu().max(0) as usize, &mut set);
         libc::sched_setaffinity(0, size_of_val(&set), &raw const set)
     };
-    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if status == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Returns the CPU time of a process. The 10 ms ticks in `/proc` are too coarse for an idle process.
 fn cpu_ms(pid: u32) -> io::Result<f64> {
     let mut clock = 0;
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: the calls write only to `clock` and `time`.
     let is_read = unsafe {
         libc::clock_getcpuclockid(pid as i32, &raw mut clock) == 0

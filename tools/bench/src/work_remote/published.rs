@@ -35,7 +35,10 @@ impl HostDevice {
     fn new(options: &Options, name: &str, port: u16) -> io::Result<HostDevice> {
         let device = LoggedInDevice::start(options, name, port)?;
         fs::create_dir_all(device.dir.join("files"))?;
-        Ok(HostDevice { device, folder_name: name.to_owned() })
+        Ok(HostDevice {
+            device,
+            folder_name: name.to_owned(),
+        })
     }
 
     fn files(&self) -> PathBuf {
@@ -49,7 +52,10 @@ impl HostDevice {
     /// Starts `larder publish`.
     fn publish(&self, options: &Options) -> io::Result<Process> {
         let mut command = self.device.command(options);
-        command.arg("publish").arg(self.files()).arg(format!("home/{}", self.folder_name));
+        command
+            .arg("publish")
+            .arg(self.files())
+            .arg(format!("home/{}", self.folder_name));
         command.arg("--data").arg(self.data());
         Process::start(command, &self.device.dir.join("log"))
     }
@@ -58,7 +64,10 @@ impl HostDevice {
     fn wait_for_scan(&self, options: &Options, start: Instant) -> io::Result<f64> {
         while start.elapsed() < PUBLISH_TIMEOUT {
             let mut status = self.device.command(options);
-            let status = status.args(["status", "--json", "--data"]).arg(self.data()).output()?;
+            let status = status
+                .args(["status", "--json", "--data"])
+                .arg(self.data())
+                .output()?;
             if String::from_utf8_lossy(&status.stdout).contains("\"complete\":true") {
                 return Ok(start.elapsed().as_secs_f64());
             }
@@ -70,14 +79,24 @@ impl HostDevice {
 
 /// Publishes a new file of `--size` bytes through `port` and waits until the server lists it. Returns the
 /// process and the file's path in the project.
-fn publish_file(options: &Options, server: &Server, name: &str, port: u16) -> io::Result<(Process, PathBuf)> {
+fn publish_file(
+    options: &Options,
+    server: &Server,
+    name: &str,
+    port: u16,
+) -> io::Result<(Process, PathBuf)> {
     let host = HostDevice::new(options, name, port)?;
     fs::write(host.files().join("film"), fresh_bytes(options.size_bytes))?;
     let process = host.publish(options)?;
     let path = Path::new(name).join("film");
     let mut http = Connection::connect(server)?;
     let is_listed = || {
-        let found = http.request("PROPFIND", &format!("/{name}/film"), "Depth: 0\r\n", Body::Empty);
+        let found = http.request(
+            "PROPFIND",
+            &format!("/{name}/film"),
+            "Depth: 0\r\n",
+            Body::Empty,
+        );
         found.is_ok_and(|response| response.status == 207)
     };
     if wait_until(READ_TIMEOUT, is_listed) {
@@ -92,10 +111,14 @@ fn publish_file(options: &Options, server: &Server, name: &str, port: u16) -> io
 pub fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
     let stored = format!("stored-{round}");
     put(server, &format!("/{stored}"), options.size_bytes)?;
-    let (host_process, hosted) = publish_file(options, server, &format!("owner-{round}"), server.port)?;
+    let (host_process, hosted) =
+        publish_file(options, server, &format!("owner-{round}"), server.port)?;
     let device = Device::start(options, &format!("device-held-{round}"), server.port)?;
     let mib = options.size_bytes as f64 / MIB as f64;
-    for (contender, path) in [("from the server", Path::new(&stored)), ("larder", hosted.as_path())] {
+    for (contender, path) in [
+        ("from the server", Path::new(&stored)),
+        ("larder", hosted.as_path()),
+    ] {
         options.prepare_machine()?;
         device.mounted.arm_watchdog(READ_TIMEOUT);
         let seconds = read_through(&device.mounted.folder.join(path), options.size_bytes)?;
@@ -104,7 +127,8 @@ pub fn read(options: &Options, server: &Server, table: &mut Table, round: usize)
     drop((device, host_process));
 
     let link = || SlowLink::start(server.port, RTT, None);
-    let (_far, hosted) = publish_file(options, server, &format!("far-owner-{round}"), link()?.port)?;
+    let (_far, hosted) =
+        publish_file(options, server, &format!("far-owner-{round}"), link()?.port)?;
     let device = Device::start(options, &format!("device-far-held-{round}"), link()?.port)?;
     device.mounted.arm_watchdog(READ_TIMEOUT);
     let file = device.mounted.folder.join(hosted);
@@ -112,13 +136,22 @@ pub fn read(options: &Options, server: &Server, table: &mut Table, round: usize)
     options.prepare_machine()?;
     let start = Instant::now();
     File::open(&file)?.read_exact_at(&mut [0], 0)?;
-    table.record("held_first_byte", "larder", start.elapsed().as_secs_f64() / RTT.as_secs_f64());
+    table.record(
+        "held_first_byte",
+        "larder",
+        start.elapsed().as_secs_f64() / RTT.as_secs_f64(),
+    );
     Ok(())
 }
 
 /// Publishes many small files, then restarts `larder publish` once the server lists all of them. Runs only in
 /// the first round, because it takes minutes.
-pub fn start(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
+pub fn start(
+    options: &Options,
+    server: &Server,
+    table: &mut Table,
+    round: usize,
+) -> io::Result<()> {
     if round > 0 {
         return Ok(());
     }
@@ -135,17 +168,30 @@ pub fn start(options: &Options, server: &Server, table: &mut Table, round: usize
     let process = host.publish(options)?;
     let scan_s = host.wait_for_scan(options, began)?;
     let push = ["push", "--wait", "--timeout", "7200", "--data"];
-    let pushed = host.device.command(options).args(push).arg(host.data()).output()?;
+    let pushed = host
+        .device
+        .command(options)
+        .args(push)
+        .arg(host.data())
+        .output()?;
     if !pushed.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&pushed.stderr).trim().to_owned()));
+        return Err(io::Error::other(
+            String::from_utf8_lossy(&pushed.stderr).trim().to_owned(),
+        ));
     }
     let push_s = began.elapsed().as_secs_f64();
-    table.note(format!("publish: {files} new files compared in {scan_s:.0} s, and sent after {push_s:.0} s"));
+    table.note(format!(
+        "publish: {files} new files compared in {scan_s:.0} s, and sent after {push_s:.0} s"
+    ));
     drop(process);
     options.prepare_machine()?;
     let restarted_at = Instant::now();
     let process = host.publish(options)?;
-    table.record("publish_start", "larder", host.wait_for_scan(options, restarted_at)?);
+    table.record(
+        "publish_start",
+        "larder",
+        host.wait_for_scan(options, restarted_at)?,
+    );
     table.record("publish_rss", "larder", memory(process.id()).peak_mib);
     Ok(())
 }

@@ -25,7 +25,9 @@ const NEW_SCHEDULE: &str = "{\"device_id\":\"current\",\"schedule_type\":\"on_ch
 
 /// Runs the `schedules` workload.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
+        return Ok(());
+    };
     let users = options.count(SCHEDULES).div_ceil(PER_USER);
     let devices = Mutex::new(Vec::new());
     let next = AtomicUsize::new(0);
@@ -36,16 +38,30 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
                 return Ok(());
             }
             let device = add_scheduled_device(&server, admin, &format!("user-{number}"))?;
-            devices.lock().unwrap_or_else(|e| e.into_inner()).push(device);
+            devices
+                .lock()
+                .unwrap_or_else(|e| e.into_inner())
+                .push(device);
         }
     })?;
-    table.note(format!("schedules: {} were created in {seconds:.0} s", users * PER_USER));
+    table.note(format!(
+        "schedules: {} were created in {seconds:.0} s",
+        users * PER_USER
+    ));
     let devices = devices.into_inner().unwrap_or_else(|e| e.into_inner());
     for round in 0..options.rounds {
         eprintln!("rest: schedules, round {} of {}", round + 1, options.rounds);
         options.prepare_machine()?;
-        let took_ms = devices.iter().cycle().take(RUNS).map(|device| time_claim(&server, device));
-        table.record("schedules_due", "larder", p99(&took_ms.collect::<io::Result<Vec<f64>>>()?));
+        let took_ms = devices
+            .iter()
+            .cycle()
+            .take(RUNS)
+            .map(|device| time_claim(&server, device));
+        table.record(
+            "schedules_due",
+            "larder",
+            p99(&took_ms.collect::<io::Result<Vec<f64>>>()?),
+        );
     }
     Ok(())
 }
@@ -57,7 +73,10 @@ fn add_scheduled_device(server: &Server, admin: &mut Connection, name: &str) -> 
     let created = user.post_json("/api/devices", "{\"name\":\"bench\"}")?;
     let device = format!("Bearer {}", field(&created, "token")?);
     let mut http = Connection::connect_with(server, Some(&device))?;
-    (0..PER_USER).try_for_each(|_| http.post_json("/api/sync/schedule/create", NEW_SCHEDULE).map(drop))?;
+    (0..PER_USER).try_for_each(|_| {
+        http.post_json("/api/sync/schedule/create", NEW_SCHEDULE)
+            .map(drop)
+    })?;
     Ok(device)
 }
 

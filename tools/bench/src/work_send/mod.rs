@@ -67,14 +67,19 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     transfer(options, &tools[0], &work_dir, &fresh_bytes(1))?;
     for round in 0..options.rounds {
         eprintln!("send: round {} of {}", round + 1, options.rounds);
-        for (row, size_bytes) in
-            [("send", options.size_bytes), ("send_5", 5_000_000), ("send_50", 50_000_000)]
-        {
+        for (row, size_bytes) in [
+            ("send", options.size_bytes),
+            ("send_5", 5_000_000),
+            ("send_50", 50_000_000),
+        ] {
             let bytes = fresh_bytes(size_bytes);
             for tool in &tools {
                 let before_mib = memory(server.process.id()).current_mib;
                 reset_peak(server.process.id());
-                let Times { receiver_s, sender_exit_s } = transfer(options, tool, &work_dir, &bytes)?;
+                let Times {
+                    receiver_s,
+                    sender_exit_s,
+                } = transfer(options, tool, &work_dir, &bytes)?;
                 let is_large = row == "send";
                 let rate = size_bytes as f64 / MIB as f64 / receiver_s;
                 table.record(row, tool.name, if is_large { rate } else { receiver_s });
@@ -83,21 +88,39 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
                     // Measure memory only in the first round, because later transfers reuse memory that the
                     // allocator has retained.
                     if round == 0 {
-                        table.record("send_rss", "larder", memory(server.process.id()).peak_mib - before_mib);
+                        table.record(
+                            "send_rss",
+                            "larder",
+                            memory(server.process.id()).peak_mib - before_mib,
+                        );
                     }
                 }
             }
         }
     }
-    tools.into_iter().flat_map(|tool| tool.relays).for_each(Process::kill);
+    tools
+        .into_iter()
+        .flat_map(|tool| tool.relays)
+        .for_each(Process::kill);
     Ok(())
 }
 
 fn croc(executable: PathBuf, work_dir: &Path) -> io::Result<TransferTool> {
-    let ports = [free_port()?, free_port()?, free_port()?, free_port()?, free_port()?];
-    let line = format!("relay --host 127.0.0.1 --ports {}", ports.map(|port| port.to_string()).join(","));
-    let common_args =
-        format!("--relay 127.0.0.1:{} --yes --ignore-stdin --no-compress --disable-clipboard", ports[0]);
+    let ports = [
+        free_port()?,
+        free_port()?,
+        free_port()?,
+        free_port()?,
+        free_port()?,
+    ];
+    let line = format!(
+        "relay --host 127.0.0.1 --ports {}",
+        ports.map(|port| port.to_string()).join(",")
+    );
+    let common_args = format!(
+        "--relay 127.0.0.1:{} --yes --ignore-stdin --no-compress --disable-clipboard",
+        ports[0]
+    );
     Ok(TransferTool {
         name: "croc",
         relays: vec![start_relay(&executable, &line, ports[0], work_dir)?],
@@ -126,7 +149,9 @@ fn wormhole(executable: PathBuf, work_dir: &Path) -> io::Result<TransferTool> {
         name: "wormhole",
         executable,
         send: split_args(&format!("{common_args} send --no-listen --hide-progress")),
-        receive: split_args(&format!("{common_args} receive --no-listen --hide-progress --accept-file")),
+        receive: split_args(&format!(
+            "{common_args} receive --no-listen --hide-progress --accept-file"
+        )),
         parse_code: |output| Some(output.split_once("code is: ")?.1.split_once('\n')?.0),
         relays,
     })
@@ -135,19 +160,34 @@ fn wormhole(executable: PathBuf, work_dir: &Path) -> io::Result<TransferTool> {
 /// Starts a relay, and waits until it listens on `port`.
 fn start_relay(executable: &Path, line: &str, port: u16, work_dir: &Path) -> io::Result<Process> {
     let mut command = Command::new(executable);
-    command.args(split_args(line)).current_dir(work_dir).env("HOME", work_dir);
+    command
+        .args(split_args(line))
+        .current_dir(work_dir)
+        .env("HOME", work_dir);
     let process = Process::start(command, &work_dir.join("relays.log"))?;
     if !wait_until(TIMEOUT, || TcpStream::connect(("127.0.0.1", port)).is_ok()) {
-        return Err(io::Error::other(format!("{} {line} is not listening", executable.display())));
+        return Err(io::Error::other(format!(
+            "{} {line} is not listening",
+            executable.display()
+        )));
     }
     Ok(process)
 }
 
-fn transfer(options: &Options, tool: &TransferTool, work_dir: &Path, bytes: &[u8]) -> io::Result<Times> {
+fn transfer(
+    options: &Options,
+    tool: &TransferTool,
+    work_dir: &Path,
+    bytes: &[u8],
+) -> io::Result<Times> {
     let [from, to] = [(); 2].map(|()| work_dir.join(fresh_seed().to_string()));
     let command = |arguments: &[String], dir: &Path| {
         let mut command = Command::new(&tool.executable);
-        command.args(arguments).current_dir(dir).env("HOME", dir).env_remove("XDG_CONFIG_HOME");
+        command
+            .args(arguments)
+            .current_dir(dir)
+            .env("HOME", dir)
+            .env_remove("XDG_CONFIG_HOME");
         command
     };
     fs::create_dir(&from)?;
@@ -163,7 +203,8 @@ fn transfer(options: &Options, tool: &TransferTool, work_dir: &Path, bytes: &[u8
         output = fs::read_to_string(&log).unwrap_or_default();
         (tool.parse_code)(&output).is_some() || sender.has_exited()
     });
-    let code = (tool.parse_code)(&output).ok_or_else(|| io::Error::other(format!("no code in {output}")))?;
+    let code = (tool.parse_code)(&output)
+        .ok_or_else(|| io::Error::other(format!("no code in {output}")))?;
     let mut receiver = command(&tool.receive, &to);
     // croc rejects a code on the command line, where it would be visible in the process list.
     if tool.name == "croc" {
@@ -185,5 +226,8 @@ fn transfer(options: &Options, tool: &TransferTool, work_dir: &Path, bytes: &[u8
     }
     fs::remove_dir_all(from)?;
     fs::remove_dir_all(to)?;
-    Ok(Times { receiver_s, sender_exit_s })
+    Ok(Times {
+        receiver_s,
+        sender_exit_s,
+    })
 }

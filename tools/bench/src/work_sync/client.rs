@@ -42,20 +42,32 @@ pub struct Run {
 
 impl Client {
     /// Sets up the client `name` with an empty folder. Returns `None` if the client is not installed.
-    pub fn new(options: &Options, name: &'static str, server: &Server) -> io::Result<Option<Client>> {
+    pub fn new(
+        options: &Options,
+        name: &'static str,
+        server: &Server,
+    ) -> io::Result<Option<Client>> {
         let executable = match name {
             "larder" => Some(options.larder.clone()),
             "rclone bisync" => find_executable("rclone", &options.tools),
             _ => find_executable(name, &options.tools),
         };
-        let Some(executable) = executable else { return Ok(None) };
+        let Some(executable) = executable else {
+            return Ok(None);
+        };
         let port = server.port;
         let device = LoggedInDevice::start(options, &format!("sync-{}", fresh_seed()), port)?;
         let folder = device.dir.join("account/home/tree");
         fs::create_dir_all(&folder)?;
         // The status is ignored, because another client may have created the folder already.
         Connection::connect(server)?.request("MKCOL", "/tree/", "", Body::Empty)?;
-        Ok(Some(Client { name, folder, executable, port, device }))
+        Ok(Some(Client {
+            name,
+            folder,
+            executable,
+            port,
+            device,
+        }))
     }
 
     fn command(&self, options: &Options, is_first: bool) -> io::Result<Command> {
@@ -64,7 +76,11 @@ impl Client {
             "larder" => Ok(self.larder_sync_command(options)),
             "rclone bisync" => {
                 let mut command = rclone_command(&self.executable, self.port, "owncloud")?;
-                command.env("HOME", dir).arg("bisync").arg(&self.folder).arg(":webdav:tree");
+                command
+                    .env("HOME", dir)
+                    .arg("bisync")
+                    .arg(&self.folder)
+                    .arg(":webdav:tree");
                 command.args(is_first.then_some("--resync"));
                 Ok(command)
             }
@@ -73,7 +89,15 @@ impl Client {
                 File::create(&excluded)?;
                 let mut command = Command::new(&self.executable);
                 command.env("HOME", dir).env("QT_QPA_PLATFORM", "offscreen");
-                command.args(["--silent", "--non-interactive", "-u", "admin", "-p", PASSWORD, "--exclude"]);
+                command.args([
+                    "--silent",
+                    "--non-interactive",
+                    "-u",
+                    "admin",
+                    "-p",
+                    PASSWORD,
+                    "--exclude",
+                ]);
                 command.arg(excluded).arg(dir.join("account"));
                 command.arg(format!("http://127.0.0.1:{}", self.port));
                 Ok(command)
@@ -84,7 +108,10 @@ impl Client {
     /// Builds the `larder sync` command for the two folders.
     fn larder_sync_command(&self, options: &Options) -> Command {
         let mut command = self.device.command(options);
-        command.args(["sync", "--json"]).arg(&self.folder).arg("home/tree");
+        command
+            .args(["sync", "--json"])
+            .arg(&self.folder)
+            .arg("home/tree");
         command
     }
 
@@ -98,7 +125,9 @@ impl Client {
         if sent.status.success() {
             Ok(())
         } else {
-            Err(io::Error::other(String::from_utf8_lossy(&sent.stderr).trim().to_owned()))
+            Err(io::Error::other(
+                String::from_utf8_lossy(&sent.stderr).trim().to_owned(),
+            ))
         }
     }
 
@@ -111,7 +140,9 @@ impl Client {
         let mut command = self.command(options, false)?;
         command.arg("--watch");
         let process = Process::start(command, &output)?;
-        if wait_until(RUN_TIMEOUT, || fs::metadata(&output).is_ok_and(|found| found.len() > 0)) {
+        if wait_until(RUN_TIMEOUT, || {
+            fs::metadata(&output).is_ok_and(|found| found.len() > 0)
+        }) {
             Ok(process)
         } else {
             Err(io::Error::other("the first run did not finish in time"))
@@ -126,7 +157,10 @@ impl Client {
         let output = self.device.dir.join("output");
         let file = File::create(&output)?;
         let mut command = self.command(options, is_first)?;
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone()?)
+            .stderr(file);
         let mut max_mib = 0.0_f64;
         let start = Instant::now();
         let mut child = command.spawn()?;
@@ -143,7 +177,11 @@ impl Client {
         let seconds = start.elapsed().as_secs_f64();
         let output = String::from_utf8_lossy(&fs::read(output)?).into_owned();
         if status.success() {
-            return Ok(Run { seconds, peak_mib: max_mib, output });
+            return Ok(Run {
+                seconds,
+                peak_mib: max_mib,
+                output,
+            });
         }
         let tail: Vec<&str> = output.lines().rev().take(3).collect();
         Err(io::Error::other(format!("{status}: {}", tail.join(" | "))))

@@ -43,20 +43,29 @@ type Workload = fn(&Options, &Server, &Client, &mut Table) -> io::Result<()>;
 /// Runs the `sync` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let workloads: [(&str, Workload, &[&'static str]); 4] = [
-        ("changed", changed, &["larder", "rclone bisync", "nextcloudcmd"]),
+        (
+            "changed",
+            changed,
+            &["larder", "rclone bisync", "nextcloudcmd"],
+        ),
         ("unchanged", unchanged, &["larder", "rclone bisync"]),
         ("watched", watched, &["larder"]),
         ("flushes", flushes, &["larder"]),
     ];
     for round in 0..options.rounds {
-        for (name, work, contenders) in
-            workloads.into_iter().filter(|(name, ..)| options.includes_workload(name))
+        for (name, work, contenders) in workloads
+            .into_iter()
+            .filter(|(name, ..)| options.includes_workload(name))
         {
             eprintln!("sync: {name}, round {} of {}", round + 1, options.rounds);
-            for contender in
-                contenders.iter().copied().filter(|contender| options.includes_contender(contender))
+            for contender in contenders
+                .iter()
+                .copied()
+                .filter(|contender| options.includes_contender(contender))
             {
-                let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+                let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
+                    return Ok(());
+                };
                 let result = match Client::new(options, contender, &server)? {
                     Some(client) => work(options, &server, &client, table),
                     None => Err(io::Error::other("not installed")),
@@ -89,17 +98,30 @@ fn make_files(folder: &Path, files: usize, length: usize) -> io::Result<()> {
 }
 
 /// Syncs small files and one large file, then changes on both sides, then a single-byte change.
-fn changed(options: &Options, server: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
+fn changed(
+    options: &Options,
+    server: &Server,
+    client: &Client,
+    table: &mut Table,
+) -> io::Result<()> {
     let files = options.count(FILES);
     make_files(&client.folder, files, SMALL_BYTES)?;
     let large = client.folder.join("large");
     fs::write(&large, fresh_bytes(options.size_bytes))?;
     options.prepare_machine()?;
-    table.record("sync_first", client.name, client.run(options, true)?.seconds);
+    table.record(
+        "sync_first",
+        client.name,
+        client.run(options, true)?.seconds,
+    );
     if client.name == "larder" {
         change_both_sides(server, client, files)?;
         options.prepare_machine()?;
-        table.record("sync_edits", client.name, client.run(options, false)?.seconds);
+        table.record(
+            "sync_edits",
+            client.name,
+            client.run(options, false)?.seconds,
+        );
     }
     let file = File::options().read(true).write(true).open(large)?;
     let mut byte = [0];
@@ -111,7 +133,9 @@ fn changed(options: &Options, server: &Server, client: &Client, table: &mut Tabl
     let sync_run = client.run(options, false)?;
     table.record("sync_byte", client.name, sync_run.seconds);
     if client.name == "larder" {
-        let sent_bytes: f64 = field(&sync_run.output, "sent_bytes")?.parse().map_err(io::Error::other)?;
+        let sent_bytes: f64 = field(&sync_run.output, "sent_bytes")?
+            .parse()
+            .map_err(io::Error::other)?;
         table.record("sync_byte_sent", client.name, sent_bytes / MIB as f64);
     }
     Ok(())
@@ -124,7 +148,8 @@ fn change_both_sides(server: &Server, client: &Client, files: usize) -> io::Resu
     let mut http = Connection::connect(server)?;
     for number in 0..edits {
         fs::write(client.folder.join(path(number)), "edited here")?;
-        http.put(&format!("/tree/{}", path(edits + number)), b"edited there")?.success("PUT")?;
+        http.put(&format!("/tree/{}", path(edits + number)), b"edited there")?
+            .success("PUT")?;
     }
     for number in (2 * edits..).take(renames) {
         let local_path = client.folder.join(path(number));
@@ -141,7 +166,11 @@ fn change_both_sides(server: &Server, client: &Client, files: usize) -> io::Resu
 
 /// Syncs a tree that the server already has, twice. Only the second run is measured.
 fn unchanged(options: &Options, _: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
-    make_files(&client.folder, options.count(UNCHANGED_FILES), UNCHANGED_FILE_BYTES)?;
+    make_files(
+        &client.folder,
+        options.count(UNCHANGED_FILES),
+        UNCHANGED_FILE_BYTES,
+    )?;
     client.upload_with_larder(options)?;
     client.run(options, true)?;
     options.prepare_machine()?;
@@ -155,26 +184,59 @@ fn unchanged(options: &Options, _: &Server, client: &Client, table: &mut Table) 
 
 /// Counts the server's flushes during a `larder copy` of small files. This uses strace, because the server's
 /// metrics count only the flushes of its log.
-fn flushes(options: &Options, server: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
+fn flushes(
+    options: &Options,
+    server: &Server,
+    client: &Client,
+    table: &mut Table,
+) -> io::Result<()> {
     make_files(&client.folder, COPIED_FILES, SMALL_BYTES)?;
     let log = client.device.dir.join("strace");
     let mut strace = Command::new("strace");
-    strace.args(["-f", "-e", "trace=fsync,fdatasync", "-p", &server.process.id().to_string()]);
+    strace.args([
+        "-f",
+        "-e",
+        "trace=fsync,fdatasync",
+        "-p",
+        &server.process.id().to_string(),
+    ]);
     let strace = Process::start(strace, &log)?;
-    if !wait_until(ATTACH_TIMEOUT, || fs::read_to_string(&log).is_ok_and(|text| text.contains("attached"))) {
+    if !wait_until(ATTACH_TIMEOUT, || {
+        fs::read_to_string(&log).is_ok_and(|text| text.contains("attached"))
+    }) {
         return Err(io::Error::other("strace did not attach to the server"));
     }
-    output(client.device.command(options).arg("copy").arg(&client.folder).arg("home"))?;
+    output(
+        client
+            .device
+            .command(options)
+            .arg("copy")
+            .arg(&client.folder)
+            .arg("home"),
+    )?;
     drop(strace);
     for path in (0..COPIED_FILES).map(path) {
-        verify_download(server, &format!("/tree/{path}"), &fs::read(client.folder.join(&path))?)?;
+        verify_download(
+            server,
+            &format!("/tree/{path}"),
+            &fs::read(client.folder.join(&path))?,
+        )?;
     }
-    table.record("copy_flushes", "larder", fs::read_to_string(log)?.matches("sync(").count() as f64);
+    table.record(
+        "copy_flushes",
+        "larder",
+        fs::read_to_string(log)?.matches("sync(").count() as f64,
+    );
     Ok(())
 }
 
 /// Creates files in a watched folder, and times how long each takes to reach the server and another device.
-fn watched(options: &Options, server: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
+fn watched(
+    options: &Options,
+    server: &Server,
+    client: &Client,
+    table: &mut Table,
+) -> io::Result<()> {
     let other = Client::new(options, "larder", server)?;
     let other = other.ok_or_else(|| io::Error::other("not installed"))?;
     let _running = [client.watch(options)?, other.watch(options)?];
@@ -185,7 +247,12 @@ fn watched(options: &Options, server: &Server, client: &Client, table: &mut Tabl
         let start = Instant::now();
         fs::write(client.folder.join(&name), &name)?;
         let is_on_server = || {
-            let found = http.request("PROPFIND", &format!("/tree/{name}"), "Depth: 0\r\n", Body::Empty);
+            let found = http.request(
+                "PROPFIND",
+                &format!("/tree/{name}"),
+                "Depth: 0\r\n",
+                Body::Empty,
+            );
             found.is_ok_and(|response| response.status == 207)
         };
         let arrived = wait_until(ARRIVAL_TIMEOUT, is_on_server);

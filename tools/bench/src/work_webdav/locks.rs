@@ -22,11 +22,17 @@ const LOCK: &[u8] =
 </D:lockscope><D:locktype><D:write/></D:locktype><D:owner>bench</D:owner></D:lockinfo>";
 
 /// Runs one round. For a contender that does not support locks, adds a note instead of a result.
-pub(super) fn run(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
+pub(super) fn run(
+    options: &Options,
+    server: &Server,
+    round: usize,
+    table: &mut Table,
+) -> io::Result<()> {
     let name = server.kind.name();
     let folder = format!("/locked-{round}/");
     let mut http = Connection::connect(server)?;
-    http.request("MKCOL", &folder, "", Body::Empty)?.success("MKCOL")?;
+    http.request("MKCOL", &folder, "", Body::Empty)?
+        .success("MKCOL")?;
     let path = |client: usize| format!("{folder}document-{client}");
     for client in 0..CLIENTS {
         http.put(&path(client), b"text")?.success("PUT")?;
@@ -48,18 +54,36 @@ pub(super) fn run(options: &Options, server: &Server, round: usize, table: &mut 
         })?;
         table.record("locked_put", name, saved.into_inner() as f64 / seconds);
     }
-    Connection::connect(server)?.request("DELETE", &folder, "", Body::Empty)?.success("DELETE").map(drop)
+    Connection::connect(server)?
+        .request("DELETE", &folder, "", Body::Empty)?
+        .success("DELETE")
+        .map(drop)
 }
 
 /// Locks a document, writes new content, and unlocks it.
 fn save(http: &mut Connection, path: &str) -> io::Result<()> {
     let headers = "Depth: 0\r\nTimeout: Second-600\r\nContent-Type: application/xml\r\n";
-    http.request("LOCK", path, headers, Body::Bytes(LOCK))?.success("LOCK")?;
-    let token = http.lock_token.take().ok_or_else(|| io::Error::other("LOCK: no token"))?;
+    http.request("LOCK", path, headers, Body::Bytes(LOCK))?
+        .success("LOCK")?;
+    let token = http
+        .lock_token
+        .take()
+        .ok_or_else(|| io::Error::other("LOCK: no token"))?;
     let mut bytes = [0; SMALL_BYTES];
     fill(fresh_seed(), &mut bytes);
-    http.request("PUT", path, &format!("If: ({token})\r\n"), Body::Bytes(&bytes))?.success("PUT")?;
-    http.request("UNLOCK", path, &format!("Lock-Token: {token}\r\n"), Body::Empty)?
-        .success("UNLOCK")
-        .map(drop)
+    http.request(
+        "PUT",
+        path,
+        &format!("If: ({token})\r\n"),
+        Body::Bytes(&bytes),
+    )?
+    .success("PUT")?;
+    http.request(
+        "UNLOCK",
+        path,
+        &format!("Lock-Token: {token}\r\n"),
+        Body::Empty,
+    )?
+    .success("UNLOCK")
+    .map(drop)
 }

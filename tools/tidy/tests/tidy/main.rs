@@ -41,7 +41,12 @@ fn root() -> &'static Path {
 }
 
 fn fail_on(problems: Vec<String>) {
-    assert!(problems.is_empty(), "{} problems:\n{}", problems.len(), problems.join("\n"));
+    assert!(
+        problems.is_empty(),
+        "{} problems:\n{}",
+        problems.len(),
+        problems.join("\n")
+    );
 }
 
 #[test]
@@ -49,14 +54,20 @@ fn crates_depend_only_on_lower_ranks() {
     let rank: BTreeMap<&str, u8> = RANKS.into_iter().collect();
     let mut problems = Vec::new();
     for (name, own_rank) in RANKS {
-        let Ok(manifest) = std::fs::read_to_string(root().join("crates").join(name).join("Cargo.toml"))
+        let Ok(manifest) =
+            std::fs::read_to_string(root().join("crates").join(name).join("Cargo.toml"))
         else {
             continue;
         };
-        let dependencies = manifest.split("\n[").find(|section| section.starts_with("dependencies]"));
+        let dependencies = manifest
+            .split("\n[")
+            .find(|section| section.starts_with("dependencies]"));
         for line in dependencies.unwrap_or_default().lines() {
             let dependency = line.split(['.', ' ', '=']).next().unwrap_or_default();
-            if rank.get(dependency).is_some_and(|dependency| *dependency >= own_rank) {
+            if rank
+                .get(dependency)
+                .is_some_and(|dependency| *dependency >= own_rank)
+            {
                 problems.push(format!("{name} uses {dependency}, which is not below it"));
             }
         }
@@ -66,9 +77,13 @@ fn crates_depend_only_on_lower_ranks() {
 
 #[test]
 fn every_dependency_has_a_comment() {
-    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("the root manifest is read");
+    let manifest =
+        std::fs::read_to_string(root().join("Cargo.toml")).expect("the root manifest is read");
     let mut problems = Vec::new();
-    for section in manifest.split("\n[").filter(|section| section.starts_with("workspace.dependencies]")) {
+    for section in manifest
+        .split("\n[")
+        .filter(|section| section.starts_with("workspace.dependencies]"))
+    {
         let lines: Vec<&str> = section.lines().skip(1).collect();
         for (index, line) in lines.iter().enumerate() {
             let is_workspace_crate = line.starts_with("larder");
@@ -91,7 +106,11 @@ fn modules_have_no_cycles() {
 #[test]
 fn docs_mentioned_in_code_exist() {
     let code = sources(root(), &["crates", "tools"]);
-    fail_on(code.iter().flat_map(|source| pages::missing_pages(root(), source)).collect());
+    fail_on(
+        code.iter()
+            .flat_map(|source| pages::missing_pages(root(), source))
+            .collect(),
+    );
 }
 
 #[test]

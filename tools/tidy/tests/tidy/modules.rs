@@ -15,23 +15,36 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 /// Returns a description of each cycle between sibling modules.
 pub fn cycles(sources: &[Source]) -> Vec<String> {
     let mut crates: BTreeMap<&str, Crate> = BTreeMap::new();
-    for source in sources.iter().filter(|s| !s.path.contains("/tests/") && !s.path.contains("/benches/")) {
-        let (name, file) = source.path["crates/".len()..].split_once('/').expect("the file is in a crate");
+    for source in sources
+        .iter()
+        .filter(|s| !s.path.contains("/tests/") && !s.path.contains("/benches/"))
+    {
+        let (name, file) = source.path["crates/".len()..]
+            .split_once('/')
+            .expect("the file is in a crate");
         let file = file.trim_start_matches("src/").trim_end_matches(".rs");
         let is_name = |part: &&str| !["lib", "main", "mod"].contains(part);
         let module = file.split('/').filter(is_name).map(str::to_owned).collect();
-        crates.entry(name).or_default().modules.insert(module, source.code());
+        crates
+            .entry(name)
+            .or_default()
+            .modules
+            .insert(module, source.code());
     }
     let mut problems = Vec::new();
     for (name, mut files) in crates {
         files.find_imports();
         for (folder, graph) in files.graphs() {
             let location = [vec![name.to_owned()], folder].concat().join("/");
-            let cycle_paths = graph.keys().filter_map(|start| shortest_cycle(&graph, start));
+            let cycle_paths = graph
+                .keys()
+                .filter_map(|start| shortest_cycle(&graph, start));
             // Report each cycle only once, starting from its alphabetically first member.
             let is_first = |route: &Vec<&str>| route.iter().all(|other| route[0] <= *other);
             problems.extend(
-                cycle_paths.filter(is_first).map(|route| format!("{location}: {}", route.join(" → "))),
+                cycle_paths
+                    .filter(is_first)
+                    .map(|route| format!("{location}: {}", route.join(" → "))),
             );
         }
     }
@@ -51,7 +64,11 @@ impl Crate {
     fn find_imports(&mut self) {
         for (module, code) in &self.modules {
             for (offset, _) in code.match_indices("use ") {
-                let line_prefix = code[..offset].rsplit('\n').next().unwrap_or_default().trim();
+                let line_prefix = code[..offset]
+                    .rsplit('\n')
+                    .next()
+                    .unwrap_or_default()
+                    .trim();
                 if !line_prefix.is_empty() && !line_prefix.starts_with("pub") {
                     continue;
                 }
@@ -62,8 +79,11 @@ impl Crate {
                     } else {
                         resolve_path(module, path)
                     };
-                    if let Some((item, target)) = target.and_then(|path| Some((path.last()?.clone(), path))) {
-                        self.imports.insert([module.clone(), vec![item]].concat(), target);
+                    if let Some((item, target)) =
+                        target.and_then(|path| Some((path.last()?.clone(), path)))
+                    {
+                        self.imports
+                            .insert([module.clone(), vec![item]].concat(), target);
                     }
                 }
             }
@@ -77,7 +97,11 @@ impl Crate {
         for _ in 0..self.modules.len() {
             let inner = (1..=path.len()).find(|len| !self.modules.contains_key(&path[..*len]));
             let Some(inner) = inner else { break };
-            match self.imports.get(&path[..inner]).filter(|target| **target != path[..inner]) {
+            match self
+                .imports
+                .get(&path[..inner])
+                .filter(|target| **target != path[..inner])
+            {
                 Some(target) => path = [&target[..], &path[inner..]].concat(),
                 None => {
                     path.truncate(inner - 1);
@@ -97,15 +121,25 @@ impl Crate {
                 let is_start = |offset: &usize| {
                     !code[..*offset].ends_with(|c: char| c.is_alphanumeric() || "_$:".contains(c))
                 };
-                for path in starts.filter(is_start).flat_map(|offset| paths(&code[offset..])) {
-                    let Some(path) = resolve_path(module, path) else { continue };
+                for path in starts
+                    .filter(is_start)
+                    .flat_map(|offset| paths(&code[offset..]))
+                {
+                    let Some(path) = resolve_path(module, path) else {
+                        continue;
+                    };
                     let used = self.defining_module(&path);
-                    let common_prefix_len =
-                        module.iter().zip(&used).take_while(|(one, two)| one == two).count();
+                    let common_prefix_len = module
+                        .iter()
+                        .zip(&used)
+                        .take_while(|(one, two)| one == two)
+                        .count();
                     if let (Some(user), Some(used)) =
                         (module.get(common_prefix_len), used.get(common_prefix_len))
                     {
-                        let graph = graphs.entry(module[..common_prefix_len].to_vec()).or_default();
+                        let graph = graphs
+                            .entry(module[..common_prefix_len].to_vec())
+                            .or_default();
                         graph.entry(used.clone()).or_default();
                         graph.entry(user.clone()).or_default().insert(used.clone());
                     }
@@ -123,7 +157,13 @@ fn resolve_path(module: &Path, path: Path) -> Option<Path> {
     match path[0].as_str() {
         "crate" => Some(path[1..].to_vec()),
         "self" => Some([module, &path[1..]].concat()),
-        "super" => Some([&module[..module.len().checked_sub(super_count)?], &path[super_count..]].concat()),
+        "super" => Some(
+            [
+                &module[..module.len().checked_sub(super_count)?],
+                &path[super_count..],
+            ]
+            .concat(),
+        ),
         _ => None,
     }
 }
@@ -150,7 +190,9 @@ fn read_paths<'a>(code: &'a str, prefix: &[String], found: &mut Vec<Path>) -> &'
             }
         }
     }
-    let end = code.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(code.len());
+    let end = code
+        .find(|c: char| !c.is_alphanumeric() && c != '_')
+        .unwrap_or(code.len());
     let (name, rest) = code.split_at(end);
     // Both `a::{self}` and `a::*` are treated as `a`.
     let is_name = !name.is_empty() && (name != "self" || prefix.is_empty());
@@ -188,17 +230,32 @@ fn shortest_cycle<'a>(graph: &'a Graph, start: &'a str) -> Option<Vec<&'a str>> 
 
 #[test]
 fn finds_cycles_between_files_and_folders() {
-    let file = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
+    let file = |path: &str, text: &str| Source {
+        path: path.into(),
+        text: text.into(),
+    };
     let problems = cycles(&[
-        file("crates/x/src/lib.rs", "pub mod a;\npub mod b;\npub use b::Thing;\n"),
+        file(
+            "crates/x/src/lib.rs",
+            "pub mod a;\npub mod b;\npub use b::Thing;\n",
+        ),
         file("crates/x/src/a.rs", "use crate::{Thing, c};\n"),
         file(
             "crates/x/src/b/mod.rs",
             "mod deep;\nmod low;\npub use deep::Thing;\nuse low::{Low as L, Other};",
         ),
-        file("crates/x/src/b/deep.rs", "use super::{low::Low, Other};\nfn f() { crate::a::f() }\n"),
-        file("crates/x/src/b/low.rs", "// super::deep\nfn f() { super::deep::f::<u8>() }\n"),
-        file("crates/x/src/c.rs", "// crate::a\n#[cfg(test)]\nmod tests { use crate::a; }\n"),
+        file(
+            "crates/x/src/b/deep.rs",
+            "use super::{low::Low, Other};\nfn f() { crate::a::f() }\n",
+        ),
+        file(
+            "crates/x/src/b/low.rs",
+            "// super::deep\nfn f() { super::deep::f::<u8>() }\n",
+        ),
+        file(
+            "crates/x/src/c.rs",
+            "// crate::a\n#[cfg(test)]\nmod tests { use crate::a; }\n",
+        ),
     ]);
     assert_eq!(problems, ["x: a → b → a", "x/b: deep → low → deep"]);
 }

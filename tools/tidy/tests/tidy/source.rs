@@ -12,7 +12,9 @@ pub struct Source {
 
 /// Returns all Rust files below `folders`, sorted by path.
 pub fn sources(root: &Path, folders: &[&str]) -> Vec<Source> {
-    files(root, folders, |path| path.extension().is_some_and(|extension| extension == "rs"))
+    files(root, folders, |path| {
+        path.extension().is_some_and(|extension| extension == "rs")
+    })
 }
 
 /// Directories that hold generated or third-party files.
@@ -23,7 +25,9 @@ pub fn files(root: &Path, folders: &[&str], filter: fn(&Path) -> bool) -> Vec<So
     let mut found = Vec::new();
     let mut pending: Vec<_> = folders.iter().map(|folder| root.join(folder)).collect();
     while let Some(folder) = pending.pop() {
-        let Ok(entries) = std::fs::read_dir(&folder) else { continue };
+        let Ok(entries) = std::fs::read_dir(&folder) else {
+            continue;
+        };
         for entry in entries.flatten() {
             let path = entry.path();
             let name = entry.file_name();
@@ -34,7 +38,11 @@ pub fn files(root: &Path, folders: &[&str], filter: fn(&Path) -> bool) -> Vec<So
                 }
             } else if path.is_file() && filter(&path) {
                 let text = std::fs::read_to_string(&path).expect("the file is read");
-                let path = path.strip_prefix(root).expect("the path is below the root").display().to_string();
+                let path = path
+                    .strip_prefix(root)
+                    .expect("the path is below the root")
+                    .display()
+                    .to_string();
                 found.push(Source { path, text });
             }
         }
@@ -52,7 +60,10 @@ impl Source {
 
     /// Returns the text without `//` comments, string and character literals, and the trailing tests.
     pub fn code(&self) -> String {
-        let lines: Vec<&str> = self.lines().take_while(|line| *line != "#[cfg(test)]").collect();
+        let lines: Vec<&str> = self
+            .lines()
+            .take_while(|line| *line != "#[cfg(test)]")
+            .collect();
         let text = lines.join("\n");
         let mut code = String::new();
         let mut rest = text.as_str();
@@ -75,11 +86,15 @@ fn comment_or_literal_len(text: &str) -> usize {
     if text.starts_with("//") {
         return text.find('\n').unwrap_or(text.len());
     }
-    let raw = text.strip_prefix('r').map_or("", |raw| raw.trim_start_matches('#'));
+    let raw = text
+        .strip_prefix('r')
+        .map_or("", |raw| raw.trim_start_matches('#'));
     if let Some(inner) = raw.strip_prefix('"') {
         let start = text.len() - inner.len();
         let end = format!("\"{}", "#".repeat(start - 2));
-        return inner.find(&end).map_or(text.len(), |at| start + at + end.len());
+        return inner
+            .find(&end)
+            .map_or(text.len(), |at| start + at + end.len());
     }
     let is_character = text.starts_with("'\\") || text.chars().nth(2) == Some('\'');
     let quote = match text.chars().next() {
@@ -103,8 +118,17 @@ fn code_strips_comments_and_strings() {
         find('"', "\"//", r#"crate::"c"#, '\'', d);
         fn e<'a>(f: &'a str) {}
     "##;
-    let code = Source { path: String::new(), text: text.into() }.code();
-    let words: Vec<&str> =
-        code.split(|character: char| !character.is_alphanumeric()).filter(|w| !w.is_empty()).collect();
-    assert_eq!(words, ["open", "a", "find", "d", "fn", "e", "a", "f", "a", "str"]);
+    let code = Source {
+        path: String::new(),
+        text: text.into(),
+    }
+    .code();
+    let words: Vec<&str> = code
+        .split(|character: char| !character.is_alphanumeric())
+        .filter(|w| !w.is_empty())
+        .collect();
+    assert_eq!(
+        words,
+        ["open", "a", "find", "d", "fn", "e", "a", "f", "a", "str"]
+    );
 }

@@ -38,25 +38,38 @@ impl RoomAddress {
     /// `Invalid` if it is neither.
     pub(super) fn parse(text: &str) -> Result<Self> {
         let Some((url, rest)) = text.trim().rsplit_once("/rooms/") else {
-            return Ok(Self { code: text.parse()?, server: None });
+            return Ok(Self {
+                code: text.parse()?,
+                server: None,
+            });
         };
         let Some((room, words)) = rest.split_once('#') else {
-            return Err(
-                Error::invalid("the link is missing the four words after #").with_hint("put it in quotes")
-            );
+            return Err(Error::invalid("the link is missing the four words after #")
+                .with_hint("put it in quotes"));
         };
         let (number, query) = room.split_once('?').unwrap_or((room, ""));
-        let fingerprint =
-            query.split('&').find_map(|pair| pair.strip_prefix(CERTIFICATE_PARAM)).map(str::to_owned);
-        if fingerprint.as_ref().is_some_and(|digits| hex::decode(digits).is_none_or(|hash| hash.len() != 32))
+        let fingerprint = query
+            .split('&')
+            .find_map(|pair| pair.strip_prefix(CERTIFICATE_PARAM))
+            .map(str::to_owned);
+        if fingerprint
+            .as_ref()
+            .is_some_and(|digits| hex::decode(digits).is_none_or(|hash| hash.len() != 32))
         {
             return Err(Error::invalid(
                 "the link is damaged: its certificate fingerprint must be 64 hexadecimal digits",
             ));
         }
         let url = parse_server_url(url)?;
-        let server = RoomServer { is_guest: !RegisteredServer::is_registered(&url), url, fingerprint };
-        Ok(Self { code: format!("{number}-{words}").parse()?, server: Some(server) })
+        let server = RoomServer {
+            is_guest: !RegisteredServer::is_registered(&url),
+            url,
+            fingerprint,
+        };
+        Ok(Self {
+            code: format!("{number}-{words}").parse()?,
+            server: Some(server),
+        })
     }
 }
 
@@ -70,17 +83,26 @@ impl RoomServer {
             Some(RegisteredServer { url, ca, .. }) => (url.clone(), ca.clone()),
             None => running(server).map(|running| (running.url, running.fingerprint))?,
         };
-        let url = server.url_for_others().unwrap_or_else(|| direct_url.clone());
+        let url = server
+            .url_for_others()
+            .unwrap_or_else(|| direct_url.clone());
         let fingerprint =
             trusted.and_then(|text| Some(text.strip_prefix(FINGERPRINT_PREFIX)?.replace(':', "")));
         // A proxy may present a different certificate at the public URL.
-        let fingerprint =
-            fingerprint.filter(|own| url == direct_url || untrusted_fingerprint(&url).as_ref() == Some(own));
-        Ok(Self { url, fingerprint, is_guest: false })
+        let fingerprint = fingerprint
+            .filter(|own| url == direct_url || untrusted_fingerprint(&url).as_ref() == Some(own));
+        Ok(Self {
+            url,
+            fingerprint,
+            is_guest: false,
+        })
     }
 
     pub(super) fn link(&self, code: &RoomCode) -> String {
-        let query = self.fingerprint.as_ref().map(|digits| format!("?{CERTIFICATE_PARAM}{digits}"));
+        let query = self
+            .fingerprint
+            .as_ref()
+            .map(|digits| format!("?{CERTIFICATE_PARAM}{digits}"));
         code.link(&self.url, &query.unwrap_or_default())
     }
 
@@ -92,8 +114,15 @@ impl RoomServer {
         if !self.is_guest {
             return RegisteredServer::load(&self.url)?.connection();
         }
-        let fingerprint = self.fingerprint.as_ref().map(|digits| format!("{FINGERPRINT_PREFIX}{digits}"));
-        ApiClient::new(&self.url, &Credentials::Guest, parse_trust_anchors(fingerprint.as_deref())?)
+        let fingerprint = self
+            .fingerprint
+            .as_ref()
+            .map(|digits| format!("{FINGERPRINT_PREFIX}{digits}"));
+        ApiClient::new(
+            &self.url,
+            &Credentials::Guest,
+            parse_trust_anchors(fingerprint.as_deref())?,
+        )
     }
 
     /// Returns `server` for use by a receiver. For the local drive, the receiver joins as a guest, and so
@@ -103,9 +132,17 @@ impl RoomServer {
     /// `Unavailable` if no server is running for the local drive.
     pub(super) fn for_receiver(server: &ApiServer) -> Result<Self> {
         if let Some(login) = server.login() {
-            return Ok(Self { url: login.url.clone(), fingerprint: None, is_guest: false });
+            return Ok(Self {
+                url: login.url.clone(),
+                fingerprint: None,
+                is_guest: false,
+            });
         }
-        let RunningServer { local_url, fingerprint, .. } = running(server)?;
+        let RunningServer {
+            local_url,
+            fingerprint,
+            ..
+        } = running(server)?;
         Ok(Self {
             url: local_url,
             fingerprint: fingerprint.map(|text| text.replace(FINGERPRINT_PREFIX, "")),
@@ -116,14 +153,17 @@ impl RoomServer {
 
 /// Returns a warning if `link` pins a certificate that browsers do not trust.
 pub(super) fn certificate_warning(link: &str) -> Option<&'static str> {
-    link.contains(CERTIFICATE_PARAM)
-        .then_some("browsers will warn about this server's certificate: choose Advanced, then Proceed")
+    link.contains(CERTIFICATE_PARAM).then_some(
+        "browsers will warn about this server's certificate: choose Advanced, then Proceed",
+    )
 }
 
 /// Returns the fingerprint of the certificate at `url`, if this machine does not trust it.
 fn untrusted_fingerprint(url: &str) -> Option<String> {
     let client = ApiClient::new(url, &Credentials::Guest, Vec::new()).ok()?;
-    let error = client.json::<serde_json::Value>(http::Method::GET, "/status.php", Vec::new()).err()?;
+    let error = client
+        .json::<serde_json::Value>(http::Method::GET, "/status.php", Vec::new())
+        .err()?;
     UntrustedCertificate::from_error(&error).map(|presented| hex::encode(&presented.fingerprint))
 }
 
@@ -143,9 +183,11 @@ mod tests {
             let RoomAddress { code, server } = RoomAddress::parse(link).expect("the link is valid");
             assert_eq!(server.expect("the link names a server").link(&code), link);
         }
-        for invalid in
-            ["https://box/rooms/4827", "ftp://box/rooms/1#fox-fox-fox-fox", &long.replace("abab", "")]
-        {
+        for invalid in [
+            "https://box/rooms/4827",
+            "ftp://box/rooms/1#fox-fox-fox-fox",
+            &long.replace("abab", ""),
+        ] {
             assert!(RoomAddress::parse(invalid).is_err(), "{invalid}");
         }
         fuzz_text(&links, |text| RoomAddress::parse(text).is_ok());

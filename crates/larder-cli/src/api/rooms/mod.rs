@@ -81,12 +81,21 @@ impl RoomSession<'_> {
     ) -> Result<()> {
         let client = Arc::new(client);
         let to_cancel = client.clone();
-        let was_interrupted = interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
+        let was_interrupted =
+            interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
         let bar = Bar::default();
         // If no name is given, the server shows the account name.
-        let guest_name = self.server.is_guest.then(|| actor::user_name(actor::ids().0));
+        let guest_name = self
+            .server
+            .is_guest
+            .then(|| actor::user_name(actor::ids().0));
         let settings = RoomSettings {
-            name: self.options.name.as_deref().or(guest_name.as_deref()).unwrap_or_default(),
+            name: self
+                .options
+                .name
+                .as_deref()
+                .or(guest_name.as_deref())
+                .unwrap_or_default(),
             secret: secret(),
             is_plain: self.options.plain,
             wait_forever: self.options.wait,
@@ -96,13 +105,19 @@ impl RoomSession<'_> {
                 self.print(&event);
                 (self.on_event)(&event);
             },
-            deps: TransferDeps { report: &|step| bar.show(step), tick, jitter: random::jitter },
+            deps: TransferDeps {
+                report: &|step| bar.show(step),
+                tick,
+                jitter: random::jitter,
+            },
         };
         let outcome = work(&client, settings);
         bar.clear();
         if outcome.is_err() && was_interrupted.load(Ordering::Relaxed) {
             let hint = "partial data is kept: send the same files again to resume";
-            return Err(Error::unavailable("interrupted").with_code(ErrorCode::Interrupted).with_hint(hint));
+            return Err(Error::unavailable("interrupted")
+                .with_code(ErrorCode::Interrupted)
+                .with_hint(hint));
         }
         outcome.map_err(escape_newlines)
     }
@@ -114,12 +129,17 @@ impl RoomSession<'_> {
         match *event {
             RoomEvent::Offered { code, offer } => {
                 let link = self.server.link(code);
-                let note =
-                    super::api_server::link_warning(&link).or_else(|| link::certificate_warning(&link));
-                let mut text =
-                    format!("Offering {}\n\n  Code  {code}\n  Link  {link}\n\n", describe_offer(offer));
-                text += &format!("Open the link in a browser, or run:\n  larder receive '{link}'\n");
-                text += &format!("On a machine that is logged in to this server:\n  larder receive {code}");
+                let note = super::api_server::link_warning(&link)
+                    .or_else(|| link::certificate_warning(&link));
+                let mut text = format!(
+                    "Offering {}\n\n  Code  {code}\n  Link  {link}\n\n",
+                    describe_offer(offer)
+                );
+                text +=
+                    &format!("Open the link in a browser, or run:\n  larder receive '{link}'\n");
+                text += &format!(
+                    "On a machine that is logged in to this server:\n  larder receive {code}"
+                );
                 text.extend(note.map(|note| format!("\nNote: {note}")));
                 let value = json!({
                     "event": "offered",
@@ -136,7 +156,8 @@ impl RoomSession<'_> {
             }
             RoomEvent::Proposed { other, user, offer } => {
                 // Participants choose their own names, so the account comes first.
-                let account = user.map_or_else(|| "A guest".to_owned(), |user| format!("User {user}"));
+                let account =
+                    user.map_or_else(|| "A guest".to_owned(), |user| format!("User {user}"));
                 let value = json!({
                     "event": "proposed",
                     "other": other,
@@ -144,7 +165,10 @@ impl RoomSession<'_> {
                     "name": offer.filename,
                     "size_bytes": offer.file_size,
                 });
-                print(format!("{account} ({other}) offers {}", describe_offer(offer)), value);
+                print(
+                    format!("{account} ({other}) offers {}", describe_offer(offer)),
+                    value,
+                );
             }
             RoomEvent::Accepted { other, transfer } => {
                 let privacy = if transfer.sealed {
@@ -152,11 +176,22 @@ impl RoomSession<'_> {
                 } else {
                     "not end-to-end encrypted: the server's operator could read it"
                 };
-                let value = json!({ "event": "accepted", "other": other, "encrypted": transfer.sealed });
-                print(format!("Transfer of {} with {other}, {privacy}", describe_offer(transfer)), value);
+                let value =
+                    json!({ "event": "accepted", "other": other, "encrypted": transfer.sealed });
+                print(
+                    format!(
+                        "Transfer of {} with {other}, {privacy}",
+                        describe_offer(transfer)
+                    ),
+                    value,
+                );
             }
             RoomEvent::Delivered { other, is_verified } => {
-                let verb = if is_verified { "has received and verified" } else { "has downloaded" };
+                let verb = if is_verified {
+                    "has received and verified"
+                } else {
+                    "has downloaded"
+                };
                 print(
                     format!("{other} {verb} it"),
                     json!({ "event": "delivered", "other": other, "verified": is_verified }),
@@ -166,9 +201,16 @@ impl RoomSession<'_> {
                 let line = format!(
                     "Transfer to {other} failed: {reason}. The code still works; press Ctrl-C to stop"
                 );
-                print(line, json!({ "event": "failed", "other": other, "reason": reason }));
+                print(
+                    line,
+                    json!({ "event": "failed", "other": other, "reason": reason }),
+                );
             }
-            RoomEvent::Stored { path, transfer, received_bytes } => {
+            RoomEvent::Stored {
+                path,
+                transfer,
+                received_bytes,
+            } => {
                 let path = path.display().to_string();
                 let value = json!({
                     "event": "received",
@@ -197,18 +239,32 @@ fn escape_newlines(error: Error) -> Error {
 
 /// Formats the name and size of an offer.
 fn describe_offer(offer: &RoomTransfer) -> String {
-    let files = if offer.file_count == 0 { String::new() } else { count(offer.file_count, "file") + ", " };
-    format!("{} ({files}{})", escape::line(&offer.filename), size(offer.file_size))
+    let files = if offer.file_count == 0 {
+        String::new()
+    } else {
+        count(offer.file_count, "file") + ", "
+    };
+    format!(
+        "{} ({files}{})",
+        escape::line(&offer.filename),
+        size(offer.file_size)
+    )
 }
 
 /// Returns this user's room secret. If the secret cannot be saved, each command joins as a new participant,
 /// which still works.
 fn secret() -> [u8; 32] {
     let generated = random::array();
-    let Some(folder) = config_directory() else { return generated };
+    let Some(folder) = config_directory() else {
+        return generated;
+    };
     let path = folder.join(SECRET_FILE);
     let mut options = std::fs::File::options();
     options.write(true).create_new(true).mode(0o600);
-    let _ = std::fs::create_dir_all(folder).and_then(|()| options.open(&path)?.write_all(&generated));
-    std::fs::read(path).ok().and_then(|saved| saved.try_into().ok()).unwrap_or(generated)
+    let _ =
+        std::fs::create_dir_all(folder).and_then(|()| options.open(&path)?.write_all(&generated));
+    std::fs::read(path)
+        .ok()
+        .and_then(|saved| saved.try_into().ok())
+        .unwrap_or(generated)
 }

@@ -41,7 +41,11 @@ impl ReceiveArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let mut words = self.words;
         if words.first().is_none_or(|first| first == "-") {
-            let question = if prompt::is_interactive() { "Code or link: " } else { "" };
+            let question = if prompt::is_interactive() {
+                "Code or link: "
+            } else {
+                ""
+            };
             words.splice(..words.len().min(1), [prompt::answer(question)?]);
         }
         let (RoomAddress { code, server }, dir) = parse_room_and_folder(&words)?;
@@ -59,7 +63,12 @@ impl ReceiveArgs {
                     )
                 })?,
         };
-        let session = RoomSession { context, options: &self.options, server: &server, on_event: &|_| {} };
+        let session = RoomSession {
+            context,
+            options: &self.options,
+            server: &server,
+            on_event: &|_| {},
+        };
         let consent = if self.yes {
             Consent::All
         } else if prompt::is_interactive() {
@@ -67,8 +76,14 @@ impl ReceiveArgs {
         } else {
             Consent::First
         };
-        let options = ReceiveOptions { dir, consent, allows_executables: self.allow_executables };
-        session.run(server.connection()?, |client, settings| receive(client, settings, code, options))?;
+        let options = ReceiveOptions {
+            dir,
+            consent,
+            allows_executables: self.allow_executables,
+        };
+        session.run(server.connection()?, |client, settings| {
+            receive(client, settings, code, options)
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -76,10 +91,14 @@ impl ReceiveArgs {
 /// Splits the arguments into a room and a destination folder. A code typed with spaces spans several
 /// arguments.
 fn parse_room_and_folder(words: &[String]) -> Result<(RoomAddress, &Path)> {
-    let (last, leading) = words.split_last().ok_or_else(|| Error::invalid("the code is missing"))?;
+    let (last, leading) = words
+        .split_last()
+        .ok_or_else(|| Error::invalid("the code is missing"))?;
     match RoomAddress::parse(&leading.join(" ")) {
         Ok(address) => Ok((address, Path::new(last))),
-        Err(error) if leading.len() == 1 && (leading[0].contains('-') || leading[0].contains('/')) => {
+        Err(error)
+            if leading.len() == 1 && (leading[0].contains('-') || leading[0].contains('/')) =>
+        {
             Err(error)
         }
         Err(_) => Ok((RoomAddress::parse(&words.join(" "))?, Path::new("."))),
@@ -96,7 +115,10 @@ mod tests {
             ("4827-apple-fox-river-stone", Some(".")),
             ("4827 Apple fox river stone", Some(".")),
             ("4827 apple fox river stone zoo", Some("zoo")),
-            ("https://box/rooms/4827#apple-fox-river-stone /tmp", Some("/tmp")),
+            (
+                "https://box/rooms/4827#apple-fox-river-stone /tmp",
+                Some("/tmp"),
+            ),
             ("4827-apple-fox-river stone", None),
             ("4827 apple", None),
         ] {

@@ -43,8 +43,10 @@ impl SendArgs {
     /// Errors from [`OutgoingFiles::list`] and [`send`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let address = self.room.as_deref().map(RoomAddress::parse).transpose()?;
-        let (code, server_from_link) =
-            address.map_or((None, None), |RoomAddress { code, server }| (Some(code), server));
+        let (code, server_from_link) = address
+            .map_or((None, None), |RoomAddress { code, server }| {
+                (Some(code), server)
+            });
         let files = self.list_files()?;
         let is_complete = files.skipped.is_empty();
         let api;
@@ -60,7 +62,9 @@ impl SendArgs {
                 (server, Some(access))
             }
         };
-        let client = access.as_ref().map_or_else(|| server.connection(), ProjectAccess::connection)?;
+        let client = access
+            .as_ref()
+            .map_or_else(|| server.connection(), ProjectAccess::connection)?;
         let is_delivered = Cell::new(false);
         let may_still_be_downloading = Cell::new(false);
         let on_event = &|event: &RoomEvent<'_>| {
@@ -75,10 +79,18 @@ impl SendArgs {
             can_create_room: !server.is_guest,
             keep_open: self.keep,
         };
-        let session = RoomSession { context, options: &self.options, server: &server, on_event };
-        match session.run(client, |client, settings| send(client, settings, files, options)) {
+        let session = RoomSession {
+            context,
+            options: &self.options,
+            server: &server,
+            on_event,
+        };
+        match session.run(client, |client, settings| {
+            send(client, settings, files, options)
+        }) {
             // With `--keep`, Ctrl-C is the normal way to stop.
-            Err(error) if self.keep && is_delivered.get() && error.code() == ErrorCode::Interrupted => {}
+            Err(error)
+                if self.keep && is_delivered.get() && error.code() == ErrorCode::Interrupted => {}
             sent => sent?,
         }
         if may_still_be_downloading.get() {
@@ -86,7 +98,11 @@ impl SendArgs {
             // the password expire instead.
             std::mem::forget(access);
         }
-        Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if is_complete {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
     }
 
     /// Lists the files to send, and warns about each one that is left out.
@@ -94,7 +110,10 @@ impl SendArgs {
         let files = OutgoingFiles::list(&self.paths)?;
         for path in &files.skipped {
             let reason = "not a regular file or folder, or its name is not UTF-8";
-            eprintln!("larder: skipped {}: {reason}", escape::line(&path.to_string_lossy()));
+            eprintln!(
+                "larder: skipped {}: {reason}",
+                escape::line(&path.to_string_lossy())
+            );
         }
         Ok(files)
     }

@@ -37,7 +37,12 @@ pub struct CreateArgs {
     task: Option<TaskArg>,
     /// When to run: "day", a weekday such as "monday", a day of the month (1 to 31, or "last"), or "change"
     /// to sync every change immediately
-    #[arg(long, value_name = "DAYS", default_value = "day", help_heading = "Timing")]
+    #[arg(
+        long,
+        value_name = "DAYS",
+        default_value = "day",
+        help_heading = "Timing"
+    )]
     every: String,
     /// Time of day [default: 02:00]
     #[arg(long, value_name = "TIME", help_heading = "Timing")]
@@ -100,10 +105,15 @@ impl CreateArgs {
             login(server)?;
             // Check the project now, or a typo would go unnoticed until the first run.
             let remote_path = self.with.as_deref().unwrap_or_default();
-            server
-                .project_api_path(remote_path.split_once('/').map_or(remote_path, |(project, _)| project))?;
+            server.project_api_path(
+                remote_path
+                    .split_once('/')
+                    .map_or(remote_path, |(project, _)| project),
+            )?;
             new_schedule.device_id = Some("current".to_owned());
-            new_schedule.local_path = Some(resolve_folder(self.dir.as_deref().unwrap_or(Path::new(".")))?);
+            new_schedule.local_path = Some(resolve_folder(
+                self.dir.as_deref().unwrap_or(Path::new(".")),
+            )?);
             new_schedule.remote_path = self.with.clone();
             new_schedule.sync_deletions = Some(!self.keep_deleted);
             new_schedule.resolve_conflicts = self.resolve.map(resolution);
@@ -130,8 +140,10 @@ impl CreateArgs {
     /// # Errors
     /// `Invalid` if timing options are combined with `--every change`.
     fn timing(&self) -> Result<NewSchedule> {
-        let has_timing =
-            self.at.is_some() || self.zone.is_some() || self.window.is_some() || self.skip_short_months;
+        let has_timing = self.at.is_some()
+            || self.zone.is_some()
+            || self.window.is_some()
+            || self.skip_short_months;
         let (schedule_type, day_of_month) = match (self.every.as_str(), self.every.parse::<i8>()) {
             ("day", _) => (ScheduleType::Daily, None),
             ("change", _) if has_timing => {
@@ -140,7 +152,10 @@ impl CreateArgs {
                 return Err(Error::invalid(message).with_hint(hint));
             }
             ("change", _) => {
-                return Ok(NewSchedule { schedule_type: ScheduleType::OnChange, ..NewSchedule::default() });
+                return Ok(NewSchedule {
+                    schedule_type: ScheduleType::OnChange,
+                    ..NewSchedule::default()
+                });
             }
             ("last", _) => (ScheduleType::Monthly, Some(-1)),
             (_, Ok(day)) => (ScheduleType::Monthly, Some(day)),
@@ -149,7 +164,8 @@ impl CreateArgs {
         Ok(NewSchedule {
             schedule_type,
             day_of_month,
-            day_of_week: (schedule_type == ScheduleType::Weekly).then(|| DayOfWeek::Name(self.every.clone())),
+            day_of_week: (schedule_type == ScheduleType::Weekly)
+                .then(|| DayOfWeek::Name(self.every.clone())),
             short_month: self.skip_short_months.then_some(ShortMonth::Skip),
             time_of_day: Some(self.at.as_deref().unwrap_or(DEFAULT_TIME).to_owned()),
             time_zone: Some(self.zone.clone().unwrap_or_else(local_time_zone)),
@@ -173,10 +189,15 @@ fn local_time_zone() -> String {
 fn resolve_folder(dir: &Path) -> Result<String> {
     let path = absolute(dir)?;
     if !path.is_dir() {
-        return Err(Error::not_found(format!("folder {} does not exist", path.display())));
+        return Err(Error::not_found(format!(
+            "folder {} does not exist",
+            path.display()
+        )));
     }
     // A symlink may lead into a mount.
-    let canonical = path.canonicalize().map_err(|e| Error::io(path.display().to_string(), e))?;
+    let canonical = path
+        .canonicalize()
+        .map_err(|e| Error::io(path.display().to_string(), e))?;
     check_outside_mounts(&canonical)?;
     let path = path.into_os_string().into_string();
     path.map_err(|_| Error::invalid(format!("the path of {} is not UTF-8", dir.display())))
@@ -208,16 +229,35 @@ mod tests {
     fn every_change_rejects_timing_options() {
         let parse_timing = |options: &str| {
             let line = format!("create a home{options}");
-            TestCli::try_parse_from(line.split(' ')).expect("the arguments are valid").create.timing()
+            TestCli::try_parse_from(line.split(' '))
+                .expect("the arguments are valid")
+                .create
+                .timing()
         };
-        assert_eq!(parse_timing("").expect("the default time is used").time_of_day.as_deref(), Some("02:00"));
+        assert_eq!(
+            parse_timing("")
+                .expect("the default time is used")
+                .time_of_day
+                .as_deref(),
+            Some("02:00")
+        );
         let on_change = parse_timing(" --every change").expect("no time is needed");
         assert_eq!(
             json!(on_change),
-            json!(NewSchedule { schedule_type: ScheduleType::OnChange, ..NewSchedule::default() })
+            json!(NewSchedule {
+                schedule_type: ScheduleType::OnChange,
+                ..NewSchedule::default()
+            })
         );
-        for option in ["--at 03:00", "--zone UTC", "--window 20:00-06:00", "--skip-short-months"] {
-            let rejected = parse_timing(&format!(" --every change {option}")).map(drop).expect_err(option);
+        for option in [
+            "--at 03:00",
+            "--zone UTC",
+            "--window 20:00-06:00",
+            "--skip-short-months",
+        ] {
+            let rejected = parse_timing(&format!(" --every change {option}"))
+                .map(drop)
+                .expect_err(option);
             assert_eq!(rejected.kind(), ErrorKind::Invalid, "{rejected}");
         }
     }

@@ -94,8 +94,13 @@ pub(super) fn format_run_summary(result: &RunResult) -> String {
     if let Some(error) = &result.error {
         return format!("failed: {error}");
     }
-    let amounts = result.counts.iter().filter(|(_, amount)| **amount > 0).take(MAX_SUMMARY_COUNTERS);
-    let shown = amounts.map(|(name, amount)| format!("{} {}", number(*amount), name.replace('_', " ")));
+    let amounts = result
+        .counts
+        .iter()
+        .filter(|(_, amount)| **amount > 0)
+        .take(MAX_SUMMARY_COUNTERS);
+    let shown =
+        amounts.map(|(name, amount)| format!("{} {}", number(*amount), name.replace('_', " ")));
     shown.collect::<Vec<String>>().join(", ")
 }
 
@@ -105,18 +110,35 @@ impl ScheduleArgs {
     /// # Errors
     /// `Invalid` for an invalid schedule; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Self { server: url, of_server, code, command } = self;
+        let Self {
+            server: url,
+            of_server,
+            code,
+            command,
+        } = self;
         let command = match command {
             ScheduleCommand::Serve { once } => return serve::run(context, url.as_deref(), once),
             ScheduleCommand::Manage(command) => command,
         };
         let is_task = matches!(&command, ManageCommand::Create(create) if create.is_task());
-        let of_server =
-            of_server || is_task || (url.is_none() && RegisteredServer::registered_urls().is_empty());
+        let of_server = of_server
+            || is_task
+            || (url.is_none() && RegisteredServer::registered_urls().is_empty());
         // Folder syncs need a login, even on a machine that has its own drive.
-        let url = if of_server { url } else { Some(target::server(url.as_deref())?.url) };
-        let server = ServerOption::default().or(url.as_deref()).with_code(code).find(context)?;
-        let server = if of_server { server.with_password() } else { server };
+        let url = if of_server {
+            url
+        } else {
+            Some(target::server(url.as_deref())?.url)
+        };
+        let server = ServerOption::default()
+            .or(url.as_deref())
+            .with_code(code)
+            .find(context)?;
+        let server = if of_server {
+            server.with_password()
+        } else {
+            server
+        };
         match command {
             ManageCommand::Create(create) => create.run(context, &server)?,
             ManageCommand::List => {
@@ -130,8 +152,16 @@ impl ScheduleArgs {
             ManageCommand::Disable { id } => apply_action(context, &server, &id, "disable")?,
             ManageCommand::Enable { id } => apply_action(context, &server, &id, "enable")?,
             ManageCommand::Remove { id } => {
-                let removed = if of_server { None } else { find_schedule(&server, &id).ok() };
-                server.request("DELETE", &format!("{SCHEDULES_PATH}/{}", encoded(&id)), None)?;
+                let removed = if of_server {
+                    None
+                } else {
+                    find_schedule(&server, &id).ok()
+                };
+                server.request(
+                    "DELETE",
+                    &format!("{SCHEDULES_PATH}/{}", encoded(&id)),
+                    None,
+                )?;
                 if let Some((login, schedule)) = server.login().zip(removed) {
                     login.folders()?.set_allowed(&schedule, false)?;
                 }
@@ -145,7 +175,11 @@ impl ScheduleArgs {
 
 /// Returns the API path that lists either server tasks or folder syncs.
 fn list_path(of_server: bool) -> String {
-    if of_server { format!("{SCHEDULES_PATH}?server=true") } else { SCHEDULES_PATH.to_owned() }
+    if of_server {
+        format!("{SCHEDULES_PATH}?server=true")
+    } else {
+        SCHEDULES_PATH.to_owned()
+    }
 }
 
 /// Adds device names to folder schedules, which only carry device IDs.
@@ -156,8 +190,13 @@ fn add_device_names(server: &ApiServer, schedules: &mut [ApiObject<ScheduleEntry
     let user = server.login().map(|login| login.user.as_str());
     let devices = all_tokens(server, user, Some(TokenKind::Device))?;
     for ApiObject { entry, fields } in schedules {
-        let device = devices.iter().find(|device| entry.device_id.as_ref() == Some(&device.entry.id));
-        fields.insert("device".to_owned(), json!(device.map(|device| &device.entry.name)));
+        let device = devices
+            .iter()
+            .find(|device| entry.device_id.as_ref() == Some(&device.entry.id));
+        fields.insert(
+            "device".to_owned(),
+            json!(device.map(|device| &device.entry.name)),
+        );
     }
     Ok(())
 }
@@ -168,7 +207,11 @@ fn apply_action(context: &CliContext, server: &ApiServer, id: &str, action: &str
     let changed = if action == "run" {
         server.request("POST", &format!("{path}/runs"), None)?
     } else {
-        server.request("PATCH", &path, Some(json!({ "enabled": action == "enable" })))?
+        server.request(
+            "PATCH",
+            &path,
+            Some(json!({ "enabled": action == "enable" })),
+        )?
     };
     context.show_entry(&changed, |schedule: ScheduleEntry| match action {
         "run" if schedule.task.is_some() => format!("{id} will run shortly\n"),
@@ -191,7 +234,9 @@ fn login(server: &ApiServer) -> Result<&RegisteredServer> {
 /// Looks up a folder schedule by ID.
 fn find_schedule(server: &ApiServer, id: &str) -> Result<ScheduleEntry> {
     let schedules: Vec<ScheduleEntry> = server.list(&list_path(false))?;
-    let found = schedules.into_iter().find(|schedule| schedule.schedule_id == id);
+    let found = schedules
+        .into_iter()
+        .find(|schedule| schedule.schedule_id == id);
     found.ok_or_else(|| {
         Error::not_found(format!("you have no schedule {id}"))
             .with_hint("list schedules with `larder admin schedule list`")
@@ -218,12 +263,20 @@ fn format_schedules(schedules: &[ApiObject<ScheduleEntry>]) -> String {
     let mut table = Table::new(["ID", "Runs", "What", "Next", "Last"]);
     for object in schedules {
         let schedule = &object.entry;
-        let ScheduleEntry { schedule_id, task, local_path, remote_path, .. } = schedule;
+        let ScheduleEntry {
+            schedule_id,
+            task,
+            local_path,
+            remote_path,
+            ..
+        } = schedule;
         let folders = || {
             let [local_dir, remote_dir] =
                 [local_path, remote_path].map(|path| path.as_deref().unwrap_or_default());
-            let device =
-                object.added_field("device").map(|device| format!(" on {device}")).unwrap_or_default();
+            let device = object
+                .added_field("device")
+                .map(|device| format!(" on {device}"))
+                .unwrap_or_default();
             format!("{local_dir}{device} with {remote_dir}")
         };
         let description = task.map_or_else(folders, |task| json_name(task).replace('_', " "));
@@ -240,7 +293,13 @@ fn format_schedules(schedules: &[ApiObject<ScheduleEntry>]) -> String {
 
 /// Formats when a schedule runs.
 fn format_timing(schedule: &ScheduleEntry) -> String {
-    let ScheduleEntry { schedule_type, time_of_day, day_of_week, day_of_month, .. } = schedule;
+    let ScheduleEntry {
+        schedule_type,
+        time_of_day,
+        day_of_week,
+        day_of_month,
+        ..
+    } = schedule;
     let days = match (day_of_week, day_of_month) {
         (Some(day), _) => day.clone(),
         (None, Some(-1)) => "last day of the month".to_owned(),
@@ -260,14 +319,19 @@ fn format_next_run(schedule: &ScheduleEntry) -> String {
     if schedule.running {
         return "running".to_owned();
     }
-    schedule.next_run_at.as_deref().map_or_else(|| "-".to_owned(), to_local)
+    schedule
+        .next_run_at
+        .as_deref()
+        .map_or_else(|| "-".to_owned(), to_local)
 }
 
 fn format_last_run(schedule: &ScheduleEntry) -> String {
     let (Some(at), Some(result)) = (&schedule.last_run_at, &schedule.last_result) else {
         return "-".to_owned();
     };
-    format!("{} {}", to_local(at), format_run_summary(result)).trim_end().to_owned()
+    format!("{} {}", to_local(at), format_run_summary(result))
+        .trim_end()
+        .to_owned()
 }
 
 #[cfg(test)]

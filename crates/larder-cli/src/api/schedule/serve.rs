@@ -47,7 +47,11 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
         sd_notify::ready("running this device's schedules");
     }
     loop {
-        let pause = per_server.iter_mut().map(DeviceSchedules::poll).min().unwrap_or(MAX_POLL_INTERVAL);
+        let pause = per_server
+            .iter_mut()
+            .map(DeviceSchedules::poll)
+            .min()
+            .unwrap_or(MAX_POLL_INTERVAL);
         let is_done = once && per_server.iter().all(DeviceSchedules::is_idle);
         if is_done || signals.wait(pause) == WakeReason::Stop {
             break;
@@ -60,5 +64,9 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
         outcome = outcome.and(result);
     }
     // In long-running mode, the errors have already been logged.
-    if once { outcome.map(|()| ExitCode::SUCCESS) } else { Ok(ExitCode::SUCCESS) }
+    if once {
+        outcome.map(|()| ExitCode::SUCCESS)
+    } else {
+        Ok(ExitCode::SUCCESS)
+    }
 }

@@ -65,8 +65,8 @@ pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
     }
     create_private(&plan.data)?;
     let _lock = lock(plan, &mut signals)?;
-    let saved_projects =
-        KnownProjects::load(&plan.data).filter(|saved_projects| saved_projects.server == plan.server);
+    let saved_projects = KnownProjects::load(&plan.data)
+        .filter(|saved_projects| saved_projects.server == plan.server);
     let projects = match (follower.fetch_projects(), &saved_projects) {
         (Err(error), Some(saved_projects)) if error.kind() == ErrorKind::Unavailable => {
             saved_projects.projects.clone()
@@ -77,12 +77,24 @@ pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
         "Mount all {} projects? If not, only the first {MAX_MOUNTS} are mounted. [y/N] ",
         projects.len()
     );
-    let max_mounts =
-        if projects.len() > MAX_MOUNTS && prompt::confirm(&question)? { usize::MAX } else { MAX_MOUNTS };
+    let max_mounts = if projects.len() > MAX_MOUNTS && prompt::confirm(&question)? {
+        usize::MAX
+    } else {
+        MAX_MOUNTS
+    };
     let folder = ProjectsFolder::claim(&plan.dir, &plan.source, plan.may_hide)?;
-    let mut all_projects =
-        AllProjects { context, plan, folder, saved_projects, mounts: Vec::new(), max_mounts, skipped: 0 };
-    let outcome = all_projects.start(projects).and_then(|()| all_projects.follow(&follower, &mut signals));
+    let mut all_projects = AllProjects {
+        context,
+        plan,
+        folder,
+        saved_projects,
+        mounts: Vec::new(),
+        max_mounts,
+        skipped: 0,
+    };
+    let outcome = all_projects
+        .start(projects)
+        .and_then(|()| all_projects.follow(&follower, &mut signals));
     sd_notify::notify("STOPPING=1");
     outcome.and(all_projects.unmount_all())
 }
@@ -90,8 +102,13 @@ pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
 /// Returns the folder in which a running process has mounted the projects stored in `data`, if any.
 pub fn mounted_folder(data: &Path) -> Option<PathBuf> {
     let lock = File::open(data.join(LOCK_FILE)).ok()?;
-    let Err(TryLockError::WouldBlock) = lock.try_lock() else { return None };
-    let mounts = mount_table::list().ok()?.into_iter().filter(|mount| mount.source.starts_with(data));
+    let Err(TryLockError::WouldBlock) = lock.try_lock() else {
+        return None;
+    };
+    let mounts = mount_table::list()
+        .ok()?
+        .into_iter()
+        .filter(|mount| mount.source.starts_with(data));
     let mut folders = mounts.filter_map(|mount| mount.dir.parent().map(Path::to_path_buf));
     // A project may also be mounted on its own somewhere else, so pick the folder that is marked as holding
     // all projects.
@@ -100,7 +117,10 @@ pub fn mounted_folder(data: &Path) -> Option<PathBuf> {
 
 /// Returns the folder that holds the data directories of all projects, if `mount` is one of those projects.
 pub fn data_folder(mount: &MountEntry) -> Option<&Path> {
-    let data = mount.source.parent().filter(|data| data.join(LOCK_FILE).exists())?;
+    let data = mount
+        .source
+        .parent()
+        .filter(|data| data.join(LOCK_FILE).exists())?;
     ProjectsFolder::find(mount.dir.parent()?).map(|_| data)
 }
 
@@ -108,7 +128,12 @@ pub fn data_folder(mount: &MountEntry) -> Option<&Path> {
 fn lock(plan: &MountAllPlan, signals: &mut BlockingSignals) -> Result<File> {
     let path = plan.data.join(LOCK_FILE);
     let io_error = |e| Error::io(path.display().to_string(), e);
-    let lock = File::options().create(true).truncate(false).write(true).open(&path).map_err(io_error)?;
+    let lock = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(&path)
+        .map_err(io_error)?;
     let started = tick();
     loop {
         match lock.try_lock() {
@@ -116,13 +141,24 @@ fn lock(plan: &MountAllPlan, signals: &mut BlockingSignals) -> Result<File> {
             Err(TryLockError::Error(e)) => return Err(io_error(e)),
             Err(TryLockError::WouldBlock) => {}
         }
-        let is_mounted = mount_table::list()?.iter().any(|mount| mount.source.starts_with(&plan.data));
-        let limit = if is_mounted { LOCK_TIMEOUT } else { EXIT_TIMEOUT };
+        let is_mounted = mount_table::list()?
+            .iter()
+            .any(|mount| mount.source.starts_with(&plan.data));
+        let limit = if is_mounted {
+            LOCK_TIMEOUT
+        } else {
+            EXIT_TIMEOUT
+        };
         if signals.wait(POLL_INTERVAL) == WakeReason::Stop || tick().since(started) >= limit {
-            let location =
-                mounted_folder(&plan.data).map_or_else(String::new, |dir| format!(" at {}", dir.display()));
-            let message = format!("the projects of {} are already mounted{location}", plan.server);
-            return Err(Error::exists(message).with_hint("unmount them first, or mount a single project"));
+            let location = mounted_folder(&plan.data)
+                .map_or_else(String::new, |dir| format!(" at {}", dir.display()));
+            let message = format!(
+                "the projects of {} are already mounted{location}",
+                plan.server
+            );
+            return Err(
+                Error::exists(message).with_hint("unmount them first, or mount a single project")
+            );
         }
     }
 }
@@ -145,7 +181,8 @@ impl AllProjects<'_> {
     /// Mounts the listed projects and announces readiness.
     fn start(&mut self, projects: Vec<OwnProject>) -> Result<()> {
         for batch in projects[..projects.len().min(self.max_mounts)].chunks(MAX_CONCURRENT_STARTS) {
-            let mut started: Vec<ProjectMount> = batch.iter().map(|project| self.mount(project)).collect();
+            let mut started: Vec<ProjectMount> =
+                batch.iter().map(|project| self.mount(project)).collect();
             started.iter_mut().for_each(ProjectMount::wait_until_ready);
             self.mounts.append(&mut started);
         }
@@ -169,7 +206,11 @@ impl AllProjects<'_> {
     }
 
     /// Keeps the mounts in line with the server's project list until shutdown.
-    fn follow(&mut self, follower: &Arc<ProjectFollower>, signals: &mut BlockingSignals) -> Result<()> {
+    fn follow(
+        &mut self,
+        follower: &Arc<ProjectFollower>,
+        signals: &mut BlockingSignals,
+    ) -> Result<()> {
         let _follower = follower.start()?;
         let watchdog = sd_notify::watchdog_period();
         let mut notified_at = tick();
@@ -183,7 +224,9 @@ impl AllProjects<'_> {
                 sd_notify::notify("WATCHDOG=1");
                 notified_at = tick();
             }
-            self.mounts.iter_mut().for_each(ProjectMount::restart_if_failed);
+            self.mounts
+                .iter_mut()
+                .for_each(ProjectMount::restart_if_failed);
             if let Some(projects) = follower.take_latest() {
                 self.reconcile(projects);
             }
@@ -195,7 +238,10 @@ impl AllProjects<'_> {
     fn reconcile(&mut self, projects: Vec<OwnProject>) {
         let mounts = std::mem::take(&mut self.mounts);
         let should_keep = |mount: &ProjectMount| {
-            projects.iter().any(|project| project.id == mount.project.id) || self.has_unsent(mount)
+            projects
+                .iter()
+                .any(|project| project.id == mount.project.id)
+                || self.has_unsent(mount)
         };
         let (kept, removed): (Vec<ProjectMount>, Vec<ProjectMount>) =
             mounts.into_iter().partition(should_keep);
@@ -208,8 +254,9 @@ impl AllProjects<'_> {
         for project in &projects {
             // A renamed project keeps its folder until the next start, so that applications are not
             // disrupted.
-            let is_taken =
-                |mount: &ProjectMount| mount.project.id == project.id || mount.project.name == project.name;
+            let is_taken = |mount: &ProjectMount| {
+                mount.project.id == project.id || mount.project.name == project.name
+            };
             if self.mounts.len() < self.max_mounts && !self.mounts.iter().any(is_taken) {
                 let mount = self.mount(project);
                 self.mounts.push(mount);
@@ -221,10 +268,16 @@ impl AllProjects<'_> {
     /// Returns true if the mount has changes that the server has not received. Keeping it mounted lets the
     /// user copy them elsewhere.
     fn has_unsent(&self, mount: &ProjectMount) -> bool {
-        let Ok(Some(mounted)) = mount_table::find_at(&mount.mount_point) else { return false };
-        let Ok(store) = self.context.store_in(Some(mounted.source)) else { return false };
+        let Ok(Some(mounted)) = mount_table::find_at(&mount.mount_point) else {
+            return false;
+        };
+        let Ok(store) = self.context.store_in(Some(mounted.source)) else {
+            return false;
+        };
         match client::status(&store) {
-            Ok(status) => status.and_then(|status| status.unsent).is_some_and(|unsent| unsent.changes > 0),
+            Ok(status) => status
+                .and_then(|status| status.unsent)
+                .is_some_and(|unsent| unsent.changes > 0),
             // A suspended process cannot respond, and may have unsent changes.
             Err(error) => error.kind() == ErrorKind::Unavailable,
         }
@@ -240,7 +293,10 @@ impl AllProjects<'_> {
                 "too many projects; some were not mounted"
             );
         }
-        let updated = KnownProjects { server: self.plan.server.clone(), projects };
+        let updated = KnownProjects {
+            server: self.plan.server.clone(),
+            projects,
+        };
         if self.saved_projects.as_ref() == Some(&updated) {
             return;
         }
@@ -264,7 +320,11 @@ impl AllProjects<'_> {
         }
         // If `larder umount` or umount(8) has already released the folder, another process may be using it by
         // now.
-        let cleared = if self.folder.is_claimed() { self.folder.clear() } else { Ok(()) };
+        let cleared = if self.folder.is_claimed() {
+            self.folder.clear()
+        } else {
+            Ok(())
+        };
         outcome.and(cleared)
     }
 }

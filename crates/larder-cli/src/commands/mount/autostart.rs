@@ -32,24 +32,39 @@ pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
         return Ok(false);
     }
     let home = paths::home().ok_or_else(paths::no_home_error)?;
-    let folder = dir.strip_prefix(&home).ok().and_then(Path::to_str).filter(|folder| !folder.is_empty());
+    let folder = dir
+        .strip_prefix(&home)
+        .ok()
+        .and_then(Path::to_str)
+        .filter(|folder| !folder.is_empty());
     let outside_home_error = || {
         let message = format!("{} is not in your home directory", dir.display());
         Error::invalid(message).with_hint("choose a folder inside it, or add a line to /etc/fstab")
     };
     let name = escape_unit_name(folder.ok_or_else(outside_home_error)?);
-    save(&home.join(SETTINGS_DIR).join(format!("{name}.env")), url, dir)?;
+    save(
+        &home.join(SETTINGS_DIR).join(format!("{name}.env")),
+        url,
+        dir,
+    )?;
     let unit = format!("larder@{name}");
-    Unit::User(&unit).control(&["enable", "--now"]).map_err(|error| {
-        let hint = format!("to stop retrying, run `systemctl --user disable --now '{unit}'`");
-        error.context(format!("{} is not mounted", dir.display())).with_hint(hint)
-    })?;
+    Unit::User(&unit)
+        .control(&["enable", "--now"])
+        .map_err(|error| {
+            let hint = format!("to stop retrying, run `systemctl --user disable --now '{unit}'`");
+            error
+                .context(format!("{} is not mounted", dir.display()))
+                .with_hint(hint)
+        })?;
     let shown = dir.display();
     let line = format!(
         "Mounted  {shown}, now and whenever you log in\nNext     open the files in {shown}; to undo, run \
          `systemctl --user disable --now '{unit}'`"
     );
-    context.print(&line, &json!({ "ready": true, "mount": shown.to_string(), "unit": unit }));
+    context.print(
+        &line,
+        &json!({ "ready": true, "mount": shown.to_string(), "unit": unit }),
+    );
     Ok(true)
 }
 
@@ -60,7 +75,9 @@ fn save(file: &Path, url: &str, dir: &Path) -> Result<()> {
     let url = url.replace('\\', "%5C").replace('"', "%22");
     let line = format!("{URL_ASSIGNMENT}\"{url}\"");
     let existing = std::fs::read_to_string(file).unwrap_or_default();
-    let saved_url = existing.lines().find_map(|line| line.strip_prefix(URL_ASSIGNMENT));
+    let saved_url = existing
+        .lines()
+        .find_map(|line| line.strip_prefix(URL_ASSIGNMENT));
     match saved_url.map(|saved_url| saved_url.trim_matches('"')) {
         Some(saved_url) if saved_url == url => return Ok(()),
         Some(saved_url) => {
@@ -70,7 +87,8 @@ fn save(file: &Path, url: &str, dir: &Path) -> Result<()> {
         }
         None => {}
     }
-    std::fs::create_dir_all(file.parent().expect("a joined path has a parent")).map_err(io_error)?;
+    std::fs::create_dir_all(file.parent().expect("a joined path has a parent"))
+        .map_err(io_error)?;
     std::fs::write(file, format!("{existing}{line}\n")).map_err(io_error)
 }
 
@@ -84,15 +102,27 @@ pub struct AutostartMount {
 
 /// Returns all autostart mounts.
 pub fn all() -> Vec<AutostartMount> {
-    let Some(home) = paths::home() else { return Vec::new() };
-    let files = std::fs::read_dir(home.join(SETTINGS_DIR)).into_iter().flatten().flatten();
+    let Some(home) = paths::home() else {
+        return Vec::new();
+    };
+    let files = std::fs::read_dir(home.join(SETTINGS_DIR))
+        .into_iter()
+        .flatten()
+        .flatten();
     let read = |file: PathBuf| {
         let name = file.file_stem()?.to_str()?.to_owned();
         let text = std::fs::read_to_string(&file).ok()?;
-        let url =
-            text.lines().find_map(|line| line.strip_prefix(URL_ASSIGNMENT))?.trim_matches('"').to_owned();
+        let url = text
+            .lines()
+            .find_map(|line| line.strip_prefix(URL_ASSIGNMENT))?
+            .trim_matches('"')
+            .to_owned();
         let failure = Unit::User(&format!("larder@{name}")).failure();
-        Some(AutostartMount { url, dir: home.join(unescape_unit_name(&name)), failure })
+        Some(AutostartMount {
+            url,
+            dir: home.join(unescape_unit_name(&name)),
+            failure,
+        })
     };
     files.filter_map(|entry| read(entry.path())).collect()
 }
@@ -102,10 +132,14 @@ fn unescape_unit_name(name: &str) -> PathBuf {
     let mut path = Vec::new();
     let mut rest = name.as_bytes();
     while let [first, tail @ ..] = rest {
-        let encoded = rest.strip_prefix(b"\\x").and_then(|digits| digits.split_at_checked(2));
+        let encoded = rest
+            .strip_prefix(b"\\x")
+            .and_then(|digits| digits.split_at_checked(2));
         let byte = encoded.and_then(|(digits, _)| hex::decode(str::from_utf8(digits).ok()?)?.pop());
         path.push(byte.unwrap_or(if *first == b'-' { b'/' } else { *first }));
-        rest = encoded.filter(|_| byte.is_some()).map_or(tail, |(_, tail)| tail);
+        rest = encoded
+            .filter(|_| byte.is_some())
+            .map_or(tail, |(_, tail)| tail);
     }
     OsString::from_vec(path).into()
 }
@@ -117,7 +151,9 @@ fn escape_unit_name(path: &str) -> String {
         match byte {
             b'/' => name.push('-'),
             b'.' if index == 0 => name.push_str("\\x2e"),
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b':' | b'_' | b'.' => name.push(char::from(byte)),
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b':' | b'_' | b'.' => {
+                name.push(char::from(byte))
+            }
             _ => name.push_str(&format!("\\x{byte:02x}")),
         }
     }
@@ -131,10 +167,16 @@ mod tests {
     #[test]
     fn unit_name_escaping_matches_systemd() {
         // Source: the output of `systemd-escape --path`.
-        for (path, name) in
-            [("Shared", "Shared"), ("a/b-c d", "a-b\\x2dc\\x20d"), (".x.y", "\\x2ex.y"), ("ä", "\\xc3\\xa4")]
-        {
-            assert_eq!((escape_unit_name(path).as_str(), unescape_unit_name(name)), (name, path.into()));
+        for (path, name) in [
+            ("Shared", "Shared"),
+            ("a/b-c d", "a-b\\x2dc\\x20d"),
+            (".x.y", "\\x2ex.y"),
+            ("ä", "\\xc3\\xa4"),
+        ] {
+            assert_eq!(
+                (escape_unit_name(path).as_str(), unescape_unit_name(name)),
+                (name, path.into())
+            );
         }
     }
 
@@ -145,11 +187,19 @@ mod tests {
         let save = |url: &str| save(&file, url, Path::new("/home/anna/Shared"));
         save("https://a:1").expect("the file is new");
         let more = "LARDER_CACHE_SIZE=1GiB\n";
-        let text = format!("{}{more}", std::fs::read_to_string(&file).expect("the file is read"));
+        let text = format!(
+            "{}{more}",
+            std::fs::read_to_string(&file).expect("the file is read")
+        );
         std::fs::write(&file, &text).expect("the file is written");
         save("https://a:1").expect("the server is the same");
-        assert_eq!(std::fs::read_to_string(&file).expect("the file is read"), text);
-        let error = save("https://b:1").expect_err("the folder is taken").to_string();
+        assert_eq!(
+            std::fs::read_to_string(&file).expect("the file is read"),
+            text
+        );
+        let error = save("https://b:1")
+            .expect_err("the folder is taken")
+            .to_string();
         assert!(error.contains("https://a:1"), "{error}");
     }
 }

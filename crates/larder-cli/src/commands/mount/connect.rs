@@ -52,7 +52,9 @@ impl FirstLogin {
             fingerprint: self.fingerprint.clone(),
             ..Login::default()
         };
-        let server = login.run(&TerminalPrompts { password_stdin: false })?;
+        let server = login.run(&TerminalPrompts {
+            password_stdin: false,
+        })?;
         Ok(url_on_server(&server.url, address))
     }
 }
@@ -74,7 +76,11 @@ mod tests {
             ("../new.data", false, false),
             ("Cargo.toml", true, false),
         ] {
-            assert_eq!(address(Path::new(source), is_only_argument).is_some(), is_address, "{source}");
+            assert_eq!(
+                address(Path::new(source), is_only_argument).is_some(),
+                is_address,
+                "{source}"
+            );
         }
     }
 }

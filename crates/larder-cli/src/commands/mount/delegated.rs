@@ -21,15 +21,22 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the mount at `dir` is gone. SIGTERM and SIGINT unmount it.
 pub fn wait_until_unmounted(settings: &StoreSettings, dir: &Path) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|e| Error::io("starting a thread", e))?.block_on(watch(settings, dir))
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .map_err(|e| Error::io("starting a thread", e))?
+        .block_on(watch(settings, dir))
 }
 
 async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
     let listen = |kind| signal(kind).map_err(|e| Error::io("signal handler", e));
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
-    sd_notify::ready(&format!("mounted at {} by the server that has the drive open", dir.display()));
+    sd_notify::ready(&format!(
+        "mounted at {} by the server that has the drive open",
+        dir.display()
+    ));
     // The mount table contains paths without symlinks.
     let mount_point = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
     let mut watchdog = tokio::time::interval(sd_notify::watchdog_period().unwrap_or(POLL_INTERVAL));
@@ -47,12 +54,22 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
         () = stopped => {}
     }
     sd_notify::notify("STOPPING=1");
-    match client::send_to_running(settings, &ControlRequest::Umount { dir: mount_point.clone() }) {
+    match client::send_to_running(
+        settings,
+        &ControlRequest::Umount {
+            dir: mount_point.clone(),
+        },
+    ) {
         // No process accepts commands. If the server is shutting down, it removes its own mounts, so wait for
         // that.
         Ok(None) => tokio::time::timeout(UNMOUNT_TIMEOUT, wait_for_unmount(&mount_point))
             .await
-            .unwrap_or_else(|_| Err(Error::unavailable(format!("{} is still mounted", dir.display())))),
+            .unwrap_or_else(|_| {
+                Err(Error::unavailable(format!(
+                    "{} is still mounted",
+                    dir.display()
+                )))
+            }),
         // Either another process unmounted it first, or the drive is still mounted elsewhere.
         Err(error) if error.kind() == ErrorKind::NotFound => {
             if is_mounted(&mount_point)? {
@@ -61,9 +78,10 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
                 Ok(())
             }
         }
-        Ok(Some(response)) => {
-            client::wait_for_exit(settings, client::decode::<Unmounted>(&response)?.exiting_pid)
-        }
+        Ok(Some(response)) => client::wait_for_exit(
+            settings,
+            client::decode::<Unmounted>(&response)?.exiting_pid,
+        ),
         Err(error) => Err(error),
     }
 }
@@ -80,5 +98,7 @@ async fn wait_for_unmount(mount_point: &Path) -> Result<()> {
 }
 
 fn is_mounted(mount_point: &Path) -> Result<bool> {
-    Ok(mount_table::all()?.iter().any(|mount| mount.dir == mount_point))
+    Ok(mount_table::all()?
+        .iter()
+        .any(|mount| mount.dir == mount_point))
 }

@@ -71,9 +71,16 @@ impl MountArgs {
         if let Some(name) = past_project_name(&self.source) {
             self.source = format!("{}/{name}", target::server(None)?.url).into();
         }
-        let is_past = self.source.file_name().and_then(OsStr::to_str).and_then(split_project).is_some();
+        let is_past = self
+            .source
+            .file_name()
+            .and_then(OsStr::to_str)
+            .and_then(split_project)
+            .is_some();
         if is_past && self.dir.is_none() {
-            return Err(Error::invalid("DIR is required: give a mount point for the past"));
+            return Err(Error::invalid(
+                "DIR is required: give a mount point for the past",
+            ));
         }
         let address = connect::address(&self.source, self.dir.is_none());
         if let Some(address) = &address {
@@ -82,11 +89,13 @@ impl MountArgs {
         let is_persistent = self.always || (self.dir.is_none() && self.mount.options.is_empty());
         let dir = match (&self.dir, &address) {
             (Some(dir), _) => absolute(dir)?,
-            (None, Some(_)) => {
-                paths::home().ok_or_else(paths::no_home_error)?.join(autostart::DEFAULT_FOLDER)
-            }
+            (None, Some(_)) => paths::home()
+                .ok_or_else(paths::no_home_error)?
+                .join(autostart::DEFAULT_FOLDER),
             (None, None) => {
-                return Err(Error::invalid("DIR is required: give a mount point for the data directory"));
+                return Err(Error::invalid(
+                    "DIR is required: give a mount point for the data directory",
+                ));
             }
         };
         if let Some(mount_point) = existing_project_mount(&self.source, &dir)? {
@@ -106,8 +115,14 @@ impl MountArgs {
             // Only the background process resolves the time, because `2h` would differ between the two.
             return background::start();
         }
-        let Some(server) = server_root_url(&self.source) else { return self.mount_one(context, &dir) };
-        let data = context.options.data.clone().or_else(|| devices_folder(&server));
+        let Some(server) = server_root_url(&self.source) else {
+            return self.mount_one(context, &dir);
+        };
+        let data = context
+            .options
+            .data
+            .clone()
+            .or_else(|| devices_folder(&server));
         let data = absolute(&data.ok_or_else(paths::no_home_error)?)?;
         if let Some(project) = assigned_project() {
             self.source = ProjectUrl::prepare_in(&data, &server, &project.id)?;
@@ -115,17 +130,26 @@ impl MountArgs {
         }
         let has_option = |name: &str| self.mount.options.iter().any(|option| option == name);
         if has_option(REMOUNT_OPTION) {
-            let message = format!("{} contains a separate mount for each project", dir.display());
+            let message = format!(
+                "{} contains a separate mount for each project",
+                dir.display()
+            );
             return Err(Error::invalid(message).with_hint("remount them one by one"));
         }
-        if let Some(mount_point) =
-            all::mounted_folder(&data).filter(|mount_point| self.dir.is_none() || *mount_point == dir)
+        if let Some(mount_point) = all::mounted_folder(&data)
+            .filter(|mount_point| self.dir.is_none() || *mount_point == dir)
             && !sd_notify::is_enabled()
         {
             return Ok(report_already_mounted(context, &mount_point));
         }
         let source = self.source.display().to_string();
-        let plan = all::MountAllPlan { server, source, data, dir, may_hide: has_option("nonempty") };
+        let plan = all::MountAllPlan {
+            server,
+            source,
+            data,
+            dir,
+            may_hide: has_option("nonempty"),
+        };
         larder_daemon::start_with(self.daemon, || all::run(context, &plan))
     }
 
@@ -134,7 +158,8 @@ impl MountArgs {
         let is_shared = ["allow_other", "default_permissions", REMOUNT_OPTION]
             .iter()
             .any(|name| self.mount.options.iter().any(|option| option == name));
-        let is_remote = server_root_url(&self.source).is_some() || ProjectUrl::parse(&self.source)?.is_some();
+        let is_remote =
+            server_root_url(&self.source).is_some() || ProjectUrl::parse(&self.source)?.is_some();
         // The parent has already printed the warning, so child processes stay quiet.
         let is_parent = assigned_project().is_none() && !background::is_child();
         if is_remote && !is_shared && is_parent && rustix::process::geteuid().is_root() {
@@ -148,22 +173,41 @@ impl MountArgs {
 
     /// Mounts a data directory or a single project, in the process that has it open or else in this process.
     fn mount_one(self, context: &CliContext, dir: &Path) -> Result<ExitCode> {
-        let Self { source, mount: MountOptions { options }, policy, daemon: in_background, .. } = self;
+        let Self {
+            source,
+            mount: MountOptions { options },
+            policy,
+            daemon: in_background,
+            ..
+        } = self;
         // For a project URL, the mount's source is the data directory that mirrors the project. That is also
         // what /proc/mounts shows.
         let source = match ProjectUrl::parse(&source)? {
-            Some(address) => address.prepare_at(context.options.data.clone(), Clock::system().now())?,
+            Some(address) => {
+                address.prepare_at(context.options.data.clone(), Clock::system().now())?
+            }
             None => absolute(&source)?,
         };
         let mut store = context.store_in(Some(source.clone()))?;
         store.fetching.pause_blocks_readers = policy.paused_reads == Some(PausedReads::Wait);
         store.inherits_settings = assigned_project().is_some();
-        store.conflicts = policy.conflicts.map(ConflictPolicy::from).unwrap_or_default();
-        let mount = MountPlan { source, dir: dir.to_path_buf(), options, is_optional: false };
+        store.conflicts = policy
+            .conflicts
+            .map(ConflictPolicy::from)
+            .unwrap_or_default();
+        let mount = MountPlan {
+            source,
+            dir: dir.to_path_buf(),
+            options,
+            is_optional: false,
+        };
         if mount.options.iter().any(|option| option == REMOUNT_OPTION) {
             remount::remount(&store, &mount.dir, &mount.options)?;
             let line = format!("Changed  {}", mount.dir.display());
-            context.print(&line, &json!({ "ready": true, "mount": mount.dir.display().to_string() }));
+            context.print(
+                &line,
+                &json!({ "ready": true, "mount": mount.dir.display().to_string() }),
+            );
             return Ok(ExitCode::SUCCESS);
         }
         let request = ControlRequest::Mount {
@@ -178,7 +222,10 @@ impl MountArgs {
                 let source = mount.source.display();
                 let dir = mount.dir.display().to_string();
                 let line = format!("Mounted  {dir} (by the server that has {source} open)");
-                context.print(&line, &json!({ "ready": true, "mount": dir, "by_server": true }));
+                context.print(
+                    &line,
+                    &json!({ "ready": true, "mount": dir, "by_server": true }),
+                );
                 let should_wait = sd_notify::is_enabled() && !in_background;
                 return if should_wait {
                     delegated::wait_until_unmounted(&store, &mount.dir)
@@ -187,12 +234,21 @@ impl MountArgs {
                 }
                 .map(|()| ExitCode::SUCCESS);
             }
-            if mount.options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
-                return Err(Error::unavailable(format!("no server has {} open", mount.source.display())));
+            if mount
+                .options
+                .iter()
+                .any(|option| option == REPLACE_DEAD_OPTION)
+            {
+                return Err(Error::unavailable(format!(
+                    "no server has {} open",
+                    mount.source.display()
+                )));
             }
             attempts_left -= 1;
-            match larder_daemon::start(plan(context, store.clone(), None, Some(mount.clone())), in_background)
-            {
+            match larder_daemon::start(
+                plan(context, store.clone(), None, Some(mount.clone())),
+                in_background,
+            ) {
                 // Another process opened the drive in the meantime, so ask that process to mount it.
                 Err(error) if error.kind() == ErrorKind::Conflict && attempts_left > 0 => {}
                 result => return result,
@@ -203,14 +259,18 @@ impl MountArgs {
 
 /// Returns `source` if it is `PROJECT@TIME` without a server, and not the name of a data directory.
 fn past_project_name(source: &Path) -> Option<&str> {
-    source.to_str().filter(|text| !text.contains('/') && split_project(text).is_some() && !source.exists())
+    source
+        .to_str()
+        .filter(|text| !text.contains('/') && split_project(text).is_some() && !source.exists())
 }
 
 /// Reports that the requested mount already exists.
 fn report_already_mounted(context: &CliContext, mount_point: &Path) -> ExitCode {
     let mount_point = mount_point.display().to_string();
-    context
-        .print(&format!("Already mounted at {mount_point}"), &json!({ "ready": true, "mount": mount_point }));
+    context.print(
+        &format!("Already mounted at {mount_point}"),
+        &json!({ "ready": true, "mount": mount_point }),
+    );
     ExitCode::SUCCESS
 }
 
@@ -223,7 +283,9 @@ fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> 
     // Check the mount table before looking inside `dir`. If `dir` is an autofs trigger, accessing it would
     // block until the mount that this process is making has finished. A trigger has no mounts inside it, so
     // it is never accessed.
-    let has_mounts = mount_table::all()?.iter().any(|mount| mount.dir.parent() == Some(dir));
+    let has_mounts = mount_table::all()?
+        .iter()
+        .any(|mount| mount.dir.parent() == Some(dir));
     if !has_mounts || server_root_url(source).is_some() || assigned_project().is_some() {
         return Ok(None);
     }
@@ -232,27 +294,39 @@ fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> 
         return Ok(None);
     }
     let address = ProjectUrl::parse(source)?;
-    if let Some(mount) =
-        projects.iter().find(|mount| address.as_ref().is_some_and(|address| is_mount_of(mount, address)))
-    {
+    if let Some(mount) = projects.iter().find(|mount| {
+        address
+            .as_ref()
+            .is_some_and(|address| is_mount_of(mount, address))
+    }) {
         return Ok(Some(mount.dir.clone()));
     }
     let message = format!("{} already contains a server's projects", dir.display());
-    let hint = format!("choose another folder: `larder mount {} ~/OTHER`", source.display());
+    let hint = format!(
+        "choose another folder: `larder mount {} ~/OTHER`",
+        source.display()
+    );
     Err(Error::exists(message).with_hint(hint))
 }
 
 /// Checks that `source` is an address or a data directory, so that nothing is created in the wrong folder.
 fn check_source(source: &Path, dir: Option<&Path>) -> Result<()> {
     let from = source.display();
-    if let Some(to) = dir.map(Path::display).filter(|to| to.to_string().contains("://")) {
+    if let Some(to) = dir
+        .map(Path::display)
+        .filter(|to| to.to_string().contains("://"))
+    {
         let message = format!("{to} is a server URL, not a folder");
-        return Err(Error::invalid(message).with_hint(format!("did you mean `larder mount {to} {from}`?")));
+        return Err(
+            Error::invalid(message).with_hint(format!("did you mean `larder mount {to} {from}`?"))
+        );
     }
     // Reading fails for a server address, which is fine.
     if has_unrelated_files(source).unwrap_or(false) {
         let message = format!("{from} is an ordinary folder, not a drive");
-        return Err(Error::invalid(message).with_hint("give a server URL, such as https://HOST:4918"));
+        return Err(
+            Error::invalid(message).with_hint("give a server URL, such as https://HOST:4918")
+        );
     }
     Ok(())
 }

@@ -44,11 +44,17 @@ pub struct ProjectMount {
 }
 
 /// Returns the project to mount if this is a child process.
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 pub fn assigned_project() -> Option<OwnProject> {
     let text = std::env::var(PROJECT_ENV_VAR).ok()?;
     let (id, name) = text.split_once('/')?;
-    Some(OwnProject { id: id.to_owned(), name: name.to_owned() })
+    Some(OwnProject {
+        id: id.to_owned(),
+        name: name.to_owned(),
+    })
 }
 
 impl ProjectMount {
@@ -64,7 +70,8 @@ impl ProjectMount {
             retry_at: None,
             retry,
         };
-        let is_mounted = mount_table::find_at(&mount.mount_point).is_ok_and(|entry| entry.is_some());
+        let is_mounted =
+            mount_table::find_at(&mount.mount_point).is_ok_and(|entry| entry.is_some());
         if !is_mounted || larder_fuse::is_abandoned(&mount.mount_point).unwrap_or(false) {
             mount.try_start();
         } else {
@@ -85,7 +92,10 @@ impl ProjectMount {
     fn spawn(&self) -> Result<Child> {
         match std::fs::create_dir(&self.mount_point) {
             Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => {
-                return Err(Error::io(format!("mount point {}", self.mount_point.display()), e));
+                return Err(Error::io(
+                    format!("mount point {}", self.mount_point.display()),
+                    e,
+                ));
             }
             _ => {}
         }
@@ -117,29 +127,45 @@ impl ProjectMount {
 
     /// Waits until the project is mounted or its process has exited.
     pub fn wait_until_ready(&mut self) {
-        if let Some(output) = self.process.as_mut().and_then(|process| process.stdout.take()) {
-            let mut lines = BufReader::new(output).lines().map_while(std::io::Result::ok);
+        if let Some(output) = self
+            .process
+            .as_mut()
+            .and_then(|process| process.stdout.take())
+        {
+            let mut lines = BufReader::new(output)
+                .lines()
+                .map_while(std::io::Result::ok);
             let _ = lines.any(|line| is_ready_line(&line));
         }
     }
 
     /// Mounts the project again if its process has failed.
     pub fn restart_if_failed(&mut self) {
-        match self.process.as_mut().and_then(|process| process.try_wait().transpose()) {
+        match self
+            .process
+            .as_mut()
+            .and_then(|process| process.try_wait().transpose())
+        {
             Some(Ok(status)) if status.success() => {
                 self.process = None;
                 // Another process serves the mount, or the project was unmounted.
-                let is_served = mount_table::find_at(&self.mount_point).is_ok_and(|entry| entry.is_some());
+                let is_served =
+                    mount_table::find_at(&self.mount_point).is_ok_and(|entry| entry.is_some());
                 self.adopted_checked_at = is_served.then(tick);
                 remove_mount_point(&self.mount_point);
             }
             Some(exited) => {
                 self.process = None;
-                self.record_failure(&exited.map_or_else(|e| e.to_string(), |status| status.to_string()));
+                self.record_failure(
+                    &exited.map_or_else(|e| e.to_string(), |status| status.to_string()),
+                );
             }
             None => {}
         }
-        if self.adopted_checked_at.is_some_and(|last| tick().since(last) >= ADOPTED_CHECK_INTERVAL) {
+        if self
+            .adopted_checked_at
+            .is_some_and(|last| tick().since(last) >= ADOPTED_CHECK_INTERVAL)
+        {
             let is_dead = larder_fuse::is_abandoned(&self.mount_point).unwrap_or(false);
             self.adopted_checked_at = (!is_dead).then(tick);
             if is_dead {
@@ -171,7 +197,9 @@ impl ProjectMount {
             address.is_some_and(|address| address.stable_id() == self.project.id)
         };
         let is_other = |mount: MountEntry| {
-            mount.dir != self.mount_point && mount.source.starts_with(data) && is_this_project(&mount.source)
+            mount.dir != self.mount_point
+                && mount.source.starts_with(data)
+                && is_this_project(&mount.source)
         };
         mount_table::list().is_ok_and(|mounts| mounts.into_iter().any(is_other))
     }
@@ -182,7 +210,11 @@ impl ProjectMount {
     /// # Errors
     /// `Unavailable` if the child did not exit cleanly; errors from [`unmount`].
     pub fn shut_down(mut self, context: &CliContext, data: &Path) -> Result<()> {
-        let child = if self.request_stop(data) { self.process.as_mut() } else { None };
+        let child = if self.request_stop(data) {
+            self.process.as_mut()
+        } else {
+            None
+        };
         let code = child.and_then(|process| process.wait().ok()?.code());
         // The mount remains if the child was killed or keeps running, or if another process serves it.
         if mount_table::find_at(&self.mount_point)?.is_some() {

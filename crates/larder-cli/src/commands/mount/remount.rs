@@ -17,11 +17,17 @@ use std::path::Path;
 pub fn remount(settings: &StoreSettings, dir: &Path, options: &[String]) -> Result<()> {
     let not_mounted = || Error::not_found(format!("{} is not a Larder mount", dir.display()));
     let mount = mount_table::find_at(dir)?.ok_or_else(not_mounted)?;
-    let listed = options.iter().filter(|option| *option != REMOUNT_OPTION).cloned();
+    let listed = options
+        .iter()
+        .filter(|option| *option != REMOUNT_OPTION)
+        .cloned();
     let options: Vec<String> = mount.remount_options().into_iter().chain(listed).collect();
     let parsed = parse_options(&mount.source, &options)?;
     // Ask the server first, because it rejects making a read-only drive writable.
-    let request = ControlRequest::Remount { dir: mount.dir.clone(), options };
+    let request = ControlRequest::Remount {
+        dir: mount.dir.clone(),
+        options,
+    };
     client::send_to_running(settings, &request)?.ok_or_else(not_mounted)?;
     larder_fuse::remount(&mount.dir, &parsed)
 }

@@ -18,11 +18,20 @@ impl SharedChange {
     ///
     /// # Errors
     /// Errors from [`SharedSettings::update`], and from reading the mount table.
-    pub fn save(sources: &[PathBuf], change: impl Fn(&mut SharedSettings) -> Result<()>) -> Result<Self> {
+    pub fn save(
+        sources: &[PathBuf],
+        change: impl Fn(&mut SharedSettings) -> Result<()>,
+    ) -> Result<Self> {
         let mut folders: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
-        for mount in mount_table::list()?.iter().filter(|mount| sources.contains(&mount.source)) {
+        for mount in mount_table::list()?
+            .iter()
+            .filter(|mount| sources.contains(&mount.source))
+        {
             if let Some(folder) = data_folder(mount) {
-                folders.entry(folder.to_owned()).or_default().push(mount.source.clone());
+                folders
+                    .entry(folder.to_owned())
+                    .or_default()
+                    .push(mount.source.clone());
             }
         }
         let mut projects = BTreeMap::new();
@@ -35,6 +44,8 @@ impl SharedChange {
 
     /// Records that the project in `data` has received the change, so that it does not inherit it again.
     pub fn record_delivery(&self, data: &Path) -> Result<()> {
-        self.0.get(data).map_or(Ok(()), |settings| settings.save(data))
+        self.0
+            .get(data)
+            .map_or(Ok(()), |settings| settings.save(data))
     }
 }

@@ -41,13 +41,22 @@ impl UmountArgs {
         let dir = self.dir.map_or_else(only_mount, |dir| absolute(&dir))?;
         // Only look inside `dir` if it is not itself a mount, because accessing a mount blocks if its process
         // is unresponsive.
-        let folder = if mount_table::find_at(&dir)?.is_some() { None } else { ProjectsFolder::find(&dir) };
+        let folder = if mount_table::find_at(&dir)?.is_some() {
+            None
+        } else {
+            ProjectsFolder::find(&dir)
+        };
         let dirs = match &folder {
-            Some(folder) => folder.mounts()?.into_iter().map(|mount| mount.dir).collect(),
+            Some(folder) => folder
+                .mounts()?
+                .into_iter()
+                .map(|mount| mount.dir)
+                .collect(),
             None => vec![dir.clone()],
         };
         if self.wait {
-            dirs.iter().try_for_each(|dir| wait_for_push(context, dir))?;
+            dirs.iter()
+                .try_for_each(|dir| wait_for_push(context, dir))?;
         }
         let again = remount_command(&dir)?;
         let unsent = match folder {
@@ -55,11 +64,17 @@ impl UmountArgs {
             None => unmount(context, &dir)?,
         };
         if context.options.json {
-            output::print(&format!("{}\n", json!({ "dir": dir.display().to_string(), "unsent": unsent })));
+            output::print(&format!(
+                "{}\n",
+                json!({ "dir": dir.display().to_string(), "unsent": unsent })
+            ));
         } else if unsent.changes > 0 {
             output::print(&format_unsent(&unsent));
         } else if let Some(command) = again {
-            output::print(&format!("Unmounted. To mount it again, run `{}`\n", escape::line(&command)));
+            output::print(&format!(
+                "Unmounted. To mount it again, run `{}`\n",
+                escape::line(&command)
+            ));
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -67,14 +82,22 @@ impl UmountArgs {
 
 /// Returns the command that mounts a local drive at `dir` again, if one is mounted there.
 fn remount_command(dir: &Path) -> Result<Option<String>> {
-    let Some(mount) = mount_table::find_at(dir)?.filter(MountEntry::is_trusted) else { return Ok(None) };
+    let Some(mount) = mount_table::find_at(dir)?.filter(MountEntry::is_trusted) else {
+        return Ok(None);
+    };
     let is_local = ProjectUrl::read(&mount.source).is_ok_and(|address| address.is_none());
     let [data, dir] = [&mount.source, &mount.dir].map(|path| path.display());
     Ok(is_local.then(|| format!("larder mount {data} {dir}")))
 }
 
 /// Describes the changes that have not reached the server.
-fn format_unsent(UnsentFiles { changes, files, bytes }: &UnsentFiles) -> String {
+fn format_unsent(
+    UnsentFiles {
+        changes,
+        files,
+        bytes,
+    }: &UnsentFiles,
+) -> String {
     let description = match files {
         0 => count(*changes, "change"),
         _ => format!("{}, {}", count(*files, "file"), size(*bytes)),
@@ -84,9 +107,16 @@ fn format_unsent(UnsentFiles { changes, files, bytes }: &UnsentFiles) -> String 
 
 /// Waits until the server has all changes of the mount at `dir`.
 fn wait_for_push(context: &CliContext, dir: &Path) -> Result<()> {
-    let Some(mount) = mount_table::find_at(dir)?.filter(MountEntry::is_trusted) else { return Ok(()) };
+    let Some(mount) = mount_table::find_at(dir)?.filter(MountEntry::is_trusted) else {
+        return Ok(());
+    };
     let store = context.store_in(Some(mount.source))?;
-    match client::send_to_running(&store, &ControlRequest::Push { wait_ms: PUSH_TIMEOUT_MS }) {
+    match client::send_to_running(
+        &store,
+        &ControlRequest::Push {
+            wait_ms: PUSH_TIMEOUT_MS,
+        },
+    ) {
         // A local drive has no server to upload to.
         Err(error) if error.kind() == ErrorKind::Invalid => Ok(()),
         sent => sent.map(drop),
@@ -95,7 +125,9 @@ fn wait_for_push(context: &CliContext, dir: &Path) -> Result<()> {
 
 /// Returns this user's only mount point. A folder with all projects of a server counts as one mount.
 fn only_mount() -> Result<PathBuf> {
-    let mounts = mount_table::topmost()?.into_iter().filter(MountEntry::is_own);
+    let mounts = mount_table::topmost()?
+        .into_iter()
+        .filter(MountEntry::is_own);
     let top_level_dir = |dir: PathBuf| match dir.parent().map(ProjectsFolder::find) {
         Some(Some(_)) => dir.parent().map(Path::to_path_buf).unwrap_or_default(),
         _ => dir,
@@ -106,7 +138,10 @@ fn only_mount() -> Result<PathBuf> {
         [] => Err(Error::not_found("nothing is mounted")),
         [only] => Ok(only.clone()),
         several => {
-            let names: Vec<String> = several.iter().map(|dir| dir.display().to_string()).collect();
+            let names: Vec<String> = several
+                .iter()
+                .map(|dir| dir.display().to_string())
+                .collect();
             Err(Error::invalid("no mount point given")
                 .with_hint(format!("choose one of {}", names.join(", "))))
         }
@@ -131,7 +166,11 @@ impl MountProcess {
 
 /// Unmounts the projects at `dirs` in `folder`, and returns the unsent changes. The parent process that
 /// mounted them exits on its own.
-fn unmount_all(context: &CliContext, folder: &ProjectsFolder, dirs: &[PathBuf]) -> Result<UnsentFiles> {
+fn unmount_all(
+    context: &CliContext,
+    folder: &ProjectsFolder,
+    dirs: &[PathBuf],
+) -> Result<UnsentFiles> {
     let mut outcome = Ok(());
     let mut processes = Vec::new();
     for dir in dirs {
@@ -141,10 +180,18 @@ fn unmount_all(context: &CliContext, folder: &ProjectsFolder, dirs: &[PathBuf]) 
     }
     let cleared = folder.clear();
     // Wait only now, so that the processes shut down in parallel.
-    let exited = processes.iter().map(MountProcess::wait_for_exit).fold(Ok(()), Result::and);
+    let exited = processes
+        .iter()
+        .map(MountProcess::wait_for_exit)
+        .fold(Ok(()), Result::and);
     outcome.and(cleared).and(exited)?;
     let mut total = UnsentFiles::default();
-    for UnsentFiles { changes, files, bytes } in processes.iter().map(|process| process.unsent) {
+    for UnsentFiles {
+        changes,
+        files,
+        bytes,
+    } in processes.iter().map(|process| process.unsent)
+    {
         total = UnsentFiles {
             changes: total.changes + changes,
             files: total.files + files,
@@ -164,7 +211,9 @@ fn unmount_all(context: &CliContext, folder: &ProjectsFolder, dirs: &[PathBuf]) 
 /// `NotFound` if `dir` is not a Larder mount; errors from committing writes, and from
 /// [`client::wait_for_exit`].
 pub fn unmount(context: &CliContext, dir: &Path) -> Result<UnsentFiles> {
-    let Some(process) = request_unmount(context, dir)? else { return Ok(UnsentFiles::default()) };
+    let Some(process) = request_unmount(context, dir)? else {
+        return Ok(UnsentFiles::default());
+    };
     process.wait_for_exit()?;
     Ok(process.unsent)
 }
@@ -179,10 +228,23 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
     }
     let store = context.store_in(Some(mount.source.clone()))?;
     // Only the process that serves the mount knows when the last write is committed.
-    match client::send_to_running(&store, &ControlRequest::Umount { dir: mount.dir.clone() }) {
+    match client::send_to_running(
+        &store,
+        &ControlRequest::Umount {
+            dir: mount.dir.clone(),
+        },
+    ) {
         Ok(Some(response)) => {
-            let Unmounted { exiting_pid, unsent, .. } = client::decode(&response)?;
-            Ok(exiting_pid.map(|_| MountProcess { store, exiting_pid, unsent }))
+            let Unmounted {
+                exiting_pid,
+                unsent,
+                ..
+            } = client::decode(&response)?;
+            Ok(exiting_pid.map(|_| MountProcess {
+                store,
+                exiting_pid,
+                unsent,
+            }))
         }
         Ok(None) => {
             // If the mount's process died, some other command may have the drive open now. Do not wait for
@@ -201,7 +263,9 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
         }
         // The process that has the drive open either did not create this mount, or keeps running because it
         // has other mounts.
-        Err(error) if error.kind() == ErrorKind::NotFound => larder_fuse::unmount(&mount.dir).map(|()| None),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            larder_fuse::unmount(&mount.dir).map(|()| None)
+        }
         Err(error) => {
             if mount_table::find_at(&mount.dir)?.as_ref() == Some(&mount) {
                 larder_fuse::unmount(&mount.dir)?;

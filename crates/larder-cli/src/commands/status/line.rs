@@ -13,11 +13,17 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
         parts.push(count(dead_mounts as u64, "dead mount"));
     }
     for mode in [NetworkMode::Offline, NetworkMode::Metered] {
-        if statuses.iter().any(|status| status.limits.link == Some(mode)) {
+        if statuses
+            .iter()
+            .any(|status| status.limits.link == Some(mode))
+        {
             parts.push(mode.as_str().to_owned());
         }
     }
-    if statuses.iter().any(|status| status.limits.server_error.is_some()) {
+    if statuses
+        .iter()
+        .any(|status| status.limits.server_error.is_some())
+    {
         parts.push("no server".to_owned());
     }
     let fetches: Vec<&TransferResponse> = statuses
@@ -26,14 +32,25 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
         .flat_map(|transfers| &transfers.fetches)
         .collect();
     let in_states = |states: &[TransferState]| -> Vec<&TransferResponse> {
-        fetches.iter().copied().filter(|file| states.contains(&file.state)).collect()
+        fetches
+            .iter()
+            .copied()
+            .filter(|file| states.contains(&file.state))
+            .collect()
     };
-    let unfinished = in_states(&[TransferState::InProgress, TransferState::Pending, TransferState::Paused]);
+    let unfinished = in_states(&[
+        TransferState::InProgress,
+        TransferState::Pending,
+        TransferState::Paused,
+    ]);
     if !unfinished.is_empty() {
-        let sum =
-            |amount: fn(&TransferResponse) -> u64| unfinished.iter().map(|file| amount(file)).sum::<u64>();
+        let sum = |amount: fn(&TransferResponse) -> u64| {
+            unfinished.iter().map(|file| amount(file)).sum::<u64>()
+        };
         let percent = sum(|file| file.done_bytes) * 100 / sum(|file| file.total_bytes).max(1);
-        let is_paused = unfinished.iter().all(|file| file.state == TransferState::Paused);
+        let is_paused = unfinished
+            .iter()
+            .all(|file| file.state == TransferState::Paused);
         let speed = if is_paused {
             "paused".to_owned()
         } else {
@@ -45,11 +62,19 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     if failed > 0 {
         parts.push(format!("↓ {failed} failed"));
     }
-    let waiting: u64 = statuses.iter().flat_map(|status| &status.unsent).map(|queue| queue.changes).sum();
+    let waiting: u64 = statuses
+        .iter()
+        .flat_map(|status| &status.unsent)
+        .map(|queue| queue.changes)
+        .sum();
     if waiting > 0 {
         parts.push(format!("↑ {waiting} waiting"));
     }
-    if parts.is_empty() { "✓".to_owned() } else { parts.join(" · ") }
+    if parts.is_empty() {
+        "✓".to_owned()
+    } else {
+        parts.join(" · ")
+    }
 }
 
 #[cfg(test)]
@@ -83,14 +108,23 @@ mod tests {
             "unsent": { "changes": 2 },
         });
         let other = json!({ "fetches": [], "unsent": { "changes": 1 } });
-        assert_eq!(line(&[unfinished, other.clone()]), "↓ 2.0 MiB/s 37 % · ↑ 3 waiting");
+        assert_eq!(
+            line(&[unfinished, other.clone()]),
+            "↓ 2.0 MiB/s 37 % · ↑ 3 waiting"
+        );
         let paused = json!({
             "fetches": [file("paused", 10, 0), file("failed", 0, 0)],
             "limits": { "link": "metered" },
         });
         assert_eq!(line(&[paused]), "metered · ↓ paused 10 % · ↓ 1 failed");
-        assert_eq!(line(&[json!({ "limits": { "server_error": "it is off" } })]), "no server");
+        assert_eq!(
+            line(&[json!({ "limits": { "server_error": "it is off" } })]),
+            "no server"
+        );
         assert_eq!(line(&[json!({ "pid": 7 })]), "✓");
-        assert_eq!(line_with_dead_mounts(&[other], 2), "2 dead mounts · ↑ 1 waiting");
+        assert_eq!(
+            line_with_dead_mounts(&[other], 2),
+            "2 dead mounts · ↑ 1 waiting"
+        );
     }
 }

@@ -60,8 +60,9 @@ impl StatusArgs {
         if self.why_fetched {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
             let request = ControlRequest::WhyFetched { path };
-            return context
-                .request_and_show(&store, request, |causes: Vec<FetchCauseResponse>| text::causes(&causes));
+            return context.request_and_show(&store, request, |causes: Vec<FetchCauseResponse>| {
+                text::causes(&causes)
+            });
         }
         let (stores, request) = self.drives(context)?;
         if stores.is_empty() {
@@ -79,11 +80,18 @@ impl StatusArgs {
         target::for_each_drive(stores, |store| {
             let status = FormattedStatus::request(context, &store, &request)?;
             is_healthy &= status.is_healthy;
-            output::print(std::mem::replace(&mut separator, if context.options.json { "" } else { "\n" }));
+            output::print(std::mem::replace(
+                &mut separator,
+                if context.options.json { "" } else { "\n" },
+            ));
             output::print(&status.text);
             Ok(())
         })?;
-        Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if is_healthy {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
     }
 
     /// Returns the drives to show and the request to send to each.
@@ -91,17 +99,30 @@ impl StatusArgs {
     /// A path selects the projects mounted in that folder, or else the drive that contains it. Without a
     /// path, the local drive and all mounts are shown.
     fn drives(&self, context: &CliContext) -> Result<(Vec<StoreSettings>, ControlRequest)> {
-        let drive_status = ControlRequest::Status { path: None, space: true };
-        let Some(path) = &self.path else { return Ok((context.all_drives()?, drive_status)) };
+        let drive_status = ControlRequest::Status {
+            path: None,
+            space: true,
+        };
+        let Some(path) = &self.path else {
+            return Ok((context.all_drives()?, drive_status));
+        };
         let projects = context.projects_in(path)?;
         if !projects.is_empty() {
             return Ok((projects, drive_status));
         }
         let absolute_path = absolute(path)?;
-        let is_mount = mount_table::all()?.iter().any(|mount| mount.dir == absolute_path);
+        let is_mount = mount_table::all()?
+            .iter()
+            .any(|mount| mount.dir == absolute_path);
         let (store, path) = context.resolve(path)?;
         // For a mount point, the drive's status is more useful than the status of its root folder.
-        Ok((vec![store], ControlRequest::Status { path: (!is_mount).then_some(path), space: true }))
+        Ok((
+            vec![store],
+            ControlRequest::Status {
+                path: (!is_mount).then_some(path),
+                space: true,
+            },
+        ))
     }
 }
 
@@ -113,17 +134,32 @@ struct FormattedStatus {
 }
 
 impl FormattedStatus {
-    fn request(context: &CliContext, store: &StoreSettings, request: &ControlRequest) -> Result<Self> {
+    fn request(
+        context: &CliContext,
+        store: &StoreSettings,
+        request: &ControlRequest,
+    ) -> Result<Self> {
         check_service(store)?;
-        let dead = if client::is_running(store)? { Vec::new() } else { mount_table::abandoned(&store.data) };
+        let dead = if client::is_running(store)? {
+            Vec::new()
+        } else {
+            mount_table::abandoned(&store.data)
+        };
         let mut response = progress::send_request(store, request.clone())?;
         let text = if context.options.json {
             if !dead.is_empty() {
-                response["dead_mounts"] = dead.iter().map(|mount| mount.dir.display().to_string()).collect();
+                response["dead_mounts"] = dead
+                    .iter()
+                    .map(|mount| mount.dir.display().to_string())
+                    .collect();
             }
             format!("{response}\n")
         } else {
-            let max_fetches = if context.options.verbose { usize::MAX } else { MAX_LISTED_FETCHES };
+            let max_fetches = if context.options.verbose {
+                usize::MAX
+            } else {
+                MAX_LISTED_FETCHES
+            };
             let state = formatter(context, request, &response)?(max_fetches);
             [
                 state,
@@ -134,7 +170,10 @@ impl FormattedStatus {
             .concat()
         };
         let backup: Option<BackupResponse> = client::decode(&response["backup"])?;
-        Ok(Self { text, is_healthy: dead.is_empty() && !backup.is_some_and(|backup| backup.is_damaged()) })
+        Ok(Self {
+            text,
+            is_healthy: dead.is_empty() && !backup.is_some_and(|backup| backup.is_damaged()),
+        })
     }
 }
 
@@ -142,7 +181,9 @@ impl FormattedStatus {
 /// directories.
 fn other_drives_hint(store: &StoreSettings, response: &Value) -> String {
     // The root folder counts as one node.
-    if store.data != Path::new(SERVICE_DATA) || response["nodes"].as_u64().is_none_or(|nodes| nodes > 1) {
+    if store.data != Path::new(SERVICE_DATA)
+        || response["nodes"].as_u64().is_none_or(|nodes| nodes > 1)
+    {
         return String::new();
     }
     let line = |data: PathBuf| {
@@ -162,19 +203,25 @@ fn other_drives_hint(store: &StoreSettings, response: &Value) -> String {
 fn print_servers(context: &CliContext) -> Result<ExitCode> {
     let servers = servers::all(context);
     // Only root can read the service's data directory.
-    if servers.is_empty() && Path::new(SERVICE_DATA).exists() && !rustix::process::geteuid().is_root() {
+    if servers.is_empty()
+        && Path::new(SERVICE_DATA).exists()
+        && !rustix::process::geteuid().is_root()
+    {
         let message = "you have no local drive, and are not logged in to a server";
-        let hint =
-            "check the service with `sudo larder status`, or access its files with `larder mount ADDRESS`";
+        let hint = "check the service with `sudo larder status`, or access its files with `larder mount ADDRESS`";
         return Err(Error::not_found(message).with_hint(hint));
     }
     if servers.is_empty() {
         let message = "this machine has no drive, and is not logged in to a server";
-        let hint = "mount a server with `larder mount ADDRESS`, or create a drive here with `larder up`";
+        let hint =
+            "mount a server with `larder mount ADDRESS`, or create a drive here with `larder up`";
         return Err(Error::not_found(message).with_hint(hint));
     }
     let texts: Vec<String> = servers.iter().map(ServerState::text).collect();
-    context.print(texts.join("\n").trim_end(), &json!({ "running": false, "servers": servers }));
+    context.print(
+        texts.join("\n").trim_end(),
+        &json!({ "running": false, "servers": servers }),
+    );
     Ok(ExitCode::SUCCESS)
 }
 
@@ -186,21 +233,32 @@ fn check_service(store: &StoreSettings) -> Result<()> {
     if store.data != Path::new(SERVICE_DATA) || client::is_running(store)? {
         return Ok(());
     }
-    let Some(reason) = Unit::System(SERVICE).failure() else { return Ok(()) };
+    let Some(reason) = Unit::System(SERVICE).failure() else {
+        return Ok(());
+    };
     let hint = "see `sudo journalctl -u larder` for details, and retry with `sudo systemctl restart larder`";
     Err(Error::unavailable(format!("the service is not running: {reason}")).with_hint(hint))
 }
 
 /// Returns a line for each dead mount.
 fn format_dead_mounts(dead: &[MountEntry]) -> String {
-    dead.iter().map(|mount| format!("{}\n", escape::line(&mount.dead_message()))).collect()
+    dead.iter()
+        .map(|mount| format!("{}\n", escape::line(&mount.dead_message())))
+        .collect()
 }
 
 /// Returns a line for each mount of the drive in `data` in which the current user cannot write.
 fn format_unwritable_mounts(data: &Path) -> Result<String> {
-    let mounts = mount_table::list()?.into_iter().filter(|mount| mount.source == data);
+    let mounts = mount_table::list()?
+        .into_iter()
+        .filter(|mount| mount.source == data);
     Ok(mounts
-        .filter_map(|mount| Some(format!("{}\n", escape::line(&mount.write_permission_hint()?))))
+        .filter_map(|mount| {
+            Some(format!(
+                "{}\n",
+                escape::line(&mount.write_permission_hint()?)
+            ))
+        })
         .collect())
 }
 
@@ -212,13 +270,20 @@ fn formatter(
     response: &Value,
 ) -> Result<Box<dyn Fn(usize) -> String>> {
     let verbose = context.options.verbose;
-    let detail = move |max_fetches| Detail { verbose, max_fetches };
+    let detail = move |max_fetches| Detail {
+        verbose,
+        max_fetches,
+    };
     if let ControlRequest::Status { path: Some(_), .. } = request {
         let status: PathStatus = client::decode(response)?;
-        return Ok(Box::new(move |max| escape::lines(&text::path(&status, detail(max))).into_owned()));
+        return Ok(Box::new(move |max| {
+            escape::lines(&text::path(&status, detail(max))).into_owned()
+        }));
     }
     let status: StatusResponse = client::decode(response)?;
-    Ok(Box::new(move |max| escape::lines(&text::drive(&status, detail(max))).into_owned()))
+    Ok(Box::new(move |max| {
+        escape::lines(&text::drive(&status, detail(max))).into_owned()
+    }))
 }
 
 /// Prints the responses to `request` every second until the output is closed. In JSON, several drives form
@@ -226,18 +291,26 @@ fn formatter(
 fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlRequest) -> Result<()> {
     let poll = || match stores {
         [only] => send_to_server(only, request),
-        several => several.iter().map(|store| send_to_server(store, request)).collect::<Result<Value>>(),
+        several => several
+            .iter()
+            .map(|store| send_to_server(store, request))
+            .collect::<Result<Value>>(),
     };
     screen::follow(context.options.json, poll, |response, rows| {
-        let responses = response.as_array().map_or(std::slice::from_ref(response), Vec::as_slice);
-        let texts: Vec<_> =
-            responses.iter().map(|response| formatter(context, request, response)).collect::<Result<_>>()?;
+        let responses = response
+            .as_array()
+            .map_or(std::slice::from_ref(response), Vec::as_slice);
+        let texts: Vec<_> = responses
+            .iter()
+            .map(|response| formatter(context, request, response))
+            .collect::<Result<_>>()?;
         let text = |max_fetches| {
             let drives: Vec<String> = texts.iter().map(|text| text(max_fetches)).collect();
             drives.join("\n")
         };
         // Divide the rows that remain after everything else evenly among the drives' lists of fetches.
-        let rows_per_drive = |rows: usize| rows.saturating_sub(text(0).lines().count()) / texts.len().max(1);
+        let rows_per_drive =
+            |rows: usize| rows.saturating_sub(text(0).lines().count()) / texts.len().max(1);
         Ok(text(rows.map_or(MAX_LISTED_FETCHES, rows_per_drive)))
     })
 }
@@ -248,7 +321,9 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
         Some(path) => vec![context.resolve(path)?.0],
         None => {
             let sources = context.sources(true)?.into_iter();
-            sources.map(|data| context.store_in(Some(data))).collect::<Result<_>>()?
+            sources
+                .map(|data| context.store_in(Some(data)))
+                .collect::<Result<_>>()?
         }
     };
     let mut dead = 0;

@@ -45,18 +45,36 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             .collect();
         let server_mounts = autostart.iter().filter(|mount| mount.url.starts_with(&url));
         let failed = server_mounts.filter_map(|mount| {
-            mount.failure.as_ref().map(|reason| format!("{}: {reason}", mount.dir.display()))
+            mount
+                .failure
+                .as_ref()
+                .map(|reason| format!("{}: {reason}", mount.dir.display()))
         });
         let failed = failed.collect();
         let folders = devices_folder(&url).and_then(|folder| std::fs::read_dir(folder).ok());
-        let folders = folders.into_iter().flatten().flatten().map(|entry| entry.path());
-        let unmounted = folders
-            .filter(|data| target::mirrors(data, &url) && mounted.iter().all(|(other, _)| other != data));
+        let folders = folders
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        let unmounted = folders.filter(|data| {
+            target::mirrors(data, &url) && mounted.iter().all(|(other, _)| other != data)
+        });
         let unsent = unmounted.filter_map(|data| unsent(context, data)).collect();
         let user = server.ok().map(|server| server.user);
-        ServerState { url, user, error, mounts, failed, unsent }
+        ServerState {
+            url,
+            user,
+            error,
+            mounts,
+            failed,
+            unsent,
+        }
     };
-    RegisteredServer::registered_urls().into_iter().map(state).collect()
+    RegisteredServer::registered_urls()
+        .into_iter()
+        .map(state)
+        .collect()
 }
 
 /// Formats an error together with its hint.
@@ -72,9 +90,19 @@ fn format_with_hint(error: &Error) -> String {
 fn unsent(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
     let project = ProjectUrl::read(&data).ok()??.project;
     let store = context.store_in(Some(data)).ok()?;
-    let response =
-        client::execute(&store, ControlRequest::Status { path: None, space: false }, &|_| {}).ok()?;
-    let changes = client::decode::<StatusResponse>(&response).ok()?.unsent?.changes;
+    let response = client::execute(
+        &store,
+        ControlRequest::Status {
+            path: None,
+            space: false,
+        },
+        &|_| {},
+    )
+    .ok()?;
+    let changes = client::decode::<StatusResponse>(&response)
+        .ok()?
+        .unsent?
+        .changes;
     (changes > 0).then_some((project, changes))
 }
 
@@ -82,8 +110,14 @@ impl ServerState {
     /// Formats the status, with a suggested next step.
     pub fn text(&self) -> String {
         let mut fields = Fields::default();
-        let user = self.user.as_ref().map_or_else(String::new, |user| format!(", logged in as {user}"));
-        let state = self.error.clone().unwrap_or_else(|| format!("{}, reachable{user}", self.url));
+        let user = self
+            .user
+            .as_ref()
+            .map_or_else(String::new, |user| format!(", logged in as {user}"));
+        let state = self
+            .error
+            .clone()
+            .unwrap_or_else(|| format!("{}, reachable{user}", self.url));
         fields.add("Server", state);
         match &self.mounts[..] {
             [] => fields.add("Mounted", "nothing"),
@@ -96,7 +130,13 @@ impl ServerState {
             unsent.map(|(name, changes)| format!("{} in {name}", count(*changes, "change"))),
         );
         if self.mounts.is_empty() {
-            fields.add("Next", format!("run `larder mount {}` to see your files in ~/Shared", self.url));
+            fields.add(
+                "Next",
+                format!(
+                    "run `larder mount {}` to see your files in ~/Shared",
+                    self.url
+                ),
+            );
         }
         fields.to_string()
     }
@@ -117,9 +157,12 @@ mod tests {
             unsent: vec![("home".into(), 2)],
         };
         let text = state.text();
-        for expected in
-            ["reachable, logged in as anna", "not empty", "2 changes in home", "`larder mount https://"]
-        {
+        for expected in [
+            "reachable, logged in as anna",
+            "not empty",
+            "2 changes in home",
+            "`larder mount https://",
+        ] {
             assert!(text.contains(expected), "{expected}: {text}");
         }
     }

@@ -8,7 +8,9 @@ use crate::output::{self, Fields, Table, count, duration, files, number, size};
 use larder_client::PeersStatus;
 use larder_daemon::control::fetches::{FetchCauseResponse, TransferResponse, Transfers};
 use larder_daemon::control::limits::LimitsResponse;
-use larder_daemon::control::status::{LockResponse, PathStatus, ServerResponse, StatusResponse, StoredPath};
+use larder_daemon::control::status::{
+    LockResponse, PathStatus, ServerResponse, StatusResponse, StoredPath,
+};
 use larder_daemon::time::to_local;
 use larder_drive::fetch::PauseFlags;
 use larder_policy::{NetworkMode, TransferState};
@@ -33,27 +35,47 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
     fields.add_each("WebDAV", &status.url);
     fields.add_each("Certificate", &status.fingerprint);
-    fields.add_each("Valid until", status.certificate_expires.as_deref().map(to_local));
+    fields.add_each(
+        "Valid until",
+        status.certificate_expires.as_deref().map(to_local),
+    );
     fields.add_each("Mounted", status.mounts.iter().map(|dir| dir.display()));
     for (dir, entries) in status.hidden.iter().flatten() {
-        let entries = if *entries == 1 { "1 entry".to_owned() } else { format!("{entries} entries") };
-        fields.add("Hidden", format!("{entries} in the folder underneath the mount at {dir}"));
+        let entries = if *entries == 1 {
+            "1 entry".to_owned()
+        } else {
+            format!("{entries} entries")
+        };
+        fields.add(
+            "Hidden",
+            format!("{entries} in the folder underneath the mount at {dir}"),
+        );
     }
     fields.add("Data", status.data.display());
     fields.add("Files", files(status.nodes));
-    let deleted = if status.with_deleted { ", including deleted files" } else { "" };
+    let deleted = if status.with_deleted {
+        ", including deleted files"
+    } else {
+        ""
+    };
     fields.add("Size", format!("{}{deleted}", size(status.used_bytes)));
     fields.add("Free", size(status.available_bytes));
     match &status.space {
         Some(space) => add_space(&mut fields, space),
-        None if status.running && status.server.is_none() => fields.add("Stored", "not measured yet"),
+        None if status.running && status.server.is_none() => {
+            fields.add("Stored", "not measured yet")
+        }
         None => {}
     }
     fields.add_each("Backup", status.backup.as_ref().map(backup::summary));
     if let Some(limits) = summary(&status.limits) {
         fields.add("Limits", limits);
     }
-    if let Some(link) = status.limits.link.filter(|link| detail.verbose || *link != NetworkMode::Online) {
+    if let Some(link) = status
+        .limits
+        .link
+        .filter(|link| detail.verbose || *link != NetworkMode::Online)
+    {
         fields.add("Network", mode(link));
     }
     match &status.server {
@@ -70,7 +92,10 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     );
     fields.add_each("Not stored", status.not_stored.iter().flatten());
     if let Some(published) = &status.published {
-        let is_sent = status.unsent.as_ref().is_none_or(|unsent| unsent.changes == 0);
+        let is_sent = status
+            .unsent
+            .as_ref()
+            .is_none_or(|unsent| unsent.changes == 0);
         fields.add("Published", format_publication(published, is_sent));
     }
     for (dir, shown) in &status.shown {
@@ -78,7 +103,10 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         // An I/O error already starts with the path.
         fields.add(
             "Folder",
-            format!("{prefix}{}", format_publication(shown, true).trim_start_matches(&prefix)),
+            format!(
+                "{prefix}{}",
+                format_publication(shown, true).trim_start_matches(&prefix)
+            ),
         );
     }
     if let Some(unsent) = &status.unsent {
@@ -104,13 +132,28 @@ fn add_space(fields: &mut Fields, space: &SpaceUsage) {
         0 => String::new(),
         bytes => format!(" ({} offloaded)", size(bytes)),
     };
-    fields
-        .add("Stored", format!("{total}{offloaded} in all projects, as of {}", to_local(&space.measured_at)));
+    fields.add(
+        "Stored",
+        format!(
+            "{total}{offloaded} in all projects, as of {}",
+            to_local(&space.measured_at)
+        ),
+    );
     for (bytes, name) in parts {
         fields.add("", format!("{:>10}  {name}", size(bytes)));
     }
-    let line = |LargeHistory { project, path, versions, bytes }: &LargeHistory| {
-        format!("{:>10}  {project}{}, {}", size(*bytes), output::path(path), count(*versions, "old version"))
+    let line = |LargeHistory {
+                    project,
+                    path,
+                    versions,
+                    bytes,
+                }: &LargeHistory| {
+        format!(
+            "{:>10}  {project}{}, {}",
+            size(*bytes),
+            output::path(path),
+            count(*versions, "old version")
+        )
     };
     fields.add_each("History", space.largest_histories.iter().map(line));
 }
@@ -134,14 +177,29 @@ fn add_peers(fields: &mut Fields, peers: &PeersStatus, verbose: bool) {
         let from_peers = size(peers.devices.iter().map(|peer| peer.received_bytes).sum());
         fields.add(
             "Received",
-            format!("{} from the server, {from_peers} from peers", size(peers.server_bytes)),
+            format!(
+                "{} from the server, {from_peers} from peers",
+                size(peers.server_bytes)
+            ),
         );
     }
-    for peer in peers.devices.iter().filter(|peer| verbose || peer.received_bytes + peer.sent_bytes > 0) {
-        let at = peer.address.map_or_else(String::new, |address| format!(" at {address}"));
-        let error = peer.error.as_ref().map_or_else(String::new, |error| format!("; {error}"));
+    for peer in peers
+        .devices
+        .iter()
+        .filter(|peer| verbose || peer.received_bytes + peer.sent_bytes > 0)
+    {
+        let at = peer
+            .address
+            .map_or_else(String::new, |address| format!(" at {address}"));
+        let error = peer
+            .error
+            .as_ref()
+            .map_or_else(String::new, |error| format!("; {error}"));
         let [received, sent] = [peer.received_bytes, peer.sent_bytes].map(size);
-        fields.add("Peer", format!("{}{at}: {received} received, {sent} sent{error}", peer.name));
+        fields.add(
+            "Peer",
+            format!("{}{at}: {received} received, {sent} sent{error}", peer.name),
+        );
     }
 }
 
@@ -150,7 +208,9 @@ fn format_publication(published: &PublishStatus, is_sent: bool) -> String {
     let state = match &published.last_error {
         Some(error) => error.clone(),
         None if published.is_complete && is_sent => "everything is listed".to_owned(),
-        None if published.is_complete => "all files are scanned, but not all are listed yet".to_owned(),
+        None if published.is_complete => {
+            "all files are scanned, but not all are listed yet".to_owned()
+        }
         None => format!("scanning files, {} so far", size(published.read_bytes)),
     };
     match published.skipped_count {
@@ -164,20 +224,35 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
     let mut fields = Fields::default();
     let stored = match status {
         PathStatus::Stored(stored) => stored,
-        PathStatus::Unsaved { path, state, reason } => {
+        PathStatus::Unsaved {
+            path,
+            state,
+            reason,
+        } => {
             fields.add("Path", path);
             fields.add("State", format!("{state}: {reason}"));
             return fields.to_string();
         }
     };
-    let StoredPath { node, path, state, here, held_by, versions, locks, transfers } = &**stored;
+    let StoredPath {
+        node,
+        path,
+        state,
+        here,
+        held_by,
+        versions,
+        locks,
+        transfers,
+    } = &**stored;
     fields.add("Path", path);
     // A folder's state says nothing about the files in it.
     if node.kind != "folder" {
-        let availability =
-            here.as_ref().filter(|availability| !matches!(availability.local_percent, 0 | 100));
-        let percent = availability
-            .map_or_else(String::new, |availability| format!(", {} %", availability.local_percent));
+        let availability = here
+            .as_ref()
+            .filter(|availability| !matches!(availability.local_percent, 0 | 100));
+        let percent = availability.map_or_else(String::new, |availability| {
+            format!(", {} %", availability.local_percent)
+        });
         fields.add("State", format!("{state}{percent}"));
     }
     fields.add_each("Published by", held_by);
@@ -187,9 +262,17 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
     }
     fields.add("Modified", to_local(&node.modified));
     fields.add("Versions", versions);
-    for LockResponse { user, shared, expires } in locks {
+    for LockResponse {
+        user,
+        shared,
+        expires,
+    } in locks
+    {
         let shared = if *shared { ", shared" } else { "" };
-        fields.add("Locked", format!("by {user} until {}{shared}", to_local(expires)));
+        fields.add(
+            "Locked",
+            format!("by {user} until {}{shared}", to_local(expires)),
+        );
     }
     if detail.verbose {
         fields.add("Changed", to_local(&node.changed));
@@ -215,16 +298,36 @@ pub fn causes(causes: &[FetchCauseResponse]) -> String {
         return "Nothing was fetched recently\n".to_owned();
     }
     let mut table = Table::new(["Last", "Size", "Why", "Program", "Path"]);
-    for FetchCauseResponse { path, reason, process, pid, bytes, at, .. } in causes {
-        let program = process.as_ref().zip(*pid).map(|(name, pid)| format!("{name} ({pid})"));
-        table.add([to_local(at), size(*bytes), reason.clone(), program.unwrap_or_default(), path.clone()]);
+    for FetchCauseResponse {
+        path,
+        reason,
+        process,
+        pid,
+        bytes,
+        at,
+        ..
+    } in causes
+    {
+        let program = process
+            .as_ref()
+            .zip(*pid)
+            .map(|(name, pid)| format!("{name} ({pid})"));
+        table.add([
+            to_local(at),
+            size(*bytes),
+            reason.clone(),
+            program.unwrap_or_default(),
+            path.clone(),
+        ]);
     }
     table.to_string()
 }
 
 /// Formats `fields` with the fetch totals added, followed by a table of unfinished and failed fetches.
 fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Detail) -> String {
-    let Some(transfers) = transfers else { return fields.to_string() };
+    let Some(transfers) = transfers else {
+        return fields.to_string();
+    };
     if let Some(paused) = paused(transfers.paused) {
         fields.add("Paused", paused);
     }
@@ -234,8 +337,9 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
             0 => String::new(),
             speed => format!(" at {}/s", size(speed)),
         };
-        let time =
-            remaining.left_s.map_or_else(String::new, |remaining| format!(", {} left", duration(remaining)));
+        let time = remaining.left_s.map_or_else(String::new, |remaining| {
+            format!(", {} left", duration(remaining))
+        });
         let description = format!(
             "{}, {} remaining{speed}{time}",
             count(remaining.files, "file"),
@@ -245,7 +349,10 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
     }
     if transfers.wrong_chunks > 0 {
         let corrupt = count(transfers.wrong_chunks, "chunk");
-        fields.add("Damaged", format!("{corrupt} arrived corrupt and had to be fetched again"));
+        fields.add(
+            "Damaged",
+            format!("{corrupt} arrived corrupt and had to be fetched again"),
+        );
     }
     let is_shown = |file: &&TransferResponse| {
         detail.verbose || !file.state.is_finished() || file.state == TransferState::Failed
@@ -260,36 +367,52 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
     }
     // The response lists only some of the fetches. `fetches_more` counts all omitted ones, including finished
     // fetches, so it is only used if finished fetches are shown too.
-    let listed = transfers.fetches.iter().filter(|file| !file.state.is_finished()).count() as u64;
+    let listed = transfers
+        .fetches
+        .iter()
+        .filter(|file| !file.state.is_finished())
+        .count() as u64;
     let others = if detail.verbose {
         transfers.fetches_more.unwrap_or(0) as u64
     } else {
         remaining.files.saturating_sub(listed)
     };
     let unlisted = shown.len().saturating_sub(detail.max_fetches) as u64 + others;
-    let more = if unlisted > 0 { format!("and {} more\n", number(unlisted)) } else { String::new() };
+    let more = if unlisted > 0 {
+        format!("and {} more\n", number(unlisted))
+    } else {
+        String::new()
+    };
     format!("{fields}\n{table}{more}")
 }
 
 fn fetch_row(file: &TransferResponse) -> [String; 6] {
     let is_active = file.state == TransferState::InProgress;
     let speed = format!("{}/s", size(file.speed_bytes_per_s));
-    let reason = file.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+    let reason = file
+        .reason
+        .as_ref()
+        .map_or_else(String::new, |reason| format!(": {reason}"));
     [
         file.state.as_str().to_owned(),
         format!("{} %", file.percent),
         size(file.total_bytes),
         if is_active { speed } else { String::new() },
-        file.left_s.filter(|_| is_active).map_or_else(String::new, duration),
+        file.left_s
+            .filter(|_| is_active)
+            .map_or_else(String::new, duration),
         format!("{}{reason}", file.path),
     ]
 }
 
 fn paused(flags: PauseFlags) -> Option<&'static str> {
     match flags {
-        PauseFlags { all: true, .. } | PauseFlags { down: true, up: true, .. } => {
-            Some("all fetches and pushes (resume with `larder resume --all`)")
-        }
+        PauseFlags { all: true, .. }
+        | PauseFlags {
+            down: true,
+            up: true,
+            ..
+        } => Some("all fetches and pushes (resume with `larder resume --all`)"),
         PauseFlags { down: true, .. } => Some("all fetches (resume with `larder resume --down`)"),
         PauseFlags { up: true, .. } => Some("all pushes (resume with `larder resume --up`)"),
         _ => None,
@@ -302,7 +425,10 @@ mod tests {
     use larder_daemon::control::fetches::RemainingFetches;
     use larder_daemon::control::status::UnsentChanges;
 
-    const SHORT: Detail = Detail { verbose: false, max_fetches: 1 };
+    const SHORT: Detail = Detail {
+        verbose: false,
+        max_fetches: 1,
+    };
 
     fn fetch(state: TransferState, path: &str) -> TransferResponse {
         let total_bytes = 4 << 20;
@@ -344,9 +470,18 @@ mod tests {
              active  50 %  4.0 MiB  1.0 MiB/s  2 s   /a\n\
              and 1,201 more\n"
         );
-        let all =
-            with_transfers(Fields::default(), Some(&transfers), Detail { verbose: true, max_fetches: 9 });
-        assert!(all.contains("/c\n") && all.ends_with("and 1,200 more\n"), "{all}");
+        let all = with_transfers(
+            Fields::default(),
+            Some(&transfers),
+            Detail {
+                verbose: true,
+                max_fetches: 9,
+            },
+        );
+        assert!(
+            all.contains("/c\n") && all.ends_with("and 1,200 more\n"),
+            "{all}"
+        );
     }
 
     #[test]
@@ -354,7 +489,10 @@ mod tests {
         let transfers = Transfers {
             fetches: vec![fetch(TransferState::InProgress, "/a")],
             fetches_more: Some(1000),
-            fetches_left: RemainingFetches { files: 1, ..RemainingFetches::default() },
+            fetches_left: RemainingFetches {
+                files: 1,
+                ..RemainingFetches::default()
+            },
             ..Transfers::default()
         };
         let shown = with_transfers(Fields::default(), Some(&transfers), SHORT);
@@ -364,41 +502,96 @@ mod tests {
     #[test]
     fn folder_counts_as_published_once_all_changes_are_sent() {
         let shown = |changes| {
-            let published = Some(PublishStatus { is_complete: true, ..PublishStatus::default() });
-            let unsent = Some(UnsentChanges { changes, ..UnsentChanges::default() });
-            drive(&StatusResponse { published, unsent, ..StatusResponse::default() }, SHORT)
+            let published = Some(PublishStatus {
+                is_complete: true,
+                ..PublishStatus::default()
+            });
+            let unsent = Some(UnsentChanges {
+                changes,
+                ..UnsentChanges::default()
+            });
+            drive(
+                &StatusResponse {
+                    published,
+                    unsent,
+                    ..StatusResponse::default()
+                },
+                SHORT,
+            )
         };
-        assert!(shown(0).contains("Published  everything is listed\n"), "{}", shown(0));
-        assert!(shown(7).contains("Published  all files are scanned, but not all"), "{}", shown(7));
+        assert!(
+            shown(0).contains("Published  everything is listed\n"),
+            "{}",
+            shown(0)
+        );
+        assert!(
+            shown(7).contains("Published  all files are scanned, but not all"),
+            "{}",
+            shown(7)
+        );
     }
 
     #[test]
     fn device_shows_its_connection_and_unsent_changes() {
         let shown = |error: Option<&str>, changes| {
-            let server =
-                Some(ServerResponse { url: "https://h".into(), synced: Some("2026-12-22T23:10:00Z".into()) });
-            let limits =
-                LimitsResponse { server_error: error.map(str::to_owned), ..LimitsResponse::default() };
-            let unsent = Some(UnsentChanges { changes, ..UnsentChanges::default() });
-            drive(&StatusResponse { server, limits, unsent, ..StatusResponse::default() }, SHORT)
+            let server = Some(ServerResponse {
+                url: "https://h".into(),
+                synced: Some("2026-12-22T23:10:00Z".into()),
+            });
+            let limits = LimitsResponse {
+                server_error: error.map(str::to_owned),
+                ..LimitsResponse::default()
+            };
+            let unsent = Some(UnsentChanges {
+                changes,
+                ..UnsentChanges::default()
+            });
+            drive(
+                &StatusResponse {
+                    server,
+                    limits,
+                    unsent,
+                    ..StatusResponse::default()
+                },
+                SHORT,
+            )
         };
         let healthy = shown(None, 0);
-        assert!(healthy.contains("https://h, connected\n") && healthy.contains("all sent\n"), "{healthy}");
+        assert!(
+            healthy.contains("https://h, connected\n") && healthy.contains("all sent\n"),
+            "{healthy}"
+        );
         let lost = shown(Some("https://h is not responding"), 2);
         assert!(lost.contains("is not responding; last synced 20"), "{lost}");
-        assert!(!lost.contains("connected") && !lost.contains("all sent"), "{lost}");
+        assert!(
+            !lost.contains("connected") && !lost.contains("all sent"),
+            "{lost}"
+        );
     }
 
     #[test]
     fn totals_say_when_they_include_deleted_files() {
         let shown = |with_deleted| {
             drive(
-                &StatusResponse { nodes: 8, used_bytes: 5, with_deleted, ..StatusResponse::default() },
+                &StatusResponse {
+                    nodes: 8,
+                    used_bytes: 5,
+                    with_deleted,
+                    ..StatusResponse::default()
+                },
                 SHORT,
             )
         };
-        assert!(shown(true).contains(" 7, including folders and deleted files\n"), "{}", shown(true));
-        assert!(shown(true).contains(" 5 B, including deleted files\n"), "{}", shown(true));
+        assert!(
+            shown(true).contains(" 7, including folders and deleted files\n"),
+            "{}",
+            shown(true)
+        );
+        assert!(
+            shown(true).contains(" 5 B, including deleted files\n"),
+            "{}",
+            shown(true)
+        );
         assert!(shown(false).contains(" 5 B\n"), "{}", shown(false));
     }
 
@@ -455,13 +648,36 @@ mod tests {
 
     #[test]
     fn internals_are_only_shown_with_verbose() {
-        let limits = LimitsResponse { link: Some(NetworkMode::Online), ..LimitsResponse::default() };
-        let unsent = Some(UnsentChanges { sent_bytes: 1 << 20, ..UnsentChanges::default() });
-        let status = StatusResponse { pid: Some(7), limits, unsent, ..StatusResponse::default() };
+        let limits = LimitsResponse {
+            link: Some(NetworkMode::Online),
+            ..LimitsResponse::default()
+        };
+        let unsent = Some(UnsentChanges {
+            sent_bytes: 1 << 20,
+            ..UnsentChanges::default()
+        });
+        let status = StatusResponse {
+            pid: Some(7),
+            limits,
+            unsent,
+            ..StatusResponse::default()
+        };
         let short = drive(&status, SHORT);
-        let long = drive(&status, Detail { verbose: true, ..SHORT });
-        assert!(short.starts_with("Process  7\n") && !short.contains("Network"), "{short}");
+        let long = drive(
+            &status,
+            Detail {
+                verbose: true,
+                ..SHORT
+            },
+        );
+        assert!(
+            short.starts_with("Process  7\n") && !short.contains("Network"),
+            "{short}"
+        );
         assert!(!short.contains("Server"), "{short}");
-        assert!(long.contains("Network  online\n") && long.contains("Sent     1.0 MiB"), "{long}");
+        assert!(
+            long.contains("Network  online\n") && long.contains("Sent     1.0 MiB"),
+            "{long}"
+        );
     }
 }

@@ -109,14 +109,15 @@ impl SyncArgs {
     /// `Invalid` for bad arguments; `Denied` if this machine is not logged in; errors from
     /// [`FolderSync::run`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let local =
-            std::fs::canonicalize(&self.dir).map_err(|e| Error::io(self.dir.display().to_string(), e))?;
+        let local = std::fs::canonicalize(&self.dir)
+            .map_err(|e| Error::io(self.dir.display().to_string(), e))?;
         target::check_outside_mounts(&local)?;
         let remote = self.remote.as_str();
         let (project, folder) = remote.split_once('/').unwrap_or((remote, ""));
         if project.is_empty() || remote.contains("://") {
-            let problem =
-                format!("invalid folder {remote:?}: expected a project and a path, such as home/docs");
+            let problem = format!(
+                "invalid folder {remote:?}: expected a project and a path, such as home/docs"
+            );
             return Err(Error::invalid(problem).with_hint("for another server, add --server URL"));
         }
         let folder = DrivePath::parse(folder)?;
@@ -125,9 +126,15 @@ impl SyncArgs {
         let (rate_limiter, _limiter_worker) = self.rate_limiter()?;
         let origin = Arc::new(server.origin(project, rate_limiter)?);
         // The peer socket must also live until the sync finishes.
-        let _peers =
-            context.has_peers().then(|| PeerSocket::start(&origin, None, random::jitter)).transpose()?;
-        let id = if project == HOME { HOME.to_owned() } else { origin.project_id()? };
+        let _peers = context
+            .has_peers()
+            .then(|| PeerSocket::start(&origin, None, random::jitter))
+            .transpose()?;
+        let id = if project == HOME {
+            HOME.to_owned()
+        } else {
+            origin.project_id()?
+        };
         let pair = SyncPair::new(context, &server.url, &format!("{id}{folder}"), &local)?;
         let deps = FolderDeps {
             origin: origin.clone(),
@@ -143,7 +150,12 @@ impl SyncArgs {
         let mut settings = self.settings(server.device)?;
         // Append the patterns for private folders last, so that the user's patterns cannot override them: the
         // last matching pattern wins.
-        settings.excluded.push_str(&exclude_patterns(&paths::private_folders(&pair.local, None)));
+        settings
+            .excluded
+            .push_str(&exclude_patterns(&paths::private_folders(
+                &pair.local,
+                None,
+            )));
         let sync = FolderSync::open(deps, settings)?;
         if self.dry_run {
             let plan = sync.preview()?;
@@ -155,7 +167,8 @@ impl SyncArgs {
             return watch::run(context, &sync, &origin, &pair.local).map(|()| ExitCode::SUCCESS);
         }
         let to_cancel = origin.clone();
-        let was_interrupted = interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
+        let was_interrupted =
+            interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
         let outcome = progress::show_during(|report| sync.run(ChangedFolders::All, report));
         let summary = outcome.map_err(|error| {
             let partial_summary = sync.take_interrupted();
@@ -174,23 +187,39 @@ impl SyncArgs {
             return Ok(ExitCode::FAILURE);
         }
         let has_deferred = !summary.waiting.is_empty();
-        Ok(if has_deferred { ExitCode::from(exit_code(ErrorKind::Unavailable)) } else { ExitCode::SUCCESS })
+        Ok(if has_deferred {
+            ExitCode::from(exit_code(ErrorKind::Unavailable))
+        } else {
+            ExitCode::SUCCESS
+        })
     }
 
     fn settings(&self, device: String) -> Result<FolderSettings> {
         let excluded = self.exclude_from.as_ref().map(|file| {
-            std::fs::read_to_string(file)
-                .map_err(|e| Error::invalid(format!("--exclude-from: {}", file.display())).with_source(e))
+            std::fs::read_to_string(file).map_err(|e| {
+                Error::invalid(format!("--exclude-from: {}", file.display())).with_source(e)
+            })
         });
         let policy = self.resolve.unwrap_or_default().into();
         Ok(FolderSettings {
-            options: Options { policy, sync_deletions: !self.keep_deleted, device, ..Options::default() },
-            max_delete: MaxDelete { percent: self.max_delete },
+            options: Options {
+                policy,
+                sync_deletions: !self.keep_deleted,
+                device,
+                ..Options::default()
+            },
+            max_delete: MaxDelete {
+                percent: self.max_delete,
+            },
             is_selective: self.selective,
             excluded: excluded.transpose()?.unwrap_or_default(),
             with_xattrs: self.xattrs,
             start_over: self.start_over,
-            quiet_period: if self.watch { watch::QUIET_PERIOD } else { Duration::ZERO },
+            quiet_period: if self.watch {
+                watch::QUIET_PERIOD
+            } else {
+                Duration::ZERO
+            },
         })
     }
 
@@ -202,18 +231,24 @@ impl SyncArgs {
         if self.limit_down.is_none() && self.limit_up.is_none() {
             return Ok((Arc::new(Unlimited), None));
         }
-        let texts =
-            LimitTexts { down: self.limit_down.clone(), up: self.limit_up.clone(), ..LimitTexts::default() };
+        let texts = LimitTexts {
+            down: self.limit_down.clone(),
+            up: self.limit_up.clone(),
+            ..LimitTexts::default()
+        };
         let global = RateLimits::parse(&texts)?;
         if global.has_pauses() {
             // A limit of 0 pauses transfers. `larder sync` cannot wait for such a pause to end, so the limit
             // would have no effect.
-            let problem = "`larder sync` does not support a limit of 0; only mounts and published folders do";
-            return Err(
-                Error::invalid(problem).with_hint("to sync at set times, use `larder admin schedule`")
-            );
+            let problem =
+                "`larder sync` does not support a limit of 0; only mounts and published folders do";
+            return Err(Error::invalid(problem)
+                .with_hint("to sync at set times, use `larder admin schedule`"));
         }
-        let limiter = Limiter::new(LimitTable { global, ..LimitTable::default() });
+        let limiter = Limiter::new(LimitTable {
+            global,
+            ..LimitTable::default()
+        });
         let worker = limiter.spawn()?;
         Ok((Arc::new(BandwidthMeter(limiter)), Some(worker)))
     }
@@ -222,10 +257,20 @@ impl SyncArgs {
 /// Returns exclude patterns for `folders`, which are relative to the synced folder.
 fn exclude_patterns(folders: &[PathBuf]) -> String {
     // Other bytes may be special in patterns, so replace each with the wildcard `?`.
-    let mask_special =
-        |byte: &u8| if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) { *byte } else { b'?' };
+    let mask_special = |byte: &u8| {
+        if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) {
+            *byte
+        } else {
+            b'?'
+        }
+    };
     let pattern = |folder: &PathBuf| {
-        let path: Vec<u8> = folder.as_os_str().as_bytes().iter().map(mask_special).collect();
+        let path: Vec<u8> = folder
+            .as_os_str()
+            .as_bytes()
+            .iter()
+            .map(mask_special)
+            .collect();
         format!("\n/{}", String::from_utf8_lossy(&path))
     };
     folders.iter().map(pattern).collect()
@@ -238,7 +283,15 @@ fn print_summary(context: &CliContext, summary: &SyncSummary) {
 }
 
 fn format_summary(summary: &SyncSummary) -> String {
-    let SyncSummary { sent, received, renamed, deleted, kept, waiting, .. } = summary;
+    let SyncSummary {
+        sent,
+        received,
+        renamed,
+        deleted,
+        kept,
+        waiting,
+        ..
+    } = summary;
     let mut lines = Vec::new();
     if summary.is_empty() && waiting.is_empty() && summary.warnings.is_empty() {
         lines.push("Nothing to do".to_owned());
@@ -248,26 +301,51 @@ fn format_summary(summary: &SyncSummary) -> String {
             "Sent {sent} ({up}), received {received} ({down}), renamed {renamed}, deleted {deleted}"
         ));
     }
-    lines.extend(summary.conflicts.iter().map(|path| format!("Conflict, kept both versions: {path}")));
+    lines.extend(
+        summary
+            .conflicts
+            .iter()
+            .map(|path| format!("Conflict, kept both versions: {path}")),
+    );
     lines.extend(summary.aliases.iter().map(|(path, name)| {
         format!("Renamed locally, because this file system cannot tell the names apart: {path} is {name}")
     }));
-    lines.extend(summary.failed.iter().map(|(path, reason)| format!("Not synced: {path}: {reason}")));
-    let deferred = waiting.iter().map(|(path, reason)| format!("Deferred to a later run: {path}: {reason}"));
+    lines.extend(
+        summary
+            .failed
+            .iter()
+            .map(|(path, reason)| format!("Not synced: {path}: {reason}")),
+    );
+    let deferred = waiting
+        .iter()
+        .map(|(path, reason)| format!("Deferred to a later run: {path}: {reason}"));
     lines.extend(deferred.take(MAX_DEFERRED_LISTED));
     if waiting.len() > MAX_DEFERRED_LISTED {
         let others = count((waiting.len() - MAX_DEFERRED_LISTED) as u64, "other file");
-        lines.push(format!("Deferred to a later run: {others} (use --json to list them)"));
+        lines.push(format!(
+            "Deferred to a later run: {others} (use --json to list them)"
+        ));
     }
-    lines.extend(summary.warnings.iter().map(|warning| format!("Warning: {warning}")));
+    lines.extend(
+        summary
+            .warnings
+            .iter()
+            .map(|warning| format!("Warning: {warning}")),
+    );
     lines.extend(summary.mounted.iter().map(|path| {
         format!("Skipped: {path} is a mount point; if that is intended, add it to .larderignore")
     }));
     if summary.excluded > 0 {
-        lines.push(format!("Excluded by patterns: {} on this machine", count(summary.excluded, "item")));
+        lines.push(format!(
+            "Excluded by patterns: {} on this machine",
+            count(summary.excluded, "item")
+        ));
     }
     if *kept > 0 {
-        lines.push(format!("{} kept on the other side", count(*kept, "deleted file")));
+        lines.push(format!(
+            "{} kept on the other side",
+            count(*kept, "deleted file")
+        ));
     }
     // File names may contain newlines.
     let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
@@ -289,8 +367,18 @@ fn steps(plan: &SyncPlan) -> Value {
             SyncAction::Delete(Side::Remote, path) => ("delete at the server", path, None),
             SyncAction::Delete(Side::Local, path) => ("delete here", path, None),
             SyncAction::SetAside { path, to } => ("keep both", path, Some(to)),
-            SyncAction::Rename { on: Side::Remote, from, to, .. } => ("rename at the server", from, Some(to)),
-            SyncAction::Rename { on: Side::Local, from, to, .. } => ("rename here", from, Some(to)),
+            SyncAction::Rename {
+                on: Side::Remote,
+                from,
+                to,
+                ..
+            } => ("rename at the server", from, Some(to)),
+            SyncAction::Rename {
+                on: Side::Local,
+                from,
+                to,
+                ..
+            } => ("rename here", from, Some(to)),
         };
         Some(json!({ "step": label, "path": text(path), "to": to.map(|to| text(to)) }))
     };
@@ -305,7 +393,9 @@ fn format_plan(plan: &SyncPlan) -> String {
     }
     let mut table = Table::new(["Step", "Path", "New path"]);
     for step in steps {
-        table.add(["step", "path", "to"].map(|field| step[field].as_str().unwrap_or_default().to_owned()));
+        table.add(
+            ["step", "path", "to"].map(|field| step[field].as_str().unwrap_or_default().to_owned()),
+        );
     }
     table.to_string()
 }
@@ -323,9 +413,15 @@ mod tests {
 
     #[test]
     fn rejects_a_limit_of_zero() {
-        for (limit, is_rejected) in [("0 mon-fri 08:00-18:00", true), ("1M mon-fri 08:00-18:00", false)] {
+        for (limit, is_rejected) in [
+            ("0 mon-fri 08:00-18:00", true),
+            ("1M mon-fri 08:00-18:00", false),
+        ] {
             let line = ["sync", "docs", "home/docs", "--limit-up", limit];
-            let result = TestCli::try_parse_from(line).expect("the arguments are valid").sync.rate_limiter();
+            let result = TestCli::try_parse_from(line)
+                .expect("the arguments are valid")
+                .sync
+                .rate_limiter();
             assert_eq!(result.is_err(), is_rejected, "{limit}");
         }
     }
@@ -333,8 +429,15 @@ mod tests {
     #[test]
     fn folders_become_anchored_patterns() {
         let folders = [".config/larder/servers", "J\u{f6}rg [old]/data"].map(PathBuf::from);
-        assert_eq!(exclude_patterns(&folders), "\n/.config/larder/servers\n/J??rg??old?/data");
-        assert_eq!(exclude_patterns(&[]), "", "the patterns of other folders stay as they are");
+        assert_eq!(
+            exclude_patterns(&folders),
+            "\n/.config/larder/servers\n/J??rg??old?/data"
+        );
+        assert_eq!(
+            exclude_patterns(&[]),
+            "",
+            "the patterns of other folders stay as they are"
+        );
     }
 
     #[test]
@@ -346,13 +449,29 @@ mod tests {
         summary.failed.insert("a".into(), "no space".into());
         let text = format_summary(&summary);
         assert!(text.starts_with("Sent 2 (0 B), received 0"), "{text}");
-        assert!(text.contains("\nNot synced: a: no space\n1 deleted file kept"), "{text}");
+        assert!(
+            text.contains("\nNot synced: a: no space\n1 deleted file kept"),
+            "{text}"
+        );
         summary.conflicts.insert("b\nSent 9".into());
         assert!(format_summary(&summary).contains(": b\\x0aSent 9\n"));
-        let waiting = |count: usize| (0..count).map(|file| (file.to_string(), "locked".to_owned())).collect();
-        let summary = SyncSummary { waiting: waiting(1), ..SyncSummary::default() };
-        assert_eq!(format_summary(&summary), "Deferred to a later run: 0: locked");
-        let summary = SyncSummary { waiting: waiting(30), ..SyncSummary::default() };
+        let waiting = |count: usize| {
+            (0..count)
+                .map(|file| (file.to_string(), "locked".to_owned()))
+                .collect()
+        };
+        let summary = SyncSummary {
+            waiting: waiting(1),
+            ..SyncSummary::default()
+        };
+        assert_eq!(
+            format_summary(&summary),
+            "Deferred to a later run: 0: locked"
+        );
+        let summary = SyncSummary {
+            waiting: waiting(30),
+            ..SyncSummary::default()
+        };
         assert!(
             format_summary(&summary)
                 .ends_with("\nDeferred to a later run: 10 other files (use --json to list them)")
@@ -363,10 +482,25 @@ mod tests {
     fn dry_run_lists_each_step() {
         let path = b"a".to_vec();
         let to = b"b".to_vec();
-        let rename = SyncAction::Rename { on: Side::Local, base_path: path.clone(), from: path.clone(), to };
-        let actions = vec![rename, SyncAction::Adopt(path.clone()), SyncAction::Copy(Side::Remote, path)];
-        let plan = SyncPlan { actions, ..SyncPlan::default() };
-        assert_eq!(format_plan(&plan), "Step         Path  New path\nrename here  a     b\nsend         a\n");
+        let rename = SyncAction::Rename {
+            on: Side::Local,
+            base_path: path.clone(),
+            from: path.clone(),
+            to,
+        };
+        let actions = vec![
+            rename,
+            SyncAction::Adopt(path.clone()),
+            SyncAction::Copy(Side::Remote, path),
+        ];
+        let plan = SyncPlan {
+            actions,
+            ..SyncPlan::default()
+        };
+        assert_eq!(
+            format_plan(&plan),
+            "Step         Path  New path\nrename here  a     b\nsend         a\n"
+        );
         assert_eq!(format_plan(&SyncPlan::default()), "Nothing to do\n");
     }
 }

@@ -57,13 +57,20 @@ impl SyncPair {
         let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&0);
         let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
         let data = state_root.join(format!("{:016x}", ChunkId::from_body(&key).prefix()));
-        Ok(Self { data, local: local.to_owned(), remote })
+        Ok(Self {
+            data,
+            local: local.to_owned(),
+            remote,
+        })
     }
 
     /// Saves the pair's record, unless it is unchanged.
     pub fn save(&self) -> Result<()> {
         let local = escape_bytes(self.local.as_os_str().as_bytes());
-        let record = PairRecord { local, remote: self.remote.clone() };
+        let record = PairRecord {
+            local,
+            remote: self.remote.clone(),
+        };
         if PairRecord::read(&self.data).is_some_and(|saved| saved == record) {
             return Ok(());
         }
@@ -76,9 +83,18 @@ impl SyncPair {
         let read = |data: PathBuf| {
             let record = PairRecord::read(&data)?;
             let local = PathBuf::from(OsStr::from_bytes(&unescape_bytes(&record.local).ok()?));
-            Some(Self { data, local, remote: record.remote })
+            Some(Self {
+                data,
+                local,
+                remote: record.remote,
+            })
         };
-        entries.into_iter().flatten().flatten().filter_map(|entry| read(entry.path())).collect()
+        entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|entry| read(entry.path()))
+            .collect()
     }
 
     /// Returns true if a process is currently syncing this folder with `server`.
@@ -89,9 +105,13 @@ impl SyncPair {
 
     /// Returns the conflicts at and below `path`.
     pub fn conflicts(&self, path: &Path) -> Vec<ConflictResponse> {
-        let matching =
-            self.list().into_iter().filter(|conflict| conflict.local_paths(&self.local)[0].starts_with(path));
-        matching.map(|conflict| self.response(&conflict, None)).collect()
+        let matching = self
+            .list()
+            .into_iter()
+            .filter(|conflict| conflict.local_paths(&self.local)[0].starts_with(path));
+        matching
+            .map(|conflict| self.response(&conflict, None))
+            .collect()
     }
 
     /// Resolves the conflict in which `path` is one of the two versions.
@@ -104,7 +124,8 @@ impl SyncPair {
         // If the losing version only exists in the server's history, its path is the path of the synced
         // folder itself, which must not count as a match.
         let matches_path = |side: &PathBuf| side == path && *side != self.local;
-        let conflict = conflicts.find(|conflict| conflict.local_paths(&self.local).iter().any(matches_path));
+        let conflict =
+            conflicts.find(|conflict| conflict.local_paths(&self.local).iter().any(matches_path));
         let no_conflict = || {
             let message = format!("{} has no conflict", path.display());
             Error::not_found(message).with_hint("list conflicts with `larder conflicts`")
@@ -114,14 +135,17 @@ impl SyncPair {
         let trash_folder = trash_folder_name(Clock::system().now());
         match keep {
             Keep::Server if is_only_in_history => {
-                let message =
-                    format!("the server's content of {} only exists as an earlier version", path.display());
-                return Err(
-                    Error::unsupported(message).with_hint("restore it on the server with `larder restore`")
+                let message = format!(
+                    "the server's content of {} only exists as an earlier version",
+                    path.display()
                 );
+                return Err(Error::unsupported(message)
+                    .with_hint("restore it on the server with `larder restore`"));
             }
             Keep::Server => conflict.discard_copy(&self.local, trash_folder)?,
-            Keep::Local if !is_only_in_history => conflict.replace_with_copy(&self.local, trash_folder)?,
+            Keep::Local if !is_only_in_history => {
+                conflict.replace_with_copy(&self.local, trash_folder)?
+            }
             Keep::Local | Keep::Both => {}
         }
         conflict.delete_record(&self.data)?;
@@ -133,10 +157,23 @@ impl SyncPair {
     }
 
     fn response(&self, conflict: &FolderConflict, kept: Option<Keep>) -> ConflictResponse {
-        let [file, copy] = conflict.local_paths(&self.local).map(|path| path.display().to_string());
-        let copy = if conflict.copy.is_empty() { "a version on the server".to_owned() } else { copy };
+        let [file, copy] = conflict
+            .local_paths(&self.local)
+            .map(|path| path.display().to_string());
+        let copy = if conflict.copy.is_empty() {
+            "a version on the server".to_owned()
+        } else {
+            copy
+        };
         let at = time::rfc3339(conflict.found_at);
-        ConflictResponse { mount: None, path: file, copy, over: "content".to_owned(), at, kept }
+        ConflictResponse {
+            mount: None,
+            path: file,
+            copy,
+            over: "content".to_owned(),
+            at,
+            kept,
+        }
     }
 }
 
@@ -161,8 +198,13 @@ mod tests {
         // Each write replaces the file, which gives it a new inode.
         let inodes = ["https://host/a", "https://host/a", "https://host/b"].map(|remote| {
             pair(remote).save().expect("the pair is saved");
-            std::fs::metadata(data.path().join(PAIR_FILE)).expect("the file exists").ino()
+            std::fs::metadata(data.path().join(PAIR_FILE))
+                .expect("the file exists")
+                .ino()
         });
-        assert!(inodes[0] == inodes[1] && inodes[1] != inodes[2], "{inodes:?}");
+        assert!(
+            inodes[0] == inodes[1] && inodes[1] != inodes[2],
+            "{inodes:?}"
+        );
     }
 }

@@ -39,14 +39,24 @@ const MAX_BUSY_DELAY: Duration = Duration::from_secs(4);
 ///
 /// # Errors
 /// Errors from the first [`FolderSync::run`], except `Unavailable`; errors from starting a thread.
-pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, local: &Path) -> Result<()> {
+pub fn run(
+    context: &CliContext,
+    sync: &FolderSync,
+    origin: &Arc<HttpOrigin>,
+    local: &Path,
+) -> Result<()> {
     let watcher = sync.watcher();
-    let (_watch_thread, server) = ServerWatch::start(origin, watcher.changes().clone(), local.to_owned())?;
+    let (_watch_thread, server) =
+        ServerWatch::start(origin, watcher.changes().clone(), local.to_owned())?;
     let mut retry = Retry::new(MAX_SYNC_DELAY);
     let mut busy_backoff = Retry::new(MAX_BUSY_DELAY);
     let mut deferred_retry_delay = QUIET_PERIOD;
     let mut is_first = true;
-    let mut last_output = LastOutput { context, warnings: Vec::new(), error_text: String::new() };
+    let mut last_output = LastOutput {
+        context,
+        warnings: Vec::new(),
+        error_text: String::new(),
+    };
     let mut reported_changes = Some(ChangedFolders::All);
     let mut last_full_scan = tick();
     loop {
@@ -61,7 +71,11 @@ pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, lo
         if is_full_scan {
             last_full_scan = tick();
         }
-        let period = if watcher.is_limited() { UNWATCHED_SCAN_INTERVAL } else { FULL_SCAN_INTERVAL };
+        let period = if watcher.is_limited() {
+            UNWATCHED_SCAN_INTERVAL
+        } else {
+            FULL_SCAN_INTERVAL
+        };
         let mut pause = period.saturating_sub(tick().since(last_full_scan));
         // The minimum delay before the next run, even if changes arrive.
         let min_delay = match outcome {
@@ -82,7 +96,9 @@ pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, lo
                 // Have the server watch thread wait for changes after this cursor. If the thread has not
                 // consumed the previous cursor yet, this one is dropped, because waiting from the older
                 // cursor detects the same changes.
-                let _ = sync.cursor().map(|cursor| server.cursors.try_send(Some(cursor)));
+                let _ = sync
+                    .cursor()
+                    .map(|cursor| server.cursors.try_send(Some(cursor)));
                 delay_after_run(&mut busy_backoff, &summary, has_reported_changes)
             }
             Err(error) if error.is_transient() => {
@@ -90,7 +106,9 @@ pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, lo
                     tracing::warn!(%error, "connection to the server lost");
                 }
                 let now = tick();
-                pause = retry.failed(now, error.retry_after(), random::jitter()).since(now);
+                pause = retry
+                    .failed(now, error.retry_after(), random::jitter())
+                    .since(now);
                 min_pause(&error, pause)
             }
             Err(error) if is_first => return Err(error),
@@ -141,12 +159,20 @@ impl LastOutput<'_> {
 /// This is the whole pause if the server specified a retry delay. Otherwise it is zero, because a change may
 /// mean that the problem is gone.
 fn min_pause(error: &Error, pause: Duration) -> Duration {
-    if error.retry_after().is_some() { pause } else { Duration::ZERO }
+    if error.retry_after().is_some() {
+        pause
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// Returns the minimum delay after a run. The delay grows as long as changes keep being reported but the runs
 /// make no progress, which happens while a file is still being written.
-fn delay_after_run(busy_backoff: &mut Retry, summary: &SyncSummary, has_reported_changes: bool) -> Duration {
+fn delay_after_run(
+    busy_backoff: &mut Retry,
+    summary: &SyncSummary,
+    has_reported_changes: bool,
+) -> Duration {
     let completed = summary.sent + summary.received + summary.renamed + summary.deleted;
     if summary.waiting.is_empty() || completed > 0 || !has_reported_changes {
         busy_backoff.succeeded();
@@ -171,15 +197,22 @@ impl ServerWatch {
         local: PathBuf,
     ) -> Result<(Worker<Self>, Arc<Self>)> {
         let (cursors, cursor_receiver) = sync_channel(1);
-        let server = Arc::new(Self { origin: origin.clone(), cursors });
+        let server = Arc::new(Self {
+            origin: origin.clone(),
+            cursors,
+        });
         let listen = move |Self { origin, .. }: &Self| {
             let mut rules_version = 0;
             while let Ok(Some(cursor)) = cursor_receiver.recv() {
                 // Rule changes only affect this device's mounts, so keep waiting.
-                while let Ok(WaitOutcome { has_changes: false, rules_changed: true }) =
-                    origin.wait(&cursor, rules_version, FULL_SCAN_INTERVAL)
+                while let Ok(WaitOutcome {
+                    has_changes: false,
+                    rules_changed: true,
+                }) = origin.wait(&cursor, rules_version, FULL_SCAN_INTERVAL)
                 {
-                    let Ok(record) = origin.rules(None) else { break };
+                    let Ok(record) = origin.rules(None) else {
+                        break;
+                    };
                     rules_version = record.version;
                 }
                 // Trigger a run after a failure too, so that the run discovers the cause.
@@ -208,12 +241,19 @@ mod tests {
     #[test]
     fn server_watch_stops_when_dropped() {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let url = format!("http://{}", silent.local_addr().expect("the address is known"));
-        let client = ApiClient::new(&url, &Credentials::Token(""), Vec::new()).expect("a client starts");
+        let url = format!(
+            "http://{}",
+            silent.local_addr().expect("the address is known")
+        );
+        let client =
+            ApiClient::new(&url, &Credentials::Token(""), Vec::new()).expect("a client starts");
         let origin = Arc::new(HttpOrigin::new(client, "home"));
         let (listening, server) =
             ServerWatch::start(&origin, Arc::default(), PathBuf::new()).expect("the thread starts");
-        server.cursors.send(Some(Cursor::default())).expect("the thread runs");
+        server
+            .cursors
+            .send(Some(Cursor::default()))
+            .expect("the thread runs");
         let _request = silent.accept().expect("the thread connects to the server");
         drop(listening);
         assert_eq!(Arc::strong_count(&server), 1, "the thread has exited");
@@ -224,7 +264,10 @@ mod tests {
         let retry_after = Duration::from_secs(7);
         for kind in [ErrorKind::Unavailable, ErrorKind::RateLimited] {
             let error = |wait| Error::new(kind, "busy").with_retry_after(wait);
-            assert_eq!(min_pause(&error(Some(retry_after)), 2 * retry_after), 2 * retry_after);
+            assert_eq!(
+                min_pause(&error(Some(retry_after)), 2 * retry_after),
+                2 * retry_after
+            );
             assert_eq!(min_pause(&error(None), 2 * retry_after), Duration::ZERO);
         }
     }
@@ -233,11 +276,18 @@ mod tests {
     fn constantly_changing_file_causes_few_runs() {
         let mut busy_backoff = Retry::new(MAX_BUSY_DELAY);
         let busy_file = [("a".to_owned(), "a program is writing it".to_owned())];
-        let waiting =
-            |sent| SyncSummary { waiting: busy_file.clone().into(), sent, ..SyncSummary::default() };
-        let delays: Vec<Duration> =
-            (0..10).map(|_| delay_after_run(&mut busy_backoff, &waiting(0), true)).collect();
-        assert!(delays.is_sorted() && delays.ends_with(&[MAX_BUSY_DELAY; 5]), "{delays:?}");
+        let waiting = |sent| SyncSummary {
+            waiting: busy_file.clone().into(),
+            sent,
+            ..SyncSummary::default()
+        };
+        let delays: Vec<Duration> = (0..10)
+            .map(|_| delay_after_run(&mut busy_backoff, &waiting(0), true))
+            .collect();
+        assert!(
+            delays.is_sorted() && delays.ends_with(&[MAX_BUSY_DELAY; 5]),
+            "{delays:?}"
+        );
         // The delay resets once a run makes progress, or once changes stop arriving.
         for (sent, has_reported_changes) in [(1, true), (0, false)] {
             assert_eq!(

@@ -54,7 +54,12 @@ impl UpArgs {
         let source = context.store()?.data;
         // Validate the mount options before creating any files.
         parse_options(&source, &self.mount.options)?;
-        let mount = MountPlan { source, dir, options: self.mount.options, is_optional: true };
+        let mount = MountPlan {
+            source,
+            dir,
+            options: self.mount.options,
+            is_optional: true,
+        };
         serve(context, &self.server, Some(mount))
     }
 }

@@ -48,15 +48,33 @@ pub(crate) struct Deletion {
 
 /// Returns the value of a property that Nextcloud clients need in a special form, or `None` for any other
 /// property. May block.
-pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_>) -> Result<Option<String>> {
-    let ListedResource { node, may_write, list_kind, deletion } = *listed;
-    let Some(fingerprint) = service.fingerprint() else { return Ok(None) };
-    let special = deletion.and_then(|deletion| deleted_property_text(service, live, node, deletion));
+pub(crate) fn text(
+    service: &Service,
+    live: LiveProp,
+    listed: &ListedResource<'_>,
+) -> Result<Option<String>> {
+    let ListedResource {
+        node,
+        may_write,
+        list_kind,
+        deletion,
+    } = *listed;
+    let Some(fingerprint) = service.fingerprint() else {
+        return Ok(None);
+    };
+    let special =
+        deletion.and_then(|deletion| deleted_property_text(service, live, node, deletion));
     if let Some(text) = special.or_else(|| user_lock::text(service, live, node)) {
         return Ok(Some(text));
     }
     // Virtual collections get the ID 0, which no node has.
-    let file_id = || if list_kind.is_some() { 0 } else { service.file_id(node.id) };
+    let file_id = || {
+        if list_kind.is_some() {
+            0
+        } else {
+            service.file_id(node.id)
+        }
+    };
     let text = match live {
         LiveProp::Etag if list_kind.is_some() => service.project_list_tag()?,
         // Each project has its own quota, so there is no single value for the project list. Report -3, which
@@ -70,7 +88,9 @@ pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_
         }
         LiveProp::FileId => file_id().to_string(),
         LiveProp::InstanceId => textual_file_id(file_id()),
-        LiveProp::HasPreview => (node.is_file() && node.name.as_ref().is_some_and(has_preview)).to_string(),
+        LiveProp::HasPreview => {
+            (node.is_file() && node.name.as_ref().is_some_and(has_preview)).to_string()
+        }
         LiveProp::Size if node.is_file() => node.size_bytes().to_string(),
         // The Android client expects a number here even for folders.
         LiveProp::ContentLength if node.is_folder() => "0".to_owned(),
@@ -87,7 +107,14 @@ pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_
 /// Returns true if a file with this name probably has a preview.
 fn has_preview(name: &Name) -> bool {
     let media = media_type(&name.to_string_lossy());
-    let images = ["image/jpeg", "image/png", "image/webp", "image/gif", "image/avif", "image/heic"];
+    let images = [
+        "image/jpeg",
+        "image/png",
+        "image/webp",
+        "image/gif",
+        "image/avif",
+        "image/heic",
+    ];
     images.contains(&media) || media.starts_with("video/") || media == "application/pdf"
 }
 
@@ -104,9 +131,17 @@ fn deleted_property_text(
     node: &Node,
     deletion: &Deletion,
 ) -> Option<String> {
-    let Deletion { original_path, at, may_purge } = deletion;
+    let Deletion {
+        original_path,
+        at,
+        may_purge,
+    } = deletion;
     Some(match live {
-        LiveProp::DeletedName => original_path.rsplit('/').next().unwrap_or_default().to_owned(),
+        LiveProp::DeletedName => original_path
+            .rsplit('/')
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
         LiveProp::DeletedPlace | LiveProp::DeletedTitle => original_path.clone(),
         LiveProp::DeletedAt => at.secs().to_string(),
         // The Android client expects a number here.
@@ -133,10 +168,13 @@ impl DavService {
         Box::pin(async move {
             let request_line = RequestLine::from_request(&head);
             let result = match DavCall::new(self.0.clone(), user, head) {
-                Ok(call) => put::publish(Arc::new(call.with_account_check(account_check)), content).await,
+                Ok(call) => {
+                    put::publish(Arc::new(call.with_account_check(account_check)), content).await
+                }
                 Err(failure) => Err(failure),
             };
-            let mut response = result.unwrap_or_else(|failure| failure.into_response(&request_line));
+            let mut response =
+                result.unwrap_or_else(|failure| failure.into_response(&request_line));
             larder_http::pages::harden_file(response.headers_mut());
             response
         })

@@ -41,7 +41,9 @@ pub(crate) async fn response(call: Arc<DavCall>) -> Result<Response<Body>, Failu
     call.check_writable()?;
     let queue = call.queue.clone();
     // Ignore cancellation, so that a disconnect cannot interrupt between taking the lock and confirming it.
-    queue.call_checked(move || Stop::new().scope(|| lock_or_unlock(&call))).await
+    queue
+        .call_checked(move || Stop::new().scope(|| lock_or_unlock(&call)))
+        .await
 }
 
 fn lock_or_unlock(call: &DavCall) -> Result<Response<Body>, Failure> {
@@ -52,9 +54,16 @@ fn lock_or_unlock(call: &DavCall) -> Result<Response<Body>, Failure> {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
     if !node.is_file() {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "only files can be locked for a user"));
+        return Err(Failure::new(
+            StatusCode::FORBIDDEN,
+            "only files can be locked for a user",
+        ));
     }
-    if call.method().as_str() == "LOCK" { lock(call, &node) } else { unlock(call, &node) }
+    if call.method().as_str() == "LOCK" {
+        lock(call, &node)
+    } else {
+        unlock(call, &node)
+    }
 }
 
 /// Locks a file for the user, or extends the lock that the user has.
@@ -70,7 +79,8 @@ fn lock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
     let lock = match result {
         Ok(lock) => lock,
         Err(error) => {
-            let other = current_lock(&call.service, file).filter(|_| error.kind() == ErrorKind::Locked);
+            let other =
+                current_lock(&call.service, file).filter(|_| error.kind() == ErrorKind::Locked);
             // If the file has no lock of its own, an ancestor folder is locked or a mount is using the file.
             return other.map_or(Err(error.into()), |other| {
                 Ok(properties_response(StatusCode::LOCKED, Some(&other)))
@@ -124,11 +134,17 @@ pub(crate) fn is_locked_by_other(service: &Service, file: &Node, user: &str) -> 
 /// only `lock` has a value, which is empty.
 pub(super) fn text(service: &Service, live: LiveProp, file: &Node) -> Option<String> {
     let is_lock_property = file.is_file() && PROPERTIES.contains(&live);
-    if is_lock_property { property_text(live, current_lock(service, file).as_ref()) } else { None }
+    if is_lock_property {
+        property_text(live, current_lock(service, file).as_ref())
+    } else {
+        None
+    }
 }
 
 fn property_text(live: LiveProp, lock: Option<&Lock>) -> Option<String> {
-    let Some(lock) = lock else { return (live == LiveProp::Lock).then(String::new) };
+    let Some(lock) = lock else {
+        return (live == LiveProp::Lock).then(String::new);
+    };
     Some(match live {
         LiveProp::Lock => "1".to_owned(),
         LiveProp::LockOwner | LiveProp::LockOwnerName => lock.user.clone(),
@@ -144,7 +160,10 @@ fn property_text(live: LiveProp, lock: Option<&Lock>) -> Option<String> {
 /// Returns a response with all the lock properties, which are empty if there is no lock.
 fn properties_response(status: StatusCode, lock: Option<&Lock>) -> Response<Body> {
     let mut out = XmlWriter::document(1024).for_nextcloud(true);
-    out.open_with("D:prop", [("D".into(), DAV), ("N".into(), NEXTCLOUD)].into_iter());
+    out.open_with(
+        "D:prop",
+        [("D".into(), DAV), ("N".into(), NEXTCLOUD)].into_iter(),
+    );
     for live in PROPERTIES {
         out.element(live.tag(), &property_text(live, lock).unwrap_or_default());
     }

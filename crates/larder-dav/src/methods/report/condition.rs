@@ -52,15 +52,18 @@ impl Condition {
         let parse = |child: &Element| {
             *count += 1;
             if *count > MAX_CONDITIONS {
-                return Err(Failure::bad_request(format!("expected at most {MAX_CONDITIONS} conditions")));
+                return Err(Failure::bad_request(format!(
+                    "expected at most {MAX_CONDITIONS} conditions"
+                )));
             }
             Ok(match child.name.local() {
                 "and" => Self::All(Self::parse_children(child, count)?),
                 "or" => Self::Any(Self::parse_children(child, count)?),
                 "not" => Self::Not(Box::new(Self::All(Self::parse_children(child, count)?))),
                 "is-collection" => Self::Folder,
-                operator => Self::comparison(operator, child)
-                    .ok_or_else(|| Failure::bad_request(format!("unsupported condition {operator}")))?,
+                operator => Self::comparison(operator, child).ok_or_else(|| {
+                    Failure::bad_request(format!("unsupported condition {operator}"))
+                })?,
             })
         };
         element.children().map(parse).collect()
@@ -72,7 +75,9 @@ impl Condition {
         let literal = element.dav_child("literal")?.text();
         Some(match (property, operator) {
             ("displayname", "like") => Self::Name(literal.trim_matches('%').to_lowercase()),
-            ("getcontenttype", "like" | "eq") => Self::MediaType(literal.trim_end_matches('%').to_owned()),
+            ("getcontenttype", "like" | "eq") => {
+                Self::MediaType(literal.trim_end_matches('%').to_owned())
+            }
             ("favorite", "eq") if matches!(literal.as_str(), "yes" | "1") => Self::Favorite,
             ("fileid", "eq") => Self::Id(literal.parse().ok()?),
             // Some versions of the iOS app filter by the date taken. The app uploads photos with that date as
@@ -95,14 +100,26 @@ impl Condition {
 
     /// Returns true if `candidate` satisfies this condition.
     pub(super) fn matches(&self, candidate: &Candidate<'_>) -> bool {
-        let Candidate { node, name, id, is_favorite, search_query } = *candidate;
+        let Candidate {
+            node,
+            name,
+            id,
+            is_favorite,
+            search_query,
+        } = *candidate;
         match self {
-            Self::All(conditions) => conditions.iter().all(|condition| condition.matches(candidate)),
-            Self::Any(conditions) => conditions.iter().any(|condition| condition.matches(candidate)),
+            Self::All(conditions) => conditions
+                .iter()
+                .all(|condition| condition.matches(candidate)),
+            Self::Any(conditions) => conditions
+                .iter()
+                .any(|condition| condition.matches(candidate)),
             Self::Not(condition) => !condition.matches(candidate),
             Self::Folder => node.is_folder(),
             Self::Favorite => is_favorite,
-            Self::Name(text) => search_query == Some(text.as_str()) || name.to_lowercase().contains(text),
+            Self::Name(text) => {
+                search_query == Some(text.as_str()) || name.to_lowercase().contains(text)
+            }
             Self::MediaType(start) => node.is_file() && media_type(name).starts_with(start),
             Self::Id(wanted) => id == *wanted,
             Self::Modified(seconds) => seconds.contains(&node.mtime.secs()),

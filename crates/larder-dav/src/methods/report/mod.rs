@@ -30,7 +30,10 @@ use std::sync::Arc;
 pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     let settings = &call.service.settings;
     let requested = parse(&read_xml_body(body).await?)?;
-    let folder = match call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+    let folder = match call
+        .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
+        .await?
+    {
         Resolved::ProjectList => NodeId::ROOT,
         Resolved::Found(FoundNode { node, .. }) => node.id,
         Resolved::Vacant { .. } | Resolved::MissingParent => {
@@ -56,16 +59,28 @@ pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Respon
 
 /// Returns the properties that the body of a request asks for.
 fn parse(body: &[u8]) -> Result<RequestedProps, Failure> {
-    let source =
-        std::str::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
+    let source = std::str::from_utf8(body)
+        .map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
-    let rules = root.children().filter(|child| is_owncloud_element(child, "filter-rules"));
+    let rules = root
+        .children()
+        .filter(|child| is_owncloud_element(child, "filter-rules"));
     let rules: Vec<&Element> = rules.flat_map(Element::children).collect();
-    let is_supported = |rule: &&Element| is_owncloud_element(rule, "favorite") && rule.text().trim() == "1";
-    if !is_owncloud_element(&root, "filter-files") || rules.is_empty() || !rules.iter().all(is_supported) {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "only the favorites report is supported"));
+    let is_supported =
+        |rule: &&Element| is_owncloud_element(rule, "favorite") && rule.text().trim() == "1";
+    if !is_owncloud_element(&root, "filter-files")
+        || rules.is_empty()
+        || !rules.iter().all(is_supported)
+    {
+        return Err(Failure::new(
+            StatusCode::FORBIDDEN,
+            "only the favorites report is supported",
+        ));
     }
-    let mut requested = RequestedProps { lists_missing: true, ..RequestedProps::default() };
+    let mut requested = RequestedProps {
+        lists_missing: true,
+        ..RequestedProps::default()
+    };
     if let Some(prop) = root.dav_child("prop") {
         propfind::add_requested(&mut requested, prop)?;
     }
@@ -116,24 +131,50 @@ impl Entries for Favorites {
     fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
         stop::check()?;
         let Some(id) = self.pending.next() else {
-            let Some(project) = self.projects.next() else { return Ok(false) };
+            let Some(project) = self.projects.next() else {
+                return Ok(false);
+            };
             self.service = self.service.clone().for_url(&ParsedUrl::root(project));
             responses.switch_project(self.service.clone(), self.service.role(&self.user));
-            let Some(path) = existing(self.service.drive.path_of(self.folder))? else { return Ok(true) };
-            self.folder_href = ParsedUrl::InProject { project, path, has_trailing_slash: true }
-                .href(&self.service.settings, true);
+            let Some(path) = existing(self.service.drive.path_of(self.folder))? else {
+                return Ok(true);
+            };
+            self.folder_href = ParsedUrl::InProject {
+                project,
+                path,
+                has_trailing_slash: true,
+            }
+            .href(&self.service.settings, true);
             self.is_parent_inside.clear();
-            self.pending = self.service.drive.favorites().list(&self.user.name)?.into_iter();
+            self.pending = self
+                .service
+                .drive
+                .favorites()
+                .list(&self.user.name)?
+                .into_iter();
             return Ok(true);
         };
-        let Some(node) = existing(self.service.drive.node(id))? else { return Ok(true) };
+        let Some(node) = existing(self.service.drive.node(id))? else {
+            return Ok(true);
+        };
         if !self.may_be_inside(&node)? {
             return Ok(true);
         }
-        let Service { drive, project, settings, .. } = &*self.service;
+        let Service {
+            drive,
+            project,
+            settings,
+            ..
+        } = &*self.service;
         // A node without a path is deleted, or hidden by the device's rules.
-        let Some(path) = existing(drive.path_of(id))? else { return Ok(true) };
-        let url = ParsedUrl::InProject { project: *project, path, has_trailing_slash: node.is_folder() };
+        let Some(path) = existing(drive.path_of(id))? else {
+            return Ok(true);
+        };
+        let url = ParsedUrl::InProject {
+            project: *project,
+            path,
+            has_trailing_slash: node.is_folder(),
+        };
         let href = url.href(settings, node.is_folder());
         if is_visible(node.kind) && href.starts_with(&self.folder_href) {
             responses.begin(&[&href], url.name(&settings.projects), node);

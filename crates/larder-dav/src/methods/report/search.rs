@@ -55,36 +55,57 @@ pub(crate) async fn search(call: &Arc<DavCall>, body: Incoming) -> Result<Respon
     let call_clone = call.clone();
     let found = call.queue.call(move || search.matches(&call_clone)).await?;
     let prefix = format!("{FILES_PREFIX}/{}", percent::encoded(&call.user.name));
-    let settings = DavSettings { prefix, ..DavSettings::clone(&call.service.settings) };
-    let entries = Matches { service: call.service.clone(), user: call.user.clone(), settings, found };
+    let settings = DavSettings {
+        prefix,
+        ..DavSettings::clone(&call.service.settings)
+    };
+    let entries = Matches {
+        service: call.service.clone(),
+        user: call.user.clone(),
+        settings,
+        found,
+    };
     let responses = ResponseWriter::new(call, requested, true);
     propfind::stream_multistatus(call, MultistatusBody { responses, entries }, false).await
 }
 
 fn parse(body: &[u8]) -> Result<(RequestedProps, Search), Failure> {
-    let source =
-        std::str::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
+    let source = std::str::from_utf8(body)
+        .map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
     let element_at = |names: &[&str]| {
         let search = root.dav_child("basicsearch");
-        names.iter().fold(search, |parent, name| parent?.dav_child(name))
+        names
+            .iter()
+            .fold(search, |parent, name| parent?.dav_child(name))
     };
     let missing = |name: &str| Failure::bad_request(format!("expected a basicsearch with {name}"));
-    let mut requested = RequestedProps { lists_missing: true, ..RequestedProps::default() };
+    let mut requested = RequestedProps {
+        lists_missing: true,
+        ..RequestedProps::default()
+    };
     propfind::add_requested(
         &mut requested,
         element_at(&["select", "prop"]).ok_or_else(|| missing("select"))?,
     )?;
-    let href = element_at(&["from", "scope", "href"]).ok_or_else(|| missing("a scope"))?.text();
-    let scope = href.trim().strip_prefix("/files/").ok_or_else(|| missing("a scope below /files/"))?;
+    let href = element_at(&["from", "scope", "href"])
+        .ok_or_else(|| missing("a scope"))?
+        .text();
+    let scope = href
+        .trim()
+        .strip_prefix("/files/")
+        .ok_or_else(|| missing("a scope below /files/"))?;
     // Some clients percent-encode the scope, and others do not.
     let scope = percent::decoded(scope.as_bytes()).unwrap_or(Cow::Borrowed(scope.as_bytes()));
-    let limit =
-        element_at(&["limit", "nresults"]).map(Element::text).and_then(|text| text.trim().parse().ok());
+    let limit = element_at(&["limit", "nresults"])
+        .map(Element::text)
+        .and_then(|text| text.trim().parse().ok());
     let search = Search {
         scope: DrivePath::parse(scope)?.names().to_vec(),
         condition: Condition::parse(element_at(&["where"]).ok_or_else(|| missing("where"))?)?,
-        limit: limit.filter(|limit| (1..MAX_MATCHES).contains(limit)).unwrap_or(MAX_MATCHES),
+        limit: limit
+            .filter(|limit| (1..MAX_MATCHES).contains(limit))
+            .unwrap_or(MAX_MATCHES),
     };
     Ok((requested, search))
 }
@@ -95,27 +116,53 @@ impl Search {
         let mut matches = BTreeSet::new();
         let folder = self.scope.get(2..).unwrap_or_default();
         for (project, project_settings) in call.service.settings.projects.iter().enumerate() {
-            if self.scope.get(1).is_some_and(|name| *name != project_settings.name) {
+            if self
+                .scope
+                .get(1)
+                .is_some_and(|name| *name != project_settings.name)
+            {
                 continue;
             }
             let service = call.service.clone().for_url(&ParsedUrl::root(project));
-            let favorites: HashSet<NodeId> =
-                service.drive.favorites().list(&call.user.name)?.into_iter().collect();
-            self.scan(&service, &favorites, &mut |SearchHit { path, node }, search_query| {
-                let name = path.names().last().unwrap_or(&project_settings.name).to_string_lossy();
-                let is_favorite = favorites.contains(&node.id);
-                let id = service.file_id(node.id);
-                let candidate = Candidate { node: &node, name: &name, id, is_favorite, search_query };
-                if path.names().starts_with(folder)
-                    && is_visible(node.kind)
-                    && self.condition.matches(&candidate)
-                {
-                    matches.insert(Match { mtime: node.mtime, project, node: node.id });
-                }
-                if matches.len() > self.limit {
-                    matches.pop_first();
-                }
-            })?;
+            let favorites: HashSet<NodeId> = service
+                .drive
+                .favorites()
+                .list(&call.user.name)?
+                .into_iter()
+                .collect();
+            self.scan(
+                &service,
+                &favorites,
+                &mut |SearchHit { path, node }, search_query| {
+                    let name = path
+                        .names()
+                        .last()
+                        .unwrap_or(&project_settings.name)
+                        .to_string_lossy();
+                    let is_favorite = favorites.contains(&node.id);
+                    let id = service.file_id(node.id);
+                    let candidate = Candidate {
+                        node: &node,
+                        name: &name,
+                        id,
+                        is_favorite,
+                        search_query,
+                    };
+                    if path.names().starts_with(folder)
+                        && is_visible(node.kind)
+                        && self.condition.matches(&candidate)
+                    {
+                        matches.insert(Match {
+                            mtime: node.mtime,
+                            project,
+                            node: node.id,
+                        });
+                    }
+                    if matches.len() > self.limit {
+                        matches.pop_first();
+                    }
+                },
+            )?;
         }
         Ok(matches)
     }
@@ -136,12 +183,21 @@ impl Search {
         });
         if let Some(candidate_ids) = candidate_ids {
             for id in candidate_ids {
-                existing(look_up_hit(service, id))?.into_iter().for_each(|found| visit(found, None));
+                existing(look_up_hit(service, id))?
+                    .into_iter()
+                    .for_each(|found| visit(found, None));
             }
             return Ok(());
         }
-        if required.iter().all(|condition| matches!(condition, Condition::Modified(_))) {
-            drive.search().recent(MAX_MATCHES)?.into_iter().for_each(|found| visit(found, None));
+        if required
+            .iter()
+            .all(|condition| matches!(condition, Condition::Modified(_)))
+        {
+            drive
+                .search()
+                .recent(MAX_MATCHES)?
+                .into_iter()
+                .for_each(|found| visit(found, None));
             return Ok(());
         }
         let name = required.iter().find_map(|condition| match condition {
@@ -150,8 +206,13 @@ impl Search {
         });
         let mut after = None;
         for _ in 0..MAX_PAGES {
-            let page = drive.search().by_name(name.unwrap_or_default(), after.as_ref(), NAMES_PER_PAGE)?;
-            page.entries.into_iter().for_each(|found| visit(found, name));
+            let page =
+                drive
+                    .search()
+                    .by_name(name.unwrap_or_default(), after.as_ref(), NAMES_PER_PAGE)?;
+            page.entries
+                .into_iter()
+                .for_each(|found| visit(found, name));
             after = page.next;
             if after.is_none() {
                 break;
@@ -167,7 +228,10 @@ impl Search {
 /// `NotFound` if the node is deleted or hidden by the device's rules; errors from [`stop::check`].
 fn look_up_hit(service: &Service, id: NodeId) -> Result<SearchHit> {
     stop::check()?;
-    Ok(SearchHit { node: service.drive.node(id)?, path: service.drive.path_of(id)? })
+    Ok(SearchHit {
+        node: service.drive.node(id)?,
+        path: service.drive.path_of(id)?,
+    })
 }
 
 /// Iterates over the matches. Paths are looked up one at a time, because holding them all could take a lot of
@@ -182,10 +246,18 @@ struct Matches {
 
 impl Entries for Matches {
     fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
-        let Some(Match { project, node, .. }) = self.found.pop_last() else { return Ok(false) };
+        let Some(Match { project, node, .. }) = self.found.pop_last() else {
+            return Ok(false);
+        };
         let service = self.service.clone().for_url(&ParsedUrl::root(project));
-        let Some(SearchHit { path, node }) = existing(look_up_hit(&service, node))? else { return Ok(true) };
-        let url = ParsedUrl::InProject { project, path, has_trailing_slash: node.is_folder() };
+        let Some(SearchHit { path, node }) = existing(look_up_hit(&service, node))? else {
+            return Ok(true);
+        };
+        let url = ParsedUrl::InProject {
+            project,
+            path,
+            has_trailing_slash: node.is_folder(),
+        };
         let href = url.href(&self.settings, node.is_folder());
         responses.switch_project(service.clone(), service.role(&self.user));
         responses.begin(&[&href], url.name(&self.settings.projects), node);

@@ -4,8 +4,8 @@ use super::{find_props, server};
 use crate::shared::share;
 use crate::support::{Server, noise};
 use larder_core::{
-    ChunkId, Error, Extent, KeepHosted, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Result,
-    Role,
+    ChunkId, Error, Extent, KeepHosted, Manifest, ManifestRoot, Name, NodeContent, NodeId,
+    NodeKind, Result, Role,
 };
 use larder_dav::{DavService, DavSettings};
 use larder_device_proto::{Cancel, ChunkCallback};
@@ -28,7 +28,9 @@ impl ChunkSource for PausingHosts {
     }
 
     fn rejection(&self, _: NodeId) -> Option<Error> {
-        self.0.load(Ordering::Relaxed).then(|| Error::unavailable("its owner has paused").hosted_elsewhere())
+        self.0
+            .load(Ordering::Relaxed)
+            .then(|| Error::unavailable("its owner has paused").hosted_elsewhere())
     }
 
     fn device_name(&self, id: &str) -> Result<String> {
@@ -40,28 +42,67 @@ impl ChunkSource for PausingHosts {
 
 /// Creates `d/film`, whose content is hosted only on `devices`.
 fn create_hosted(server: &Server, devices: &[&str]) -> Arc<PausingHosts> {
-    let extents = vec![Extent { id: ChunkId::from_body(b"film"), len_bytes: 4 }];
-    let root = ManifestRoot { size_bytes: 4, allocated_bytes: 4, depth: 0, extents };
+    let extents = vec![Extent {
+        id: ChunkId::from_body(b"film"),
+        len_bytes: 4,
+    }];
+    let root = ManifestRoot {
+        size_bytes: 4,
+        allocated_bytes: 4,
+        depth: 0,
+        extents,
+    };
     publish(server, devices, &root, &["film".to_owned()])
 }
 
 /// Creates `files` in `d`, all with the same content, which is hosted only on `devices`.
-fn publish(server: &Server, devices: &[&str], root: &ManifestRoot, files: &[String]) -> Arc<PausingHosts> {
+fn publish(
+    server: &Server,
+    devices: &[&str],
+    root: &ManifestRoot,
+    files: &[String],
+) -> Arc<PausingHosts> {
     let drive = &server.drive;
     let source = Arc::new(PausingHosts::default());
-    drive.hosted().enable_fetching(source.clone(), &Arc::default()).expect("the drive can fetch");
+    drive
+        .hosted()
+        .enable_fetching(source.clone(), &Arc::default())
+        .expect("the drive can fetch");
     let parent = server.node("d").id;
     let first = drive.catalog().new_id().expect("an id is reserved");
-    let hosts = devices.iter().map(|device| HostDevice { device: (*device).to_owned(), node: first });
+    let hosts = devices.iter().map(|device| HostDevice {
+        device: (*device).to_owned(),
+        node: first,
+    });
     let hosted = HostedContent::new(server.clock.now(), KeepHosted::Never, hosts.collect());
     let create = |(index, file): (usize, &String)| {
-        let id = if index == 0 { first } else { drive.catalog().new_id().expect("an id is reserved") };
+        let id = if index == 0 {
+            first
+        } else {
+            drive.catalog().new_id().expect("an id is reserved")
+        };
         let content = NodeContent::File(root.clone());
         let kind = NodeKind::File;
-        let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
-        Op::Create { parent, name: Name::new(file).expect("the name is valid"), node: Box::new(node) }
+        let node = NewNode {
+            id,
+            kind,
+            mode: 0o644,
+            uid: 0,
+            gid: 0,
+            content,
+            mtime: None,
+            draft: false,
+        };
+        Op::Create {
+            parent,
+            name: Name::new(file).expect("the name is valid"),
+            node: Box::new(node),
+        }
     };
-    for ops in [vec![hosted.to_op(root)], files.iter().enumerate().map(create).collect()] {
+    for ops in [
+        vec![hosted.to_op(root)],
+        files.iter().enumerate().map(create).collect(),
+    ] {
         let committed = drive.commit(&server.actor(), Vec::new(), ops, Durability::Process);
         committed.expect("the change is committed");
     }
@@ -75,14 +116,18 @@ fn properties_name_the_host_devices() {
     let location = |path: &str| {
         let props = "<residency xmlns='urn:larder:dav'/><held-by xmlns='urn:larder:dav'/>";
         let response = find_props(&server, path, props);
-        ["L:residency", "L:held-by"].map(|name| response.element(name).unwrap_or_else(|| "none".to_owned()))
+        ["L:residency", "L:held-by"]
+            .map(|name| response.element(name).unwrap_or_else(|| "none".to_owned()))
     };
     let devices = "<L:device>the attic</L:device><L:device>the desk</L:device>";
     assert_eq!(location("/dav/home/d/film"), ["online-only", devices]);
     assert_eq!(location("/dav/home/d/f.txt"), ["available", ""]);
     assert_eq!(location("/dav/home/d"), ["none", "none"]);
     let all = server.propfind("/dav/home/d", "1", "").text();
-    assert!(!all.contains("<L:"), "only clients that ask for it need it: {all}");
+    assert!(
+        !all.contains("<L:"),
+        "only clients that ask for it need it: {all}"
+    );
 }
 
 /// A no-op cipher that stores thumbnails unencrypted.
@@ -102,13 +147,23 @@ impl ThumbnailCipher for NoopCipher {
 fn only_a_large_thumbnail_makes_a_device_send_a_file() {
     let server = server();
     let device = create_hosted(&server, &["desk"]);
-    let thumbnails = Some(Arc::new(Thumbnails::new("/nonexistent".into(), Box::new(NoopCipher), 0)));
-    let settings = DavSettings { thumbnails, ..DavSettings::home(0, 0, noise) };
+    let thumbnails = Some(Arc::new(Thumbnails::new(
+        "/nonexistent".into(),
+        Box::new(NoopCipher),
+        0,
+    )));
+    let settings = DavSettings {
+        thumbnails,
+        ..DavSettings::home(0, 0, noise)
+    };
     let service = DavService::new(server.drive.clone(), settings);
     let server = Server::with_service(service, server.drive.clone(), Role::Owner);
     let status = |size| server.get(&format!("/dav/home/d/film?thumb={size}")).status;
     assert_eq!([64, 256].map(status), [204, 204]);
-    assert!(!device.0.load(Ordering::Relaxed), "a small thumbnail requested the file");
+    assert!(
+        !device.0.load(Ordering::Relaxed),
+        "a small thumbnail requested the file"
+    );
     // With the device paused, reading the file fails immediately.
     device.0.store(true, Ordering::Relaxed);
     assert_eq!(status(1024), 503);
@@ -120,8 +175,15 @@ fn folder_pages_show_where_hosted_files_are() {
     create_hosted(&server, &["desk", "attic"]);
     let row = |server: &Server, path: &str| {
         let page = server.get(path).text();
-        let row = page.lines().find(|line| line.contains(">film</a>")).map(str::to_owned);
-        assert_eq!(page.matches("</a><br><small>").count(), 1, "other files are on the server: {page}");
+        let row = page
+            .lines()
+            .find(|line| line.contains(">film</a>"))
+            .map(str::to_owned);
+        assert_eq!(
+            page.matches("</a><br><small>").count(),
+            1,
+            "other files are on the server: {page}"
+        );
         row.expect("the file is listed")
     };
     let member_view = row(&server, "/dav/home/d/");
@@ -131,11 +193,16 @@ fn folder_pages_show_where_hosted_files_are() {
     for shared in ["d", "d/film"] {
         let visitor_view = row(&share(&server, &server.node(shared)), "/s/secret");
         let is_online_only = visitor_view.contains("film</a><br><small>Online-only");
-        assert!(is_online_only && !visitor_view.contains("attic"), "{visitor_view}");
+        assert!(
+            is_online_only && !visitor_view.contains("attic"),
+            "{visitor_view}"
+        );
     }
 
     let chunks = server.drive.chunks();
-    chunks.put(&chunks.lease(), &ChunkId::from_body(b"film"), b"film").expect("the chunk is stored");
+    chunks
+        .put(&chunks.lease(), &ChunkId::from_body(b"film"), b"film")
+        .expect("the chunk is stored");
     let member_view = row(&server, "/dav/home/d/");
     assert!(
         member_view.contains("<small>On the server, hosted by the attic, the desk</small>"),
@@ -150,7 +217,10 @@ fn waiting_reader_is_told_that_the_host_is_paused() {
     let server = server();
     create_hosted(&server, &["desk"]);
     let rejected = server.get("/dav/home/d/film");
-    assert!(rejected.status == 503 && rejected.text().contains("its owner has paused"), "{rejected:?}");
+    assert!(
+        rejected.status == 503 && rejected.text().contains("its owner has paused"),
+        "{rejected:?}"
+    );
 }
 
 #[test]
@@ -172,14 +242,18 @@ fn listing_large_hosted_files_is_cheap() {
     let shared = share(&server, &server.node("d"));
     let member_view = || server.get("/dav/home/d/").text();
     let visitor_view = || shared.get("/s/secret").text();
-    let residency = "<propfind xmlns='DAV:'><prop><residency xmlns='urn:larder:dav'/></prop></propfind>";
+    let residency =
+        "<propfind xmlns='DAV:'><prop><residency xmlns='urn:larder:dav'/></prop></propfind>";
     let client_view = || server.propfind("/dav/home/d", "1", residency).text();
     let check = |list: &dyn Fn() -> String, expected: &str| {
         let before = faults.items_read();
         let text = list();
         let items = faults.items_read() - before;
         assert_eq!(text.matches(expected).count(), FILES, "{text}");
-        assert!(items < 1000 * FILES as u64, "{items} items for {FILES} files");
+        assert!(
+            items < 1000 * FILES as u64,
+            "{items} items for {FILES} files"
+        );
     };
     check(&member_view, "<small>Online-only, hosted by the desk<");
     check(&visitor_view, "<small>Online-only<");
@@ -187,7 +261,9 @@ fn listing_large_hosted_files_is_cheap() {
     // Simulate a user who has started watching the video.
     for number in 0..100_u32 {
         let body = number.to_le_bytes();
-        chunks.put(&chunks.lease(), &ChunkId::from_body(&body), &body).expect("the chunk is stored");
+        chunks
+            .put(&chunks.lease(), &ChunkId::from_body(&body), &body)
+            .expect("the chunk is stored");
     }
     check(&visitor_view, "<small>Partly on the server<");
 }

@@ -37,11 +37,19 @@ pub fn noise(bytes: &mut [u8]) {
 /// Decompresses a gzip stream using the `gzip` command.
 pub fn gunzip(bytes: Vec<u8>) -> Vec<u8> {
     let mut gzip = Command::new("gzip");
-    let mut gzip = gzip.arg("-dc").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("gzip starts");
+    let mut gzip = gzip
+        .arg("-dc")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("gzip starts");
     let mut input = gzip.stdin.take().expect("the input is piped");
     let sender = std::thread::spawn(move || input.write_all(&bytes));
     let done = gzip.wait_with_output().expect("gzip exits");
-    sender.join().expect("no panic").expect("gzip reads everything");
+    sender
+        .join()
+        .expect("no panic")
+        .expect("gzip reads everything");
     assert!(done.status.success(), "an invalid gzip stream");
     done.stdout
 }
@@ -70,7 +78,10 @@ impl Server {
     pub fn with_role(role: Role) -> Self {
         let clock = Clock::manual(Timestamp::new(START_S, 0));
         let settings = DavSettings::home(0, 0, noise);
-        let memory = (Arc::new(MemoryChunks::default()), Arc::new(empty_catalog(&clock)));
+        let memory = (
+            Arc::new(MemoryChunks::default()),
+            Arc::new(empty_catalog(&clock)),
+        );
         Self::with_store(memory, clock, settings, role)
     }
 
@@ -88,27 +99,53 @@ impl Server {
 
     /// Starts a new drive and a new service over the same store, as a restart does.
     pub fn restart(&self) -> Self {
-        let store = self.store.clone().expect("only servers without faults can restart");
-        Self::with_store(store, self.clock.clone(), DavSettings::home(0, 0, noise), Role::Owner)
+        let store = self
+            .store
+            .clone()
+            .expect("only servers without faults can restart");
+        Self::with_store(
+            store,
+            self.clock.clone(),
+            DavSettings::home(0, 0, noise),
+            Role::Owner,
+        )
     }
 
     fn with_store(memory: MemoryStore, clock: Clock, settings: DavSettings, role: Role) -> Self {
         let (chunks, catalog) = memory.clone();
-        let deps = DriveDeps { chunks, catalog, clock, random: noise };
+        let deps = DriveDeps {
+            chunks,
+            catalog,
+            clock,
+            random: noise,
+        };
         Self::with_deps(deps, Some(memory), settings, role)
     }
 
-    fn with_deps(deps: DriveDeps, memory: Option<MemoryStore>, settings: DavSettings, role: Role) -> Self {
+    fn with_deps(
+        deps: DriveDeps,
+        memory: Option<MemoryStore>,
+        settings: DavSettings,
+        role: Role,
+    ) -> Self {
         let drive = Drive::open(deps, Default::default()).expect("the drive opens");
         let service = DavService::new(drive.clone(), settings);
-        Server { store: memory, ..Self::with_service(service, drive, role) }
+        Server {
+            store: memory,
+            ..Self::with_service(service, drive, role)
+        }
     }
 
     /// Starts a server that handles requests with `service`. `drive` is the drive of the project `home`.
     pub fn with_service(service: DavService, drive: Arc<Drive>, role: Role) -> Self {
         Self::with_handler(drive, move |request| {
             let service = service.clone();
-            let user = User { name: "ann".to_owned(), role, may_star: true, device: None };
+            let user = User {
+                name: "ann".to_owned(),
+                role,
+                may_star: true,
+                device: None,
+            };
             async move { service.handle(request, user).await }
         })
     }
@@ -127,7 +164,9 @@ impl Server {
             .enable_all()
             .build()
             .expect("the runtime starts");
-        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a free port");
+        let listener = runtime
+            .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
+            .expect("a free port");
         let addr = listener.local_addr().expect("the address is bound");
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -141,19 +180,29 @@ impl Server {
                 tokio::spawn(connection.serve_connection(TokioIo::new(stream), service));
             }
         });
-        Server { addr, drive, clock, store: None, _runtime: runtime }
+        Server {
+            addr,
+            drive,
+            clock,
+            store: None,
+            _runtime: runtime,
+        }
     }
 
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.addr).expect("the server listens");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is set");
+        stream
+            .set_read_timeout(Some(TIMEOUT))
+            .expect("the timeout is set");
         stream
     }
 
     /// Sends raw bytes and reads responses until the server closes the connection.
     pub fn raw(&self, request: impl AsRef<[u8]>) -> Vec<u8> {
         let mut stream = self.connect();
-        stream.write_all(request.as_ref()).expect("the data is sent");
+        stream
+            .write_all(request.as_ref())
+            .expect("the data is sent");
         let mut response = Vec::new();
         // Treat a connection reset as the end of the response.
         let _ = stream.read_to_end(&mut response);
@@ -169,7 +218,10 @@ impl Server {
         body: impl AsRef<[u8]>,
     ) -> TestResponse {
         let body = body.as_ref();
-        let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", self.addr);
+        let mut request = format!(
+            "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n",
+            self.addr
+        );
         for (name, value) in headers {
             request.push_str(&format!("{name}: {value}\r\n"));
         }
@@ -201,12 +253,23 @@ impl Server {
     /// Locks a resource and returns the lock token.
     pub fn lock(&self, path: &str, headers: &[(&str, &str)]) -> String {
         let response = self.send("LOCK", path, headers, LOCKINFO);
-        assert!(matches!(response.status, 200 | 201), "LOCK {path}: {} {}", response.status, response.text());
-        response.header("lock-token").expect("there is a token").trim_matches(['<', '>']).to_owned()
+        assert!(
+            matches!(response.status, 200 | 201),
+            "LOCK {path}: {} {}",
+            response.status,
+            response.text()
+        );
+        response
+            .header("lock-token")
+            .expect("there is a token")
+            .trim_matches(['<', '>'])
+            .to_owned()
     }
 
     pub fn node(&self, path: &str) -> Node {
-        self.drive.resolve(&DrivePath::parse(path).expect("the path is valid")).expect("the path exists")
+        self.drive
+            .resolve(&DrivePath::parse(path).expect("the path is valid"))
+            .expect("the path exists")
     }
 
     pub fn actor(&self) -> Actor {
@@ -227,16 +290,28 @@ pub struct TestResponse {
 impl TestResponse {
     pub fn parse(bytes: &[u8]) -> Self {
         let end = bytes.windows(4).position(|w| w == b"\r\n\r\n");
-        let end = end.unwrap_or_else(|| panic!("no response in {:?}", String::from_utf8_lossy(bytes)));
+        let end =
+            end.unwrap_or_else(|| panic!("no response in {:?}", String::from_utf8_lossy(bytes)));
         let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
         let rest = &bytes[end + 4..];
-        let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).expect("there is a status");
+        let status = head
+            .split(' ')
+            .nth(1)
+            .and_then(|s| s.parse().ok())
+            .expect("there is a status");
         if status == 100 {
             return Self::parse(rest);
         }
-        let mut response = TestResponse { status, head, body: Vec::new() };
-        response.body =
-            if response.header("transfer-encoding").is_some() { unchunk(rest) } else { rest.to_vec() };
+        let mut response = TestResponse {
+            status,
+            head,
+            body: Vec::new(),
+        };
+        response.body = if response.header("transfer-encoding").is_some() {
+            unchunk(rest)
+        } else {
+            rest.to_vec()
+        };
         response
     }
 
@@ -262,8 +337,13 @@ impl TestResponse {
 fn unchunk(mut rest: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     loop {
-        let end = rest.windows(2).position(|w| w == b"\r\n").expect("the chunk has a length");
-        let len = std::str::from_utf8(&rest[..end]).ok().and_then(|s| usize::from_str_radix(s, 16).ok());
+        let end = rest
+            .windows(2)
+            .position(|w| w == b"\r\n")
+            .expect("the chunk has a length");
+        let len = std::str::from_utf8(&rest[..end])
+            .ok()
+            .and_then(|s| usize::from_str_radix(s, 16).ok());
         let len = len.expect("the length is hexadecimal");
         if len == 0 {
             return out;

@@ -26,17 +26,25 @@ impl Hashes {
     /// The results are available from [`Hashes::get`].
     pub fn compute_some(&self) -> bool {
         let mut round_robin = self.background.round_robin.lock();
-        round_robin.projects.extend(std::mem::take(&mut *self.background.newly_opened.lock()));
+        round_robin
+            .projects
+            .extend(std::mem::take(&mut *self.background.newly_opened.lock()));
         let deadline = Instant::now() + TIME_SLICE;
         while round_robin.idle_turns < round_robin.projects.len() {
             if Instant::now() >= deadline {
                 return false;
             }
             let is_idle = round_robin.projects[0].step();
-            round_robin.idle_turns = if is_idle { round_robin.idle_turns + 1 } else { 0 };
+            round_robin.idle_turns = if is_idle {
+                round_robin.idle_turns + 1
+            } else {
+                0
+            };
             round_robin.projects.rotate_left(1);
         }
-        round_robin.projects.retain(|project| project.catalog.strong_count() > 0);
+        round_robin
+            .projects
+            .retain(|project| project.catalog.strong_count() > 0);
         round_robin.idle_turns = 0;
         true
     }
@@ -84,9 +92,16 @@ struct Project {
 impl Project {
     /// Searches for unhashed content, or hashes part of a file. Returns true if there was nothing to do.
     fn step(&mut self) -> bool {
-        let Some((catalog, chunks)) = self.catalog.upgrade().zip(self.chunks.upgrade()) else { return true };
+        let Some((catalog, chunks)) = self.catalog.upgrade().zip(self.chunks.upgrade()) else {
+            return true;
+        };
         if !self.backlog.media_files.is_empty() {
-            self.read_media(&Media { catalog, chunks, clock: self.clock.clone(), hosted: None });
+            self.read_media(&Media {
+                catalog,
+                chunks,
+                clock: self.clock.clone(),
+                hosted: None,
+            });
             return false;
         }
         if self.current.is_none() {
@@ -121,7 +136,9 @@ impl Project {
     /// Continues hashing the current content, or starts on the smallest queued file.
     fn hash(&mut self, catalog: &dyn Catalog, chunks: &dyn ChunkStore) -> Result<()> {
         let Some(mut hasher) = self.current.take() else {
-            let Some(node) = self.backlog.pop() else { return Ok(()) };
+            let Some(node) = self.backlog.pop() else {
+                return Ok(());
+            };
             if let Some(root) = catalog.node(node)?.manifest_root()
                 && should_hash(catalog, root)?
             {
@@ -132,14 +149,21 @@ impl Project {
         // Downloads from the backup cost money, so offloaded files are hashed only on request.
         let get_local = |id: &ChunkId| {
             if chunks.is_offloaded(id) {
-                return Err(Error::new(ErrorKind::Unavailable, "the content is offloaded"));
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    "the content is offloaded",
+                ));
             }
             chunks.get(id)
         };
         let deadline = Instant::now() + TIME_SLICE;
         while Instant::now() < deadline {
             if let Some(hash) = hasher.step(get_local)? {
-                return commit(catalog, self.clock.now(), Vec::from_iter(store_hash_op(&hasher.root, hash)));
+                return commit(
+                    catalog,
+                    self.clock.now(),
+                    Vec::from_iter(store_hash_op(&hasher.root, hash)),
+                );
             }
         }
         self.current = Some(hasher);

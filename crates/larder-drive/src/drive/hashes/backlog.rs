@@ -64,7 +64,9 @@ impl HashBacklog {
         };
         let is_caught_up = changes.len() < PAGE_SIZE;
         let changed: BTreeSet<NodeId> = changes.iter().filter_map(changed_node).collect();
-        changed.into_iter().try_for_each(|node| self.check_node(catalog, node))?;
+        changed
+            .into_iter()
+            .try_for_each(|node| self.check_node(catalog, node))?;
         self.cursor = Some(end);
         if !is_caught_up {
             return Ok(false);
@@ -89,13 +91,17 @@ impl HashBacklog {
     fn check_node(&mut self, catalog: &dyn Catalog, node: NodeId) -> Result<()> {
         match catalog.node(node) {
             // A purged or damaged node must not block the remaining nodes.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => Ok(()),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
+                Ok(())
+            }
             node => self.add(catalog, &node?),
         }
     }
 
     fn add(&mut self, catalog: &dyn Catalog, node: &Node) -> Result<()> {
-        let Some(root) = content_with_records(node) else { return Ok(()) };
+        let Some(root) = content_with_records(node) else {
+            return Ok(());
+        };
         if let Some(pass) = &mut self.pass {
             pass.seen.add(root);
         }
@@ -123,14 +129,17 @@ impl HashBacklog {
 
     /// Advances the pass by one step. Returns true if there is currently no step to take.
     fn advance_pass(&mut self, catalog: &dyn Catalog, clock: &Clock) -> Result<bool> {
-        let Some(pass) = &mut self.pass else { return Ok(true) };
+        let Some(pass) = &mut self.pass else {
+            return Ok(true);
+        };
         // Leave room in the queue for files from the change feed.
         if self.queue.len() > MAX_QUEUED / 2 {
             return Ok(true);
         }
         if pass.next_node.is_some() {
             let nodes = pass.read(catalog);
-            let added = nodes.and_then(|nodes| nodes.iter().try_for_each(|node| self.add(catalog, node)));
+            let added =
+                nodes.and_then(|nodes| nodes.iter().try_for_each(|node| self.add(catalog, node)));
             if let Some(pass) = self.pass.as_mut().filter(|_| added.is_err()) {
                 pass.is_complete = false;
             }
@@ -147,7 +156,9 @@ impl HashBacklog {
 
 /// Returns true if the content under `root` should be hashed in the background.
 pub(super) fn should_hash(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<bool> {
-    Ok(needs_record(root) && root.size_bytes <= MAX_BACKGROUND_BYTES && stored_hash(catalog, root)?.is_none())
+    Ok(needs_record(root)
+        && root.size_bytes <= MAX_BACKGROUND_BYTES
+        && stored_hash(catalog, root)?.is_none())
 }
 
 /// Returns the content of a node, if it can have a record in one of the [`DERIVED_TABLES`].
@@ -183,7 +194,11 @@ struct Pass {
 
 impl Pass {
     fn new(first_digest: u64) -> Self {
-        let seen = SeenDigests { first: first_digest, last: u64::MAX, digests: BTreeSet::new() };
+        let seen = SeenDigests {
+            first: first_digest,
+            last: u64::MAX,
+            digests: BTreeSet::new(),
+        };
         Self {
             next_node: Some(NodeId::ROOT),
             last_version: None,
@@ -207,12 +222,16 @@ impl Pass {
                 self.last_version = None;
             }
             let resume_after = self.last_version.take();
-            match catalog
-                .node(id)
-                .and_then(|node| Ok((earlier_versions(catalog, &node, resume_after.as_ref())?, node)))
-            {
+            match catalog.node(id).and_then(|node| {
+                Ok((
+                    earlier_versions(catalog, &node, resume_after.as_ref())?,
+                    node,
+                ))
+            }) {
                 Ok((versions, node)) => {
-                    let roots = versions.iter().filter_map(|old| content_with_records(&old.node));
+                    let roots = versions
+                        .iter()
+                        .filter_map(|old| content_with_records(&old.node));
                     roots.for_each(|root| self.seen.add(root));
                     read += versions.len();
                     if versions.len() == PAGE_SIZE {
@@ -240,8 +259,13 @@ impl Pass {
         let table = DERIVED_TABLES[self.checked_tables];
         let page = catalog.records_page(table, self.last_checked_key.as_deref(), PAGE_SIZE)?;
         let stale = page.iter().filter(|(key, _)| !self.seen.may_contain(key));
-        let ops: Vec<Op> =
-            stale.map(|(key, _)| Op::SetRecord { table, key: key.clone(), value: None }).collect();
+        let ops: Vec<Op> = stale
+            .map(|(key, _)| Op::SetRecord {
+                table,
+                key: key.clone(),
+                value: None,
+            })
+            .collect();
         if !ops.is_empty() {
             // If the content reappears concurrently, the change feed reports it and it is hashed again.
             commit(catalog, clock.now(), ops)?;
@@ -299,7 +323,9 @@ impl SeenDigests {
 
 /// Returns the first eight bytes of a digest as a number.
 fn digest_prefix(digest: &[u8]) -> u64 {
-    digest.first_chunk().map_or(0, |start| u64::from_be_bytes(*start))
+    digest
+        .first_chunk()
+        .map_or(0, |start| u64::from_be_bytes(*start))
 }
 
 #[cfg(test)]
@@ -312,7 +338,10 @@ mod tests {
     use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 
     fn content(size_bytes: u64) -> ManifestRoot {
-        ManifestRoot { size_bytes, ..ManifestRoot::default() }
+        ManifestRoot {
+            size_bytes,
+            ..ManifestRoot::default()
+        }
     }
 
     #[test]
@@ -341,10 +370,14 @@ mod tests {
     fn scan_continues_past_a_damaged_node() {
         let clock = Clock::manual(Timestamp(0));
         let faults = Faults::default();
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let catalog = Faulty::new(catalog, faults.clone());
         let mut backlog = HashBacklog::default();
-        while !backlog.step(&catalog, &clock).expect("the catalog is readable") {}
+        while !backlog
+            .step(&catalog, &clock)
+            .expect("the catalog is readable")
+        {}
         let [_, intact] = ["damaged", "intact"].map(|name| {
             let mut hole = Manifest::default();
             hole.push(ChunkId::HOLE, 1);
@@ -354,19 +387,30 @@ mod tests {
                 mode: 0o644,
                 uid: 0,
                 gid: 0,
-                content: NodeContent::File(hole.to_root(|_, _| Ok(())).expect("the manifest root is built")),
+                content: NodeContent::File(
+                    hole.to_root(|_, _| Ok(()))
+                        .expect("the manifest root is built"),
+                ),
                 mtime: None,
                 draft: false,
             };
             let id = node.id;
             let name = Name::new(name).expect("the name is valid");
-            let ops = vec![Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) }];
+            let ops = vec![Op::Create {
+                parent: NodeId::ROOT,
+                name,
+                node: Box::new(node),
+            }];
             commit(&catalog, clock.now(), ops).expect("the file is created");
             id
         });
         // The change feed is read first, and then the node with the lowest id.
         faults.fail(StoreCall::Read, 1, 1, ErrorKind::Corrupt);
-        assert!(backlog.step(&catalog, &clock).expect("the catalog is readable"));
+        assert!(
+            backlog
+                .step(&catalog, &clock)
+                .expect("the catalog is readable")
+        );
         assert_eq!([backlog.pop(), backlog.pop()], [Some(intact), None]);
     }
 }

@@ -30,14 +30,21 @@ pub(super) fn needs_record(root: &ManifestRoot) -> bool {
 impl ContentHasher {
     /// Starts hashing the content under `root`. Fails with `Corrupt` if the manifest root is inconsistent.
     pub(super) fn new(root: &ManifestRoot) -> Result<Self> {
-        Ok(Self { root: root.clone(), cursor: ManifestCursor::new(root)?, hasher: blake3::Hasher::new() })
+        Ok(Self {
+            root: root.clone(),
+            cursor: ManifestCursor::new(root)?,
+            hasher: blake3::Hasher::new(),
+        })
     }
 
     /// Hashes up to 1 MiB more, and returns the hash once the end is reached. Holes need no I/O.
     ///
     /// # Errors
     /// `Corrupt`; any error from `get`, which reads a chunk.
-    pub(super) fn step(&mut self, get: impl Fn(&ChunkId) -> Result<Bytes>) -> Result<Option<ChunkId>> {
+    pub(super) fn step(
+        &mut self,
+        get: impl Fn(&ChunkId) -> Result<Bytes>,
+    ) -> Result<Option<ChunkId>> {
         let Some(bytes) = read_next_block(&mut self.cursor, self.hasher.count(), get)? else {
             return Ok(Some(ChunkId(*self.hasher.finalize().as_bytes())));
         };

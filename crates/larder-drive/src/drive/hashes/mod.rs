@@ -22,7 +22,9 @@ pub(crate) use background::BackgroundHasher;
 use super::content::read_next_block;
 use crate::{DriveDeps, HostedContents};
 use content_hasher::{ContentHasher, needs_record};
-use larder_core::{ChunkId, Error, ErrorKind, ManifestCursor, ManifestRoot, Result, Timestamp, stop};
+use larder_core::{
+    ChunkId, Error, ErrorKind, ManifestCursor, ManifestRoot, Result, Timestamp, stop,
+};
 use larder_store::catalog::{HostedContent, RawTable};
 use larder_store::{Catalog, Commit, Durability, Op};
 use parking_lot::Mutex;
@@ -49,14 +51,21 @@ fn stored_hash(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<Option<Chun
         Err(error) if error.kind() == ErrorKind::Corrupt => None,
         value => value?,
     };
-    Ok(value.and_then(|value| postcard::from_bytes(&value).ok()).map(|HashRecord::Whole(hash)| hash))
+    Ok(value
+        .and_then(|value| postcard::from_bytes(&value).ok())
+        .map(|HashRecord::Whole(hash)| hash))
 }
 
 /// Returns the operation that stores a content hash, to be committed to the project that has the content.
 /// Returns `None` if no record is needed, for example because the manifest root already contains the hash.
 pub fn store_hash_op(root: &ManifestRoot, hash: ChunkId) -> Option<Op> {
-    let value = Some(postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode"));
-    needs_record(root).then(|| Op::SetRecord { table: RawTable::Hashes, key: root.digest().to_vec(), value })
+    let value =
+        Some(postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode"));
+    needs_record(root).then(|| Op::SetRecord {
+        table: RawTable::Hashes,
+        key: root.digest().to_vec(),
+        value,
+    })
 }
 
 /// The content hashes of a project's files.
@@ -74,7 +83,12 @@ impl Hashes {
         hosted: Arc<HostedContents>,
         background: Arc<BackgroundHasher>,
     ) -> Self {
-        Self { deps, hosted, background, unfinished: Mutex::default() }
+        Self {
+            deps,
+            hosted,
+            background,
+            unfinished: Mutex::default(),
+        }
     }
 
     /// Returns the BLAKE3 hash of content in this project, or `None` if the hash is unknown. A server knows
@@ -110,7 +124,11 @@ impl Hashes {
         if !needs_record(root) || self.verified(root)?.is_some() {
             return self.get(root);
         }
-        let resumed = self.unfinished.lock().extract_if(.., |hasher| hasher.root == *root).next();
+        let resumed = self
+            .unfinished
+            .lock()
+            .extract_if(.., |hasher| hasher.root == *root)
+            .next();
         let mut hasher = resumed.map_or_else(|| ContentHasher::new(root), Ok)?;
         let deadline = Instant::now() + REQUEST_TIME_LIMIT;
         while Instant::now() < deadline && stop::check().is_ok() {
@@ -121,9 +139,11 @@ impl Hashes {
                 hash => hash?,
             };
             let Some(hash) = hash else { continue };
-            if let Err(error) =
-                commit(&*self.deps.catalog, self.deps.clock.now(), Vec::from_iter(store_hash_op(root, hash)))
-            {
+            if let Err(error) = commit(
+                &*self.deps.catalog,
+                self.deps.clock.now(),
+                Vec::from_iter(store_hash_op(root, hash)),
+            ) {
                 tracing::debug!(%error, "failed to store the hash");
             }
             return Ok(Some(hash));
@@ -131,7 +151,9 @@ impl Hashes {
         let mut unfinished = self.unfinished.lock();
         unfinished.insert(0, hasher);
         unfinished.truncate(MAX_UNFINISHED);
-        Err(Error::unavailable("the server is still computing the hash of the file"))
+        Err(Error::unavailable(
+            "the server is still computing the hash of the file",
+        ))
     }
 
     /// Streams the content through `visit`, for example to verify a hash other than BLAKE3. Returns false if
@@ -151,7 +173,9 @@ impl Hashes {
                     done_bytes += bytes.len() as u64;
                 }
                 Ok(None) => return Ok(true),
-                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => break,
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
+                    break;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -161,5 +185,7 @@ impl Hashes {
 
 /// Commits changes to hash records. They need not survive a power failure, because hashes can be recomputed.
 fn commit(catalog: &dyn Catalog, at: Timestamp, ops: Vec<Op>) -> Result<()> {
-    catalog.commit(Commit::new(at, ops, Durability::Process)).map(drop)
+    catalog
+        .commit(Commit::new(at, ops, Durability::Process))
+        .map(drop)
 }

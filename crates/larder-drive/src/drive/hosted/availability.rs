@@ -26,7 +26,9 @@ pub struct AvailabilityEstimator {
 
 impl Default for AvailabilityEstimator {
     fn default() -> Self {
-        Self { remaining_budget: AtomicUsize::new(EXTENTS_PER_RESPONSE) }
+        Self {
+            remaining_budget: AtomicUsize::new(EXTENTS_PER_RESPONSE),
+        }
     }
 }
 
@@ -38,7 +40,11 @@ impl AvailabilityEstimator {
     /// `Corrupt` for an invalid manifest; index errors.
     pub fn estimate(&self, chunks: &dyn ChunkStore, root: &ManifestRoot) -> Result<LocalState> {
         let remaining_budget = self.remaining_budget.load(Ordering::Relaxed);
-        let sample_size = if remaining_budget > 0 { SAMPLE_EXTENTS } else { SMALL_SAMPLE_EXTENTS };
+        let sample_size = if remaining_budget > 0 {
+            SAMPLE_EXTENTS
+        } else {
+            SMALL_SAMPLE_EXTENTS
+        };
         let mut cursor = ManifestCursor::new(root)?;
         let mut ids: Vec<ChunkId> = Vec::new();
         let mut offset = 0;
@@ -53,10 +59,14 @@ impl AvailabilityEstimator {
         }
         if offset < root.size_bytes {
             // Readers usually go front to back, so the last chunk is a good test for completeness.
-            let last = cursor.locate(root.size_bytes - 1, |page| fetch::local_page(chunks, page))?;
+            let last =
+                cursor.locate(root.size_bytes - 1, |page| fetch::local_page(chunks, page))?;
             ids.extend(last.map(|entry| entry.located().extent.id));
         }
-        self.remaining_budget.store(remaining_budget.saturating_sub(ids.len()), Ordering::Relaxed);
+        self.remaining_budget.store(
+            remaining_budget.saturating_sub(ids.len()),
+            Ordering::Relaxed,
+        );
         ids.retain(|id| !id.is_hole());
         Ok(match chunks.missing(&ids)?.len() {
             0 => LocalState::Available,

@@ -4,7 +4,8 @@
 use super::HostedContents;
 use crate::retry_on_conflict;
 use larder_core::{
-    Error, ErrorKind, KeepHosted, ManifestRoot, Node, NodeContent, NodeId, PageWalk, Result, manifest, stop,
+    Error, ErrorKind, KeepHosted, ManifestRoot, Node, NodeContent, NodeId, PageWalk, Result,
+    manifest, stop,
 };
 use larder_store::catalog::HostedContent;
 use larder_store::{Committed, Expect, Lease, Op};
@@ -45,13 +46,22 @@ impl HostedContents {
         let is_outdated = Cell::new(false);
         let attempt = || {
             is_outdated.set(false);
-            let RecordUpdates { preconditions, records, incomplete_files, lease: _lease, .. } =
-                self.collect_record_updates(&ops, are_copies)?;
-            let outcome = commit([&expect[..], &preconditions].concat(), [&ops[..], &records].concat());
+            let RecordUpdates {
+                preconditions,
+                records,
+                incomplete_files,
+                lease: _lease,
+                ..
+            } = self.collect_record_updates(&ops, are_copies)?;
+            let outcome = commit(
+                [&expect[..], &preconditions].concat(),
+                [&ops[..], &records].concat(),
+            );
             is_outdated.set(outcome.is_err() && self.any_record_changed(&preconditions)?);
             outcome.map(|committed| (committed, incomplete_files))
         };
-        let (committed, incomplete_files) = retry_on_conflict(|_: &Error| is_outdated.get(), attempt)?;
+        let (committed, incomplete_files) =
+            retry_on_conflict(|_: &Error| is_outdated.get(), attempt)?;
         self.fetch_remainder(&incomplete_files);
         Ok(committed)
     }
@@ -117,7 +127,9 @@ impl HostedContents {
         updates.preconditions.push(expect);
         let record = match hosted {
             Some(hosted) => Some(self.updated_record(root, hosted)?),
-            None => self.record_for_derived_content(root, (!is_new).then_some(file), &updates.lease)?,
+            None => {
+                self.record_for_derived_content(root, (!is_new).then_some(file), &updates.lease)?
+            }
         };
         let Some(record) = record else { return Ok(()) };
         updates.records.push(record.to_op(root));
@@ -135,8 +147,17 @@ impl HostedContents {
         // If the content is fully local, always keep it: the user may have uploaded it, and may now rely on
         // the server to store it.
         let is_kept = hosted.keep == KeepHosted::Always || !self.is_incomplete(root)?;
-        let keep = if is_kept { KeepHosted::Always } else { hosted.keep };
-        Ok(HostedContent { last_referenced_at, is_committed: true, keep, ..hosted })
+        let keep = if is_kept {
+            KeepHosted::Always
+        } else {
+            hosted.keep
+        };
+        Ok(HostedContent {
+            last_referenced_at,
+            is_committed: true,
+            keep,
+            ..hosted
+        })
     }
 
     /// Returns a new record for content that has no known host devices, if it needs a record. `modified_file`
@@ -164,7 +185,8 @@ impl HostedContents {
         if !self.has_missing_chunks(root, pages, shared_chunk_lease, &|_| true)? {
             return Ok(None);
         }
-        let hosted = modified_file.map_or(Ok(None), |modified_file| self.newest_record(modified_file))?;
+        let hosted =
+            modified_file.map_or(Ok(None), |modified_file| self.newest_record(modified_file))?;
         let hosted = hosted.ok_or_else(|| {
             let message = "the content refers to parts of a file that only a device has";
             Error::new(ErrorKind::Conflict, message).with_hint("copy the whole file first")
@@ -191,8 +213,12 @@ impl HostedContents {
             }
             // Each page at this level covers about a thousand lower pages.
             let body = self.deps.chunks.get(&page.id).ok();
-            let child_pages = body.and_then(|body| manifest::decode_page(&body, page.len_bytes).ok());
-            child_pages.iter().flatten().for_each(|page| pages.skip(page.id, previous.depth - 1));
+            let child_pages =
+                body.and_then(|body| manifest::decode_page(&body, page.len_bytes).ok());
+            child_pages
+                .iter()
+                .flatten()
+                .for_each(|page| pages.skip(page.id, previous.depth - 1));
         }
     }
 }

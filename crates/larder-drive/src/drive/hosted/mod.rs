@@ -51,7 +51,11 @@ pub struct HostedContents {
 
 impl HostedContents {
     pub(super) fn new(deps: DriveDeps) -> Self {
-        Self { deps, fetcher: OnceLock::new(), chunk_finder: OnceLock::new() }
+        Self {
+            deps,
+            fetcher: OnceLock::new(),
+            chunk_finder: OnceLock::new(),
+        }
     }
 
     /// Enables repairing lost chunks with the data that `find` returns. Does nothing if already enabled.
@@ -64,7 +68,10 @@ impl HostedContents {
     pub fn heal(&self, id: &ChunkId) -> Option<Bytes> {
         let body = self.chunk_finder.get()?(id).filter(|body| ChunkId::from_body(body) == *id)?;
         let chunks = &self.deps.chunks;
-        match chunks.repair(&chunks.lease(), id, &body).and_then(|()| chunks.sync()) {
+        match chunks
+            .repair(&chunks.lease(), id, &body)
+            .and_then(|()| chunks.sync())
+        {
             Ok(()) => tracing::warn!(chunk = %id, "recovered a lost chunk from a device"),
             Err(error) => tracing::error!(chunk = %id, %error, "failed to store a fetched chunk"),
         }
@@ -73,12 +80,25 @@ impl HostedContents {
 
     /// Enables fetching missing chunks from `source`. `cache` limits how many fetched chunks are stored. Does
     /// nothing if a source is already set.
-    pub fn enable_fetching(&self, source: Arc<dyn ChunkSource>, cache: &Arc<HostedCache>) -> Result<()> {
+    pub fn enable_fetching(
+        &self,
+        source: Arc<dyn ChunkSource>,
+        cache: &Arc<HostedCache>,
+    ) -> Result<()> {
         if self.fetcher.get().is_none() {
-            let deps = DriveDeps { chunks: cache.wrap(self.deps.chunks.clone()), ..self.deps.clone() };
-            let settings = fetch::FetchSettings { deadline: READ_DEADLINE, pause_blocks_readers: false };
+            let deps = DriveDeps {
+                chunks: cache.wrap(self.deps.chunks.clone()),
+                ..self.deps.clone()
+            };
+            let settings = fetch::FetchSettings {
+                deadline: READ_DEADLINE,
+                pause_blocks_readers: false,
+            };
             // If another thread won the race, dropping this fetcher stops its threads.
-            drop(self.fetcher.set(Fetcher::start_from(source, &deps, settings)?));
+            drop(
+                self.fetcher
+                    .set(Fetcher::start_from(source, &deps, settings)?),
+            );
         }
         Ok(())
     }
@@ -103,24 +123,32 @@ impl HostedContents {
 
     /// Returns true if the content is in a folder on the server's own disk, so that reading it is cheap.
     pub fn is_in_place(&self) -> bool {
-        self.fetcher().is_some_and(|fetcher| fetcher.source().is_in_place())
+        self.fetcher()
+            .is_some_and(|fetcher| fetcher.source().is_in_place())
     }
 
     /// Reads a chunk of `file` from the folder that the project shows in place. Returns `None` if there is no
     /// such folder, or its disk is missing.
     pub(super) fn read_in_place(&self, file: NodeId, id: &ChunkId) -> Option<Result<Bytes>> {
         let fetcher = self.fetcher()?;
-        (self.is_in_place() && fetcher.source().rejection(file).is_none()).then(|| fetcher.chunk(file, id))
+        (self.is_in_place() && fetcher.source().rejection(file).is_none())
+            .then(|| fetcher.chunk(file, id))
     }
 
     /// Returns the name of a host device, or an empty string if the device has been removed.
     pub fn device_name(&self, id: &str) -> Result<String> {
-        self.fetcher().map_or_else(|| Ok(String::new()), |fetcher| fetcher.source().device_name(id))
+        self.fetcher().map_or_else(
+            || Ok(String::new()),
+            |fetcher| fetcher.source().device_name(id),
+        )
     }
 
     /// Returns the names of the devices that published a file, omitting removed devices.
     pub(super) fn device_names(&self, file: &Node) -> Result<Vec<String>> {
-        let hosts = self.record(file)?.map(|hosted| hosted.hosts).unwrap_or_default();
+        let hosts = self
+            .record(file)?
+            .map(|hosted| hosted.hosts)
+            .unwrap_or_default();
         let devices: BTreeSet<String> = hosts.into_iter().map(|host| host.device).collect();
         let names = devices.iter().map(|device| self.device_name(device));
         let mut names = names.collect::<Result<Vec<String>>>()?;
@@ -132,7 +160,11 @@ impl HostedContents {
     /// whose manifests may list other projects' chunks.
     pub(super) fn possesses(&self, id: &ChunkId) -> bool {
         !self.is_enabled()
-            || self.deps.chunks.missing(std::slice::from_ref(id)).is_ok_and(|missing| missing.is_empty())
+            || self
+                .deps
+                .chunks
+                .missing(std::slice::from_ref(id))
+                .is_ok_and(|missing| missing.is_empty())
     }
 
     /// Checks that a file is currently readable: either a host device is online, or every chunk is available
@@ -141,18 +173,30 @@ impl HostedContents {
     /// # Errors
     /// `Unavailable`, naming the host devices; index errors.
     pub fn check_reachable(&self, file: &Node) -> Result<()> {
-        let Some((fetcher, root)) = self.fetcher().zip(file.manifest_root()) else { return Ok(()) };
+        let Some((fetcher, root)) = self.fetcher().zip(file.manifest_root()) else {
+            return Ok(());
+        };
         if self.record(file)?.is_none() {
             return Ok(());
         }
-        let Some(rejection) = fetcher.source().rejection(file.id) else { return Ok(()) };
-        if self.needs_host(root)? { Err(rejection) } else { Ok(()) }
+        let Some(rejection) = fetcher.source().rejection(file.id) else {
+            return Ok(());
+        };
+        if self.needs_host(root)? {
+            Err(rejection)
+        } else {
+            Ok(())
+        }
     }
 
     /// Like [`HostedContents::check_reachable`], for specific chunks of file `file`.
     pub fn check_chunks(&self, file: NodeId, ids: &[ChunkId]) -> Result<()> {
         match self.fetcher() {
-            Some(fetcher) if !fetcher.source().are_cached_on_devices(&self.deps.chunks.missing(ids)?) => {
+            Some(fetcher)
+                if !fetcher
+                    .source()
+                    .are_cached_on_devices(&self.deps.chunks.missing(ids)?) =>
+            {
                 fetcher.source().rejection(file).map_or(Ok(()), Err)
             }
             _ => Ok(()),
@@ -173,9 +217,12 @@ impl HostedContents {
     /// Same as [`HostedContents::is_incomplete`].
     pub fn needs_host(&self, root: &ManifestRoot) -> Result<bool> {
         let has_copies = |ids: &[ChunkId]| {
-            self.fetcher().is_some_and(|fetcher| fetcher.source().are_cached_on_devices(ids))
+            self.fetcher()
+                .is_some_and(|fetcher| fetcher.source().are_cached_on_devices(ids))
         };
-        self.has_missing_chunks(root, PageWalk::default(), None, &|missing| !has_copies(missing))
+        self.has_missing_chunks(root, PageWalk::default(), None, &|missing| {
+            !has_copies(missing)
+        })
     }
 
     /// Like [`HostedContents::is_incomplete`], but ignores the manifest pages that the walk `pages` skips. If
@@ -195,7 +242,10 @@ impl HostedContents {
             Ok(body)
         };
         pages.visit(root, read, |extents, _| {
-            let ids = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole());
+            let ids = extents
+                .iter()
+                .map(|extent| extent.id)
+                .filter(|id| !id.is_hole());
             let ids: Vec<ChunkId> = ids.collect();
             if let Some(lease) = lease {
                 // Lease before the lookup, so that chunks found to be present stay present.
@@ -233,7 +283,9 @@ impl HostedContents {
             self.deps.chunks.prefetch(upcoming);
             return true;
         };
-        let Some(fetcher) = self.fetcher().filter(|_| self.is_enabled()) else { return false };
+        let Some(fetcher) = self.fetcher().filter(|_| self.is_enabled()) else {
+            return false;
+        };
         // Ignore index errors here, because the read itself will report them.
         let mut missing = self.deps.chunks.missing(needed).unwrap_or_default();
         missing.retain(|id| fetcher.take_fetched(id, 0).is_none());
@@ -242,13 +294,23 @@ impl HostedContents {
         }
         let mut seen = HashSet::new();
         let mut deduplicate = |ids: &[ChunkId]| -> Chunks {
-            ids.iter().filter(|id| seen.insert(**id)).map(|id| (*id, ASSUMED_CHUNK_BYTES)).collect()
+            ids.iter()
+                .filter(|id| seen.insert(**id))
+                .map(|id| (*id, ASSUMED_CHUNK_BYTES))
+                .collect()
         };
         let chunks = deduplicate(&missing);
-        let limit = if self.is_in_place() { IN_PLACE_READ_AHEAD_CHUNKS } else { usize::MAX };
+        let limit = if self.is_in_place() {
+            IN_PLACE_READ_AHEAD_CHUNKS
+        } else {
+            usize::MAX
+        };
         let upcoming = &upcoming[..upcoming.len().min(limit)];
         // The request filters out chunks that are already local.
-        let wanted = MissingChunks { upcoming: deduplicate(upcoming), ..MissingChunks::new(file, chunks) };
+        let wanted = MissingChunks {
+            upcoming: deduplicate(upcoming),
+            ..MissingChunks::new(file, chunks)
+        };
         fetcher.request(wanted, Box::new(move |bodies| on_done(bodies.map(drop))));
         true
     }
@@ -276,14 +338,20 @@ impl HostedContents {
         retry_on_conflict(is_concurrent_change, || {
             let (existing_record, precondition) =
                 HostedContent::read_with_precondition(&*self.deps.catalog, root)?;
-            let mut hosts = if existing_record.is_none() { hosts()? } else { Vec::new() };
+            let mut hosts = if existing_record.is_none() {
+                hosts()?
+            } else {
+                Vec::new()
+            };
             if hosts.is_empty() {
                 return Ok(());
             }
             hosts.truncate(MAX_HOSTS);
             let keep = KeepHosted::Always;
-            let record =
-                HostedContent { is_derived: true, ..HostedContent::new(self.deps.clock.now(), keep, hosts) };
+            let record = HostedContent {
+                is_derived: true,
+                ..HostedContent::new(self.deps.clock.now(), keep, hosts)
+            };
             let preconditions = vec![precondition];
             let ops = vec![record.to_op(root)];
             let commit = Commit {
@@ -301,8 +369,12 @@ impl HostedContents {
     /// The host devices do not know about the modification and may drop those chunks. Runs in the background,
     /// and gives up if no host device is reachable for a week.
     fn fetch_remainder(&self, files: &[NodeId]) {
-        let Some(fetcher) = self.fetcher().filter(|_| !files.is_empty()) else { return };
-        if let Err(error) = fetcher.request_without_scan(files, lowest_priority(), REMAINDER_TIMEOUT) {
+        let Some(fetcher) = self.fetcher().filter(|_| !files.is_empty()) else {
+            return;
+        };
+        if let Err(error) =
+            fetcher.request_without_scan(files, lowest_priority(), REMAINDER_TIMEOUT)
+        {
             tracing::warn!(files = files.len(), %error, "failed to request the remaining chunks of modified files");
         }
     }
@@ -310,7 +382,8 @@ impl HostedContents {
     /// Returns the operation that persists the request made by `fetch_remainder`, so that it survives a
     /// restart.
     fn remainder_request_op(&self, file: NodeId) -> Option<Op> {
-        self.fetcher().map(|fetcher| fetcher.request_op(file, lowest_priority(), REMAINDER_TIMEOUT))
+        self.fetcher()
+            .map(|fetcher| fetcher.request_op(file, lowest_priority(), REMAINDER_TIMEOUT))
     }
 }
 

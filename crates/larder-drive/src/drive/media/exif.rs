@@ -24,8 +24,13 @@ impl Exif<'_> {
         info.camera = camera_name(self.text(first, MAKE), self.text(first, MODEL));
         let directory = self.number(self.entry(first, EXIF_DIRECTORY)? + 8, 4)?;
         DATES.into_iter().find_map(|(date_tag, zone_tag)| {
-            let date = self.text(directory, date_tag)?.replacen(':', "-", 2).replace(' ', "T");
-            let zoned = self.text(directory, zone_tag).and_then(|zone| parse_time(&format!("{date}{zone}")));
+            let date = self
+                .text(directory, date_tag)?
+                .replacen(':', "-", 2)
+                .replace(' ', "T");
+            let zoned = self
+                .text(directory, zone_tag)
+                .and_then(|zone| parse_time(&format!("{date}{zone}")));
             info.taken_at = Some(zoned.or_else(|| parse_time(&format!("{date}Z")))?);
             info.is_local_time = zoned.is_none();
             Some(())
@@ -40,21 +45,31 @@ impl Exif<'_> {
     /// Returns the offset of the entry for `tag` in the directory at offset `directory`.
     fn entry(&self, directory: u32, tag: u32) -> Option<usize> {
         let count = self.number(directory as usize, 2)? as usize;
-        let mut offsets = (directory as usize + 2..self.0.len()).step_by(ENTRY_BYTES).take(count);
+        let mut offsets = (directory as usize + 2..self.0.len())
+            .step_by(ENTRY_BYTES)
+            .take(count);
         offsets.find(|offset| self.number(*offset, 2) == Some(tag))
     }
 
     fn text(&self, directory: u32, tag: u32) -> Option<String> {
         let entry = self.entry(directory, tag)?;
         let length = self.number(entry + 4, 4)? as usize;
-        let start = if length <= 4 { entry + 8 } else { self.number(entry + 8, 4)? as usize };
+        let start = if length <= 4 {
+            entry + 8
+        } else {
+            self.number(entry + 8, 4)? as usize
+        };
         clean_text(self.0.get(start..)?.get(..length.min(MAX_TEXT_BYTES))?)
     }
 
     fn number(&self, offset: usize, length: usize) -> Option<u32> {
         let bytes = self.0.get(offset..)?.get(..length)?.iter();
         let append = |number: u32, byte: &u8| number << 8 | u32::from(*byte);
-        Some(if self.0.starts_with(b"II") { bytes.rfold(0, append) } else { bytes.fold(0, append) })
+        Some(if self.0.starts_with(b"II") {
+            bytes.rfold(0, append)
+        } else {
+            bytes.fold(0, append)
+        })
     }
 }
 
@@ -67,9 +82,15 @@ pub(super) fn clean_text(bytes: &[u8]) -> Option<String> {
 
 /// Joins make and model, unless the model repeats the make, as `NIKON D70` by `NIKON CORPORATION` does.
 pub(super) fn camera_name(make: Option<String>, model: Option<String>) -> Option<String> {
-    let (Some(make), Some(model)) = (&make, &model) else { return model.or(make) };
+    let (Some(make), Some(model)) = (&make, &model) else {
+        return model.or(make);
+    };
     let brand = make.split(' ').next()?.to_lowercase();
-    Some(if model.to_lowercase().starts_with(&brand) { model.clone() } else { format!("{make} {model}") })
+    Some(if model.to_lowercase().starts_with(&brand) {
+        model.clone()
+    } else {
+        format!("{make} {model}")
+    })
 }
 
 /// Parses an ISO 8601 time with an offset.
@@ -79,5 +100,8 @@ pub(super) fn parse_time(text: &str) -> Option<Timestamp> {
 
 /// Returns `None` for a time that is out of range, or zero because the camera's clock was not set.
 pub(super) fn from_unix_seconds(seconds: i64) -> Option<Timestamp> {
-    seconds.checked_mul(SECOND_NS).filter(|_| seconds != 0).map(Timestamp)
+    seconds
+        .checked_mul(SECOND_NS)
+        .filter(|_| seconds != 0)
+        .map(Timestamp)
 }

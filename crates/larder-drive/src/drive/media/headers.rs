@@ -22,7 +22,12 @@ const MP4_EPOCH_S: u64 = 2_082_844_800;
 pub(super) fn parse(size_bytes: u64, read: &mut dyn FnMut(u64) -> Option<Bytes>) -> MediaInfo {
     // This leaves room to add header lengths to any offset in the file.
     let size_bytes = size_bytes.min(u64::MAX / 2);
-    let mut parser = Parser { read, size_bytes, reads_left: MAX_READS, info: MediaInfo::default() };
+    let mut parser = Parser {
+        read,
+        size_bytes,
+        reads_left: MAX_READS,
+        info: MediaInfo::default(),
+    };
     parser.file();
     parser.info
 }
@@ -38,13 +43,18 @@ impl Parser<'_> {
     fn file(&mut self) -> Option<()> {
         match self.bytes(0, 12)?[..] {
             [0xff, 0xd8, ..] => self.jpeg(),
-            [b'I', b'I', 42, 0, ..] | [b'M', b'M', 0, 42, ..] => self.exif(0..self.size_bytes).map(drop),
+            [b'I', b'I', 42, 0, ..] | [b'M', b'M', 0, 42, ..] => {
+                self.exif(0..self.size_bytes).map(drop)
+            }
             [0x89, b'P', b'N', b'G', ..] => {
                 let size = (self.number(16, 4)?, self.number(20, 4)?);
                 self.set_dimensions(size, false)
             }
             [b'G', b'I', b'F', _, _, _, w0, w1, h0, h1, ..] => {
-                let size = (u16::from_le_bytes([w0, w1]).into(), u16::from_le_bytes([h0, h1]).into());
+                let size = (
+                    u16::from_le_bytes([w0, w1]).into(),
+                    u16::from_le_bytes([h0, h1]).into(),
+                );
                 self.set_dimensions(size, false)
             }
             // Old QuickTime files have no signature.
@@ -56,7 +66,9 @@ impl Parser<'_> {
         let mut offset = 2;
         let mut orientation = None;
         loop {
-            let [0xff, marker, high, low] = self.bytes(offset, 4)?[..] else { return None };
+            let [0xff, marker, high, low] = self.bytes(offset, 4)?[..] else {
+                return None;
+            };
             let mut end = offset + 2 + u64::from(u16::from_be_bytes([high, low]));
             match marker {
                 // A fill byte.
@@ -77,7 +89,10 @@ impl Parser<'_> {
 
     /// Reads the Exif data in `range`, and returns its orientation.
     fn exif(&mut self, range: Range<u64>) -> Option<u32> {
-        let bytes = self.bytes(range.start, range.end.checked_sub(range.start)?.min(MAX_EXIF_BYTES))?;
+        let bytes = self.bytes(
+            range.start,
+            range.end.checked_sub(range.start)?.min(MAX_EXIF_BYTES),
+        )?;
         Exif(&bytes).read_into(&mut self.info);
         Exif(&bytes).orientation()
     }
@@ -124,7 +139,9 @@ impl Parser<'_> {
         let meta = self.find_box(movie, b"meta")?;
         let [date, make, model] =
             ["creationdate", "make", "model"].map(|key| self.quicktime_value(&meta, key));
-        self.info.taken_at = date.and_then(|date| parse_time(&date)).or(self.info.taken_at);
+        self.info.taken_at = date
+            .and_then(|date| parse_time(&date))
+            .or(self.info.taken_at);
         self.info.camera = camera_name(make, model);
         Some(())
     }
@@ -152,7 +169,10 @@ impl Parser<'_> {
         while let Some((kind, body)) = self.next_box(&mut rest) {
             match &kind {
                 b"ispe" => {
-                    size = size.max((self.number(body.start + 4, 4)?, self.number(body.start + 8, 4)?))
+                    size = size.max((
+                        self.number(body.start + 4, 4)?,
+                        self.number(body.start + 8, 4)?,
+                    ))
                 }
                 b"irot" => is_sideways |= self.number(body.start, 1)? % 2 == 1,
                 _ => {}
@@ -163,11 +183,20 @@ impl Parser<'_> {
 
     fn image_exif(&mut self, meta: Range<u64>) -> Option<()> {
         let items = self.find_box(meta.clone(), b"iinf")?;
-        let mut rest = skip(&items, if self.number(items.start, 1)? == 0 { 6 } else { 8 });
+        let mut rest = skip(
+            &items,
+            if self.number(items.start, 1)? == 0 {
+                6
+            } else {
+                8
+            },
+        );
         loop {
             let (_, item) = self.next_box(&mut rest)?;
             // Version 2, flags, the item's ID, a protection index, and the type.
-            if let [2, _, _, _, high, low, _, _, b'E', b'x', b'i', b'f'] = self.bytes(item.start, 12)?[..] {
+            if let [2, _, _, _, high, low, _, _, b'E', b'x', b'i', b'f'] =
+                self.bytes(item.start, 12)?[..]
+            {
                 let data = self.locate_item(meta, u16::from_be_bytes([high, low]).into())?;
                 let prefix_bytes = self.number(data.start, 4)?;
                 return self.exif(skip(&data, 4 + prefix_bytes)).map(drop);
@@ -180,8 +209,13 @@ impl Parser<'_> {
         let table = self.find_box(meta, b"iloc")?;
         let version = self.number(table.start, 1)?;
         let sizes = self.number(table.start + 4, 2)?;
-        let [offset_bytes, length_bytes, base_bytes] = [12, 8, 4].map(|shift| (sizes >> shift) & 15);
-        let (method_bytes, index_bytes) = if version == 0 { (0, 0) } else { (2, sizes & 15) };
+        let [offset_bytes, length_bytes, base_bytes] =
+            [12, 8, 4].map(|shift| (sizes >> shift) & 15);
+        let (method_bytes, index_bytes) = if version == 0 {
+            (0, 0)
+        } else {
+            (2, sizes & 15)
+        };
         let id_bytes = if version < 2 { 2 } else { 4 };
         let mut entry = table.start + 6 + id_bytes;
         while entry < table.end {
@@ -193,7 +227,8 @@ impl Parser<'_> {
                 let start = self.number(base, base_bytes)?.checked_add(offset)?;
                 return Some(start..start.checked_add(length)?);
             }
-            entry = extents + self.number(extents - 2, 2)? * (index_bytes + offset_bytes + length_bytes);
+            entry = extents
+                + self.number(extents - 2, 2)? * (index_bytes + offset_bytes + length_bytes);
         }
         None
     }
@@ -210,7 +245,10 @@ impl Parser<'_> {
 
     /// Removes the first box from `rest`, and returns its kind and body.
     fn next_box(&mut self, rest: &mut Range<u64>) -> Option<([u8; 4], Range<u64>)> {
-        let available_bytes = rest.end.checked_sub(rest.start).filter(|bytes| *bytes >= 8)?;
+        let available_bytes = rest
+            .end
+            .checked_sub(rest.start)
+            .filter(|bytes| *bytes >= 8)?;
         let header = self.number(rest.start, 8)?;
         let (header_bytes, box_bytes) = match header >> 32 {
             0 => (8, available_bytes),
@@ -226,18 +264,35 @@ impl Parser<'_> {
     }
 
     fn set_dimensions(&mut self, (width, height): (u64, u64), is_sideways: bool) -> Option<()> {
-        let [width, height] = [width, height].map(|side| u32::try_from(side).ok().filter(|side| *side > 0));
-        self.info.dimensions = Some(if is_sideways { (height?, width?) } else { (width?, height?) });
+        let [width, height] =
+            [width, height].map(|side| u32::try_from(side).ok().filter(|side| *side > 0));
+        self.info.dimensions = Some(if is_sideways {
+            (height?, width?)
+        } else {
+            (width?, height?)
+        });
         Some(())
     }
 
     fn text(&mut self, range: Range<u64>) -> Option<String> {
-        clean_text(&self.bytes(range.start, range.end.checked_sub(range.start)?.min(MAX_TEXT_BYTES as u64))?)
+        clean_text(
+            &self.bytes(
+                range.start,
+                range
+                    .end
+                    .checked_sub(range.start)?
+                    .min(MAX_TEXT_BYTES as u64),
+            )?,
+        )
     }
 
     /// Reads a big-endian number of `length` bytes.
     fn number(&mut self, offset: u64, length: u64) -> Option<u64> {
-        Some(self.bytes(offset, length)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+        Some(
+            self.bytes(offset, length)?
+                .iter()
+                .fold(0, |number, byte| number << 8 | u64::from(*byte)),
+        )
     }
 
     /// Reads exactly `length` bytes.
@@ -268,7 +323,9 @@ mod tests {
 
     fn info(file: &[u8]) -> MediaInfo {
         let file = Bytes::copy_from_slice(file);
-        parse(file.len() as u64, &mut |offset| Some(file.slice(offset as usize..)))
+        parse(file.len() as u64, &mut |offset| {
+            Some(file.slice(offset as usize..))
+        })
     }
 
     fn boxed(kind: &[u8], parts: &[&[u8]]) -> Vec<u8> {
@@ -277,14 +334,51 @@ mod tests {
     }
 
     fn heic() -> Vec<u8> {
-        let data = boxed(b"mdat", &[b"\0\0\0\x06Exif\0\0", &exif("2019:07:11 12:00:00", "+02:00")]);
+        let data = boxed(
+            b"mdat",
+            &[
+                b"\0\0\0\x06Exif\0\0",
+                &exif("2019:07:11 12:00:00", "+02:00"),
+            ],
+        );
         let size = |width, height| boxed(b"ispe", &[&[0; 4], &[0, 0, 0, width, 0, 0, 0, height]]);
-        let properties = boxed(b"ipco", &[&size(8, 8), &size(40, 30), &boxed(b"irot", &[&[3]])]);
+        let properties = boxed(
+            b"ipco",
+            &[&size(8, 8), &size(40, 30), &boxed(b"irot", &[&[3]])],
+        );
         let item = |id, kind: &[u8]| boxed(b"infe", &[&[2, 0, 0, 0, 0, id, 0, 0], kind]);
-        let items = boxed(b"iinf", &[&[0, 0, 0, 0, 0, 2], &item(1, b"hvc1"), &item(2, b"Exif")]);
-        let place = |id, offset| [0, id, 0, 0, 0, 0, 0, 1, 0, 0, 0, offset, 0, 0, 0, data.len() as u8 - 8];
-        let places = boxed(b"iloc", &[&[1, 0, 0, 0, 0x44, 0, 0, 2], &place(1, 0), &place(2, 20)]);
-        let meta = boxed(b"meta", &[&[0; 4], &items, &places, &boxed(b"iprp", &[&properties])]);
+        let items = boxed(
+            b"iinf",
+            &[&[0, 0, 0, 0, 0, 2], &item(1, b"hvc1"), &item(2, b"Exif")],
+        );
+        let place = |id, offset| {
+            [
+                0,
+                id,
+                0,
+                0,
+                0,
+                0,
+                0,
+                1,
+                0,
+                0,
+                0,
+                offset,
+                0,
+                0,
+                0,
+                data.len() as u8 - 8,
+            ]
+        };
+        let places = boxed(
+            b"iloc",
+            &[&[1, 0, 0, 0, 0x44, 0, 0, 2], &place(1, 0), &place(2, 20)],
+        );
+        let meta = boxed(
+            b"meta",
+            &[&[0; 4], &items, &places, &boxed(b"iprp", &[&properties])],
+        );
         [boxed(b"ftyp", &[b"heic"]), data, meta].concat()
     }
 
@@ -292,15 +386,32 @@ mod tests {
     fn video(created_s: u32, meta: &[u8]) -> Vec<u8> {
         let track = |size: &[u8]| boxed(b"trak", &[&boxed(b"tkhd", &[&[0; 76], size])]);
         let header = boxed(b"mvhd", &[&[0; 4], &created_s.to_be_bytes()]);
-        let movie = boxed(b"moov", &[&header, &track(&[0; 8]), &track(&[0, 40, 0, 0, 0, 30, 0, 0]), meta]);
-        [boxed(b"ftyp", &[b"qt  "]), boxed(b"mdat", &[&[7; 20]]), movie].concat()
+        let movie = boxed(
+            b"moov",
+            &[
+                &header,
+                &track(&[0; 8]),
+                &track(&[0, 40, 0, 0, 0, 30, 0, 0]),
+                meta,
+            ],
+        );
+        [
+            boxed(b"ftyp", &[b"qt  "]),
+            boxed(b"mdat", &[&[7; 20]]),
+            movie,
+        ]
+        .concat()
     }
 
     fn exported_video() -> Vec<u8> {
         let key = |name: &[u8]| boxed(b"mdta", &[b"com.apple.quicktime.", name]);
-        let value = |index, text: &[u8]| boxed(&[0, 0, 0, index], &[&boxed(b"data", &[&[0; 8], text])]);
+        let value =
+            |index, text: &[u8]| boxed(&[0, 0, 0, index], &[&boxed(b"data", &[&[0; 8], text])]);
         let keys = boxed(b"keys", &[&[0; 8], &key(b"model"), &key(b"creationdate")]);
-        let values = boxed(b"ilst", &[&value(1, b"LG G6"), &value(2, b"2019-07-11T12:00:00+0200")]);
+        let values = boxed(
+            b"ilst",
+            &[&value(1, b"LG G6"), &value(2, b"2019-07-11T12:00:00+0200")],
+        );
         video(u32::MAX, &boxed(b"meta", &[&keys, &values]))
     }
 
@@ -312,17 +423,37 @@ mod tests {
             dimensions: Some((30, 40)),
             camera: Some("LG G6".to_owned()),
         };
-        for file in [jpeg("2019:07:11 12:00:00", "+02:00"), heic(), exported_video()] {
+        for file in [
+            jpeg("2019:07:11 12:00:00", "+02:00"),
+            heic(),
+            exported_video(),
+        ] {
             assert_eq!(info(&file), expected);
         }
-        assert_eq!(info(&video(3_645_684_000, b"")), MediaInfo { camera: None, ..expected });
+        assert_eq!(
+            info(&video(3_645_684_000, b"")),
+            MediaInfo {
+                camera: None,
+                ..expected
+            }
+        );
         let without_zone = jpeg("2019:07:11 10:00:00", "   :  ");
-        assert_eq!(info(&without_zone), MediaInfo { is_local_time: true, ..expected });
+        assert_eq!(
+            info(&without_zone),
+            MediaInfo {
+                is_local_time: true,
+                ..expected
+            }
+        );
     }
 
     #[test]
     fn ignores_dates_that_are_unset_or_out_of_range() {
-        for date in ["0000:00:00 00:00:00", "    :  :     :  :  ", "9000:01:01 00:00:00"] {
+        for date in [
+            "0000:00:00 00:00:00",
+            "    :  :     :  :  ",
+            "9000:01:01 00:00:00",
+        ] {
             assert_eq!(info(&jpeg(date, "+00:00")).taken_at, None, "{date}");
         }
         assert_eq!(info(&video(0, b"")).taken_at, None);
@@ -340,6 +471,13 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        fuzz(&[jpeg("2019:07:11 12:00:00", "+02:00"), heic(), exported_video()], info);
+        fuzz(
+            &[
+                jpeg("2019:07:11 12:00:00", "+02:00"),
+                heic(),
+                exported_video(),
+            ],
+            info,
+        );
     }
 }

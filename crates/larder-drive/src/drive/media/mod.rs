@@ -18,7 +18,8 @@ use crate::indexing::INDEXING_TIMEOUT;
 use crate::{Clock, HostedContents};
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, ErrorKind, ManifestCursor, ManifestRoot, Name, Node, NodeId, Result, Timestamp, stop,
+    ChunkId, Error, ErrorKind, ManifestCursor, ManifestRoot, Name, Node, NodeId, Result, Timestamp,
+    stop,
 };
 use larder_store::catalog::RawTable;
 use larder_store::{Catalog, ChunkStore, Commit, DirEntry, Durability, Op};
@@ -30,8 +31,8 @@ use std::time::Instant;
 
 /// The file name extensions of photos and videos.
 const EXTENSIONS: [&str; 20] = [
-    "jpg", "jpeg", "heic", "heif", "avif", "png", "gif", "webp", "tif", "tiff", "bmp", "mp4", "m4v", "mov",
-    "3gp", "mkv", "webm", "avi", "mts", "wmv",
+    "jpg", "jpeg", "heic", "heif", "avif", "png", "gif", "webp", "tif", "tiff", "bmp", "mp4",
+    "m4v", "mov", "3gp", "mkv", "webm", "avi", "mts", "wmv",
 ];
 /// Maximum number of chunks and manifest pages to read per file. A photo usually needs one, and a video five.
 const MAX_CHUNKS: usize = 16;
@@ -66,7 +67,9 @@ impl Media {
     /// # Errors
     /// Index errors.
     pub fn get(&self, node: &Node) -> Result<Option<MediaInfo>> {
-        let Some(root) = media_content(node) else { return Ok(None) };
+        let Some(root) = media_content(node) else {
+            return Ok(None);
+        };
         // A damaged record counts as missing, because the file can be read again.
         let value = match self.catalog.record(RawTable::Media, &root.digest()) {
             Err(error) if error.kind() == ErrorKind::Corrupt => None,
@@ -88,7 +91,9 @@ impl Media {
         let deadline = Instant::now() + INDEXING_TIMEOUT;
         let mut ops = Vec::new();
         for node in nodes {
-            let Some(root) = media_content(node) else { continue };
+            let Some(root) = media_content(node) else {
+                continue;
+            };
             if self.get(node)?.is_some() {
                 continue;
             }
@@ -98,10 +103,17 @@ impl Media {
             }
             match read_info(self, node.id, root) {
                 Ok(info) => {
-                    let value = Some(postcard::to_stdvec(&info).expect("plain records always encode"));
-                    ops.push(Op::SetRecord { table: RawTable::Media, key: root.digest().to_vec(), value });
+                    let value =
+                        Some(postcard::to_stdvec(&info).expect("plain records always encode"));
+                    ops.push(Op::SetRecord {
+                        table: RawTable::Media,
+                        key: root.digest().to_vec(),
+                        value,
+                    });
                 }
-                Err(error) => tracing::debug!(%error, node = %node.id, "failed to read media metadata"),
+                Err(error) => {
+                    tracing::debug!(%error, node = %node.id, "failed to read media metadata")
+                }
             }
             if ops.len() == MAX_RECORDS_PER_COMMIT {
                 self.store(std::mem::take(&mut ops));
@@ -116,7 +128,10 @@ impl Media {
     /// # Errors
     /// Index errors.
     pub fn date(&self, node: &Node) -> Result<Timestamp> {
-        Ok(self.get(node)?.and_then(|info| info.taken_at).unwrap_or(node.mtime))
+        Ok(self
+            .get(node)?
+            .and_then(|info| info.taken_at)
+            .unwrap_or(node.mtime))
     }
 
     /// Replaces the mtime of each entry with its [`Media::date`], so that the entries can be sorted by it.
@@ -131,7 +146,9 @@ impl Media {
     /// Commits records. Errors are only logged, so that galleries still open when the disk is full.
     fn store(&self, ops: Vec<Op>) {
         if !ops.is_empty()
-            && let Err(error) = self.catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))
+            && let Err(error) =
+                self.catalog
+                    .commit(Commit::new(self.clock.now(), ops, Durability::Process))
         {
             tracing::debug!(%error, "failed to store media metadata");
         }
@@ -142,14 +159,19 @@ impl Media {
 pub(super) fn media_content(node: &Node) -> Option<&ManifestRoot> {
     // A file has no name here if its newest hard link was removed, but it may be a photo all the same.
     let is_media = !node.draft && node.name.as_ref().is_none_or(is_media_name);
-    node.manifest_root().filter(|root| is_media && root.size_bytes > 0)
+    node.manifest_root()
+        .filter(|root| is_media && root.size_bytes > 0)
 }
 
 /// Returns true if the name has the extension of a photo or video.
 pub fn is_media_name(name: &Name) -> bool {
     let name = name.as_bytes();
-    let Some(dot) = memchr::memrchr(b'.', name) else { return false };
-    EXTENSIONS.iter().any(|extension| name[dot + 1..].eq_ignore_ascii_case(extension.as_bytes()))
+    let Some(dot) = memchr::memrchr(b'.', name) else {
+        return false;
+    };
+    EXTENSIONS
+        .iter()
+        .any(|extension| name[dot + 1..].eq_ignore_ascii_case(extension.as_bytes()))
 }
 
 fn still_reading_error() -> Error {
@@ -173,7 +195,10 @@ fn read_info(media: &Media, file: NodeId, root: &ManifestRoot) -> Result<MediaIn
             return Err(Error::unavailable("the content is offloaded"));
         }
         let chunk = chunks.get(id).or_else(|error| {
-            hosted.as_ref().and_then(|hosted| hosted.read_in_place(file, id)).unwrap_or(Err(error))
+            hosted
+                .as_ref()
+                .and_then(|hosted| hosted.read_in_place(file, id))
+                .unwrap_or(Err(error))
         })?;
         loaded.insert(*id, chunk.clone());
         Ok(chunk)

@@ -42,7 +42,13 @@ impl Timeline {
         media: Arc<Media>,
         memory: Arc<IndexMemory<Self>>,
     ) -> Arc<Self> {
-        Arc::new(Self { catalog, media, memory, state: Mutex::default(), size_bytes: AtomicUsize::new(0) })
+        Arc::new(Self {
+            catalog,
+            media,
+            memory,
+            state: Mutex::default(),
+            size_bytes: AtomicUsize::new(0),
+        })
     }
 
     /// Returns the dates and ids of up to `limit` files that sort before `end`, newest first. The result
@@ -61,13 +67,20 @@ impl Timeline {
         while Instant::now() < deadline {
             stop::check()?;
             let is_current = self.step(&mut state)?;
-            self.size_bytes.store(state.dates.len() * ENTRY_BYTES, Ordering::Relaxed);
+            self.size_bytes
+                .store(state.dates.len() * ENTRY_BYTES, Ordering::Relaxed);
             if let Err(error) = self.memory.make_room(self) {
                 self.clear(&mut state);
                 return Err(error);
             }
             if is_current {
-                return Ok(state.by_date.range(..end).rev().take(limit).copied().collect());
+                return Ok(state
+                    .by_date
+                    .range(..end)
+                    .rev()
+                    .take(limit)
+                    .copied()
+                    .collect());
             }
         }
         Err(still_reading_error())
@@ -145,7 +158,9 @@ impl EvictableIndex for Timeline {
     }
 
     fn evict(&self) -> Option<usize> {
-        self.state.try_lock().map(|mut state| self.clear(&mut state))
+        self.state
+            .try_lock()
+            .map(|mut state| self.clear(&mut state))
     }
 
     fn too_large_error() -> Error {

@@ -23,7 +23,11 @@ pub struct UploadReservation {
 impl Quota {
     /// Creates an empty reservation for an upload by `sender`, which identifies a user or a share link.
     pub fn reserve_upload(self: &Arc<Self>, sender: &str) -> UploadReservation {
-        UploadReservation { quota: self.clone(), sender: sender.into(), bytes: 0 }
+        UploadReservation {
+            quota: self.clone(),
+            sender: sender.into(),
+            bytes: 0,
+        }
     }
 }
 

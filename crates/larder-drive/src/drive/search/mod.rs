@@ -47,13 +47,21 @@ impl Search {
     /// Creates the search service for `tree`, which must show all files of the project.
     pub(super) fn new(tree: Tree, memory: Arc<SearchMemory>) -> Self {
         let names = NameIndex::new(tree.catalog().clone(), memory);
-        Self { names, recent: RecentFiles::new(tree.catalog().clone()), tree }
+        Self {
+            names,
+            recent: RecentFiles::new(tree.catalog().clone()),
+            tree,
+        }
     }
 
     /// Returns a search service for a view of the drive. It shares its indexes with this one, but finds only
     /// what `tree` shows.
     pub(super) fn for_view(&self, tree: Tree) -> Self {
-        Self { tree, names: self.names.clone(), recent: self.recent.clone() }
+        Self {
+            tree,
+            names: self.names.clone(),
+            recent: self.recent.clone(),
+        }
     }
 
     /// Returns up to `limit` files and folders whose names contain every word of `text` in any order,
@@ -65,8 +73,16 @@ impl Search {
     /// # Errors
     /// `Unsupported` on a device, or if the project has more than about 4 million names; `Unavailable` while
     /// searches in other projects are using the memory budget; catalog errors.
-    pub fn by_name(&self, text: &str, after: Option<&Location>, limit: usize) -> Result<SearchPage> {
-        let mut page = SearchPage { entries: Vec::new(), next: after.cloned() };
+    pub fn by_name(
+        &self,
+        text: &str,
+        after: Option<&Location>,
+        limit: usize,
+    ) -> Result<SearchPage> {
+        let mut page = SearchPage {
+            entries: Vec::new(),
+            next: after.cloned(),
+        };
         let mut paths_bytes = 0;
         let wants_clutter = is_clutter(text.as_bytes());
         // Results are grouped by folder, so each folder's path is computed only once.
@@ -114,7 +130,10 @@ impl Search {
             // A file without a path is deleted or hidden from this caller.
             if let Some(node) = existing(self.tree.node(id))?
                 && let Some(path) = existing(self.tree.path_of(id))?
-                && !path.names().last().is_some_and(|name| is_clutter(name.as_bytes()))
+                && !path
+                    .names()
+                    .last()
+                    .is_some_and(|name| is_clutter(name.as_bytes()))
             {
                 hits.push(SearchHit { path, node });
             }
@@ -125,5 +144,8 @@ impl Search {
 
 /// Returns the memory that a path uses, in bytes.
 fn memory_bytes(path: &DrivePath) -> usize {
-    path.names().iter().map(|name| size_of::<Name>() + name.as_bytes().len()).sum()
+    path.names()
+        .iter()
+        .map(|name| size_of::<Name>() + name.as_bytes().len())
+        .sum()
 }

@@ -29,7 +29,10 @@ pub(super) struct RecentFiles {
 impl RecentFiles {
     /// Creates an empty list, which the first query populates.
     pub(super) fn new(catalog: Arc<dyn Catalog>) -> Arc<Self> {
-        Arc::new(Self { catalog, tracked: Mutex::default() })
+        Arc::new(Self {
+            catalog,
+            tracked: Mutex::default(),
+        })
     }
 
     /// Returns the files, the newest first.
@@ -69,7 +72,9 @@ impl TrackedFiles {
     fn update(&mut self, catalog: &dyn Catalog) -> Result<()> {
         for _ in 0..MAX_CHANGE_PAGES {
             stop::check()?;
-            let Some(cursor) = &self.cursor else { return self.rescan(catalog) };
+            let Some(cursor) = &self.cursor else {
+                return self.rescan(catalog);
+            };
             let Some((changes, end)) = changes_after(catalog, cursor, PAGE_SIZE)? else {
                 return self.rescan(catalog);
             };
@@ -94,7 +99,9 @@ impl TrackedFiles {
         if let Some(previous_ctime) = self.ctimes.remove(&id) {
             self.by_time.remove(&(previous_ctime, id));
         }
-        let Some(node) = existing(catalog.node(id))?.filter(|node| node.is_file()) else { return Ok(()) };
+        let Some(node) = existing(catalog.node(id))?.filter(|node| node.is_file()) else {
+            return Ok(());
+        };
         self.ctimes.insert(id, node.ctime);
         self.by_time.insert((node.ctime, id));
         if self.by_time.len() > MAX_TRACKED_FILES

@@ -37,7 +37,10 @@ pub(super) fn sort_values(name: &Name, node: &Node) -> Option<SortValues> {
     }
     // With the sign bit flipped, times before 1970 sort first.
     let numbers = [node.size_bytes(), node.mtime.0 as u64 ^ (1 << 63)];
-    Some(SortValues { is_file: !node.is_folder(), numbers })
+    Some(SortValues {
+        is_file: !node.is_folder(),
+        numbers,
+    })
 }
 
 /// Returns the folded form by which a name is sorted. It is truncated, because folding can make a name
@@ -45,7 +48,11 @@ pub(super) fn sort_values(name: &Name, node: &Node) -> Option<SortValues> {
 pub(super) fn folded_name(name: &[u8]) -> Vec<u8> {
     let mut folded = folded(name);
     folded.truncate(usize::from(u8::MAX));
-    if folded.is_empty() { name.to_vec() } else { folded }
+    if folded.is_empty() {
+        name.to_vec()
+    } else {
+        folded
+    }
 }
 
 /// The entries of a folder, with a sorted index for each sort order.
@@ -85,7 +92,9 @@ impl SortedEntries {
         let mut removed = Vec::new();
         let mut added = Vec::new();
         for (name, values) in changes {
-            let old = self.position_of(name).map(|position| self.sorted[0][position]);
+            let old = self
+                .position_of(name)
+                .map(|position| self.sorted[0][position]);
             if old.map(|start| self.entries.sort_values(start)) != *values {
                 removed.extend(old);
                 added.extend(values.map(|values| self.entries.push(name, values)));
@@ -100,8 +109,12 @@ impl SortedEntries {
 
     fn updated_order(&self, sort_by: SortBy, removed: &[u32], added: &[u32]) -> Vec<u32> {
         // The flag marks removals, which sort after additions with the same key.
-        let removed = removed.iter().map(|start| (self.entries.key(*start, sort_by), true, *start));
-        let added = added.iter().map(|start| (self.entries.key(*start, sort_by), false, *start));
+        let removed = removed
+            .iter()
+            .map(|start| (self.entries.key(*start, sort_by), true, *start));
+        let added = added
+            .iter()
+            .map(|start| (self.entries.key(*start, sort_by), false, *start));
         let mut edits: Vec<_> = removed.chain(added).collect();
         edits.sort_unstable();
         let old = &self.sorted[sort_by as usize];
@@ -128,10 +141,19 @@ impl SortedEntries {
     /// Returns the index of the entry called `name` when sorting by name.
     pub fn position_of(&self, name: &Name) -> Option<usize> {
         let folded = folded_name(name.as_bytes());
-        let name = NaturalName { bytes: name.as_bytes(), folded: &folded };
+        let name = NaturalName {
+            bytes: name.as_bytes(),
+            folded: &folded,
+        };
         [true, false].into_iter().find_map(|is_file| {
-            let key = SortKey { is_file, number: 0, name };
-            self.sorted[0].binary_search_by(|start| self.entries.key(*start, SortBy::Name).cmp(&key)).ok()
+            let key = SortKey {
+                is_file,
+                number: 0,
+                name,
+            };
+            self.sorted[0]
+                .binary_search_by(|start| self.entries.key(*start, SortBy::Name).cmp(&key))
+                .ok()
         })
     }
 
@@ -142,7 +164,8 @@ impl SortedEntries {
 
     /// Returns the key of the entry at index `position`.
     pub fn key_at(&self, sort_by: SortBy, position: usize) -> SortKey<'_> {
-        self.entries.key(self.sorted[sort_by as usize][position], sort_by)
+        self.entries
+            .key(self.sorted[sort_by as usize][position], sort_by)
     }
 
     pub fn len(&self) -> usize {
@@ -171,10 +194,12 @@ impl Entries {
         if folded == name {
             folded.clear();
         }
-        self.0.extend(values.numbers.map(u64::to_ne_bytes).as_flattened());
+        self.0
+            .extend(values.numbers.map(u64::to_ne_bytes).as_flattened());
         self.0.push(u8::from(values.is_file));
         for len in [name.len(), folded.len()] {
-            self.0.push(u8::try_from(len).expect("a name has at most 255 bytes"));
+            self.0
+                .push(u8::try_from(len).expect("a name has at most 255 bytes"));
         }
         self.0.extend(name);
         self.0.extend(folded);
@@ -183,7 +208,10 @@ impl Entries {
 
     fn sort_values(&self, start: u32) -> SortValues {
         let (numbers, rest) = self.0[start as usize..][..HEADER_BYTES].as_chunks();
-        SortValues { is_file: rest[0] != 0, numbers: [numbers[0], numbers[1]].map(u64::from_ne_bytes) }
+        SortValues {
+            is_file: rest[0] != 0,
+            numbers: [numbers[0], numbers[1]].map(u64::from_ne_bytes),
+        }
     }
 
     fn key(&self, start: u32, sort_by: SortBy) -> SortKey<'_> {
@@ -199,6 +227,10 @@ impl Entries {
             SortBy::Size => numbers[0],
             SortBy::ModifiedAt | SortBy::TakenAt => numbers[1],
         };
-        SortKey { is_file, number, name: NaturalName { bytes, folded } }
+        SortKey {
+            is_file,
+            number,
+            name: NaturalName { bytes, folded },
+        }
     }
 }

@@ -35,24 +35,56 @@ pub(super) struct IndexQuery<'a> {
 impl IndexQuery<'_> {
     /// Returns the requested page of `entries`.
     pub fn run(self, entries: &SortedEntries) -> IndexPage {
-        let Self { order: SortOrder { by: sort_by, is_descending }, start, limit } = self;
+        let Self {
+            order:
+                SortOrder {
+                    by: sort_by,
+                    is_descending,
+                },
+            start,
+            limit,
+        } = self;
         // For this order, the entries hold the date taken in place of the mtime.
-        let sort_by = if sort_by == SortBy::TakenAt { SortBy::ModifiedAt } else { sort_by };
+        let sort_by = if sort_by == SortBy::TakenAt {
+            SortBy::ModifiedAt
+        } else {
+            sort_by
+        };
         let total = entries.len();
         let folders = entries.folder_count();
         // Descending order mirrors the folders and the files separately, so that the folders stay first.
-        let mirror =
-            |is_file: bool, before: usize| if is_file { folders + total - before } else { folders - before };
+        let mirror = |is_file: bool, before: usize| {
+            if is_file {
+                folders + total - before
+            } else {
+                folders - before
+            }
+        };
         // Converts a position in ascending order to the requested order, or back.
         let directed = |position: usize| {
-            if is_descending { mirror(position >= folders, position + 1) } else { position }
+            if is_descending {
+                mirror(position >= folders, position + 1)
+            } else {
+                position
+            }
         };
         let key_at = |position: usize| entries.key_at(sort_by, directed(position));
         let position_after = |is_file: bool, number: u64, name: &[u8]| {
             let folded = folded_name(name);
-            let key = SortKey { is_file, number, name: NaturalName { bytes: name, folded: &folded } };
+            let key = SortKey {
+                is_file,
+                number,
+                name: NaturalName {
+                    bytes: name,
+                    folded: &folded,
+                },
+            };
             let before = entries.count_before(sort_by, key, !is_descending);
-            if is_descending { mirror(is_file, before) } else { before }
+            if is_descending {
+                mirror(is_file, before)
+            } else {
+                before
+            }
         };
         let offset = match start {
             ListStart::First => 0,
@@ -63,17 +95,32 @@ impl IndexQuery<'_> {
             ListStart::Name(name) => {
                 // Names with the same prefix are not adjacent (1, 2, 10), so finding one takes a scan.
                 let prefix = folded_name(name.as_bytes());
-                let has_prefix = |position: &usize| key_at(*position).name.folded.starts_with(&prefix);
-                let found = entries.position_of(name).map(directed).or_else(|| (0..total).find(has_prefix));
+                let has_prefix =
+                    |position: &usize| key_at(*position).name.folded.starts_with(&prefix);
+                let found = entries
+                    .position_of(name)
+                    .map(directed)
+                    .or_else(|| (0..total).find(has_prefix));
                 found.unwrap_or_else(|| position_after(true, 0, name.as_bytes()))
             }
             ListStart::Offset(position) => position.min(total),
         };
         let end = offset.saturating_add(limit).min(total);
         let keys = (offset..end).map(key_at);
-        let next = keys.clone().next_back().filter(|_| end < total).map(encode_cursor);
-        let names = keys.map(|key| Name::new(key.name.bytes).expect("only names were added")).collect();
-        IndexPage { names, next, offset, total }
+        let next = keys
+            .clone()
+            .next_back()
+            .filter(|_| end < total)
+            .map(encode_cursor);
+        let names = keys
+            .map(|key| Name::new(key.name.bytes).expect("only names were added"))
+            .collect();
+        IndexPage {
+            names,
+            next,
+            offset,
+            total,
+        }
     }
 }
 
@@ -144,9 +191,16 @@ impl FolderIndex {
     /// `NotADirectory`; `TooLarge` if the index exceeds [`MAX_INDEX_BYTES`]; catalog errors.
     pub fn step(&mut self, catalog: &dyn Catalog) -> Result<bool> {
         if self.entries.memory_bytes() > MAX_INDEX_BYTES {
-            return Err(Error::new(ErrorKind::TooLarge, "the folder has too many entries to sort"));
+            return Err(Error::new(
+                ErrorKind::TooLarge,
+                "the folder has too many entries to sort",
+            ));
         }
-        if self.is_scanned { self.apply_changes(catalog) } else { self.scan_page(catalog) }
+        if self.is_scanned {
+            self.apply_changes(catalog)
+        } else {
+            self.scan_page(catalog)
+        }
     }
 
     /// Reads the next page of the folder. Returns true if the whole folder fit in the first page, in which
@@ -175,7 +229,8 @@ impl FolderIndex {
         };
         let is_end = changes.len() < self.batch_size;
         self.replayed_changes += changes.len();
-        if self.replayed_changes.max(self.entries.outdated_count()) > self.entries.len().max(self.batch_size)
+        if self.replayed_changes.max(self.entries.outdated_count())
+            > self.entries.len().max(self.batch_size)
         {
             // Rescan the folder: either that is faster than replaying so many changes, or it frees the half
             // of the memory that outdated entries take up.
@@ -203,22 +258,32 @@ impl FolderIndex {
     }
 
     fn replace_mtimes(&self, entries: &mut [DirEntry]) -> Result<()> {
-        self.media.upgrade().map_or(Ok(()), |media| media.replace_mtimes(entries))
+        self.media
+            .upgrade()
+            .map_or(Ok(()), |media| media.replace_mtimes(entries))
     }
 
     /// Forgets all entries. Returns false: the index is not up to date.
     fn reset(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        *self = Self { media: self.media.clone(), ..Self::new(self.folder, self.batch_size, catalog)? };
+        *self = Self {
+            media: self.media.clone(),
+            ..Self::new(self.folder, self.batch_size, catalog)?
+        };
         Ok(false)
     }
 
     /// Returns the names in the folder that `changes` may affect.
-    fn changed_names(&self, catalog: &dyn Catalog, changes: Vec<CatalogChange>) -> Result<HashSet<Name>> {
+    fn changed_names(
+        &self,
+        catalog: &dyn Catalog,
+        changes: Vec<CatalogChange>,
+    ) -> Result<HashSet<Name>> {
         let mut names = HashSet::new();
         let mut nodes = HashSet::new();
         for change in changes {
             match change {
-                CatalogChange::Linked { parent, name, .. } | CatalogChange::Unlinked { parent, name, .. } => {
+                CatalogChange::Linked { parent, name, .. }
+                | CatalogChange::Unlinked { parent, name, .. } => {
                     // Adding or removing an entry changes the folder's mtime.
                     nodes.insert(parent);
                     if parent == self.folder {
@@ -233,8 +298,12 @@ impl FolderIndex {
         }
         for node in nodes {
             // The node may have been purged in the meantime.
-            let Some(locations) = existing(catalog.names(node))? else { continue };
-            let in_folder = locations.into_iter().filter(|(parent, _)| *parent == self.folder);
+            let Some(locations) = existing(catalog.names(node))? else {
+                continue;
+            };
+            let in_folder = locations
+                .into_iter()
+                .filter(|(parent, _)| *parent == self.folder);
             names.extend(in_folder.map(|(_, name)| name));
         }
         Ok(names)
@@ -247,15 +316,27 @@ impl FolderIndex {
 
     /// Returns the size of the index.
     pub fn size(&self) -> IndexSize {
-        let entries = if self.is_scanned { self.entries.len() } else { 0 };
-        IndexSize { entries, memory_bytes: self.entries.memory_bytes() }
+        let entries = if self.is_scanned {
+            self.entries.len()
+        } else {
+            0
+        };
+        IndexSize {
+            entries,
+            memory_bytes: self.entries.memory_bytes(),
+        }
     }
 }
 
 /// Encodes a sort key as a cursor. The cursor depends only on the entry, so it stays valid if the index is
 /// rebuilt.
 fn encode_cursor(key: SortKey<'_>) -> Vec<u8> {
-    [&[u8::from(key.is_file)][..], &key.number.to_be_bytes()[..], key.name.bytes].concat()
+    [
+        &[u8::from(key.is_file)][..],
+        &key.number.to_be_bytes()[..],
+        key.name.bytes,
+    ]
+    .concat()
 }
 
 fn decode_cursor(cursor: &[u8]) -> Option<(bool, u64, &[u8])> {

@@ -95,12 +95,22 @@ impl Listing {
         index_cache: Arc<FolderIndexCache>,
         media: &Arc<Media>,
     ) -> Self {
-        Self { tree, server_catalog, index_cache, media: media.clone() }
+        Self {
+            tree,
+            server_catalog,
+            index_cache,
+            media: media.clone(),
+        }
     }
 
     /// Returns a listing for a view of the drive, which lists only what `tree` shows.
     pub(super) fn for_view(&self, tree: Tree) -> Self {
-        Self::new(tree, self.server_catalog.clone(), self.index_cache.clone(), &self.media)
+        Self::new(
+            tree,
+            self.server_catalog.clone(),
+            self.index_cache.clone(),
+            &self.media,
+        )
     }
 
     /// Returns up to `limit` entries of a folder.
@@ -119,18 +129,44 @@ impl Listing {
         limit: usize,
     ) -> Result<SortedPage> {
         let Some(catalog) = &self.server_catalog else {
-            return Err(Error::unsupported("only a server supports paginated listings"));
+            return Err(Error::unsupported(
+                "only a server supports paginated listings",
+            ));
         };
         let has_dates_taken = order.by == SortBy::TakenAt;
-        let key = IndexedFolder { project: Arc::downgrade(catalog), folder, has_dates_taken };
-        let page = self.index_page(&**catalog, key, IndexQuery { order, start, limit })?;
-        let IndexPage { names, next, offset, total } = page;
+        let key = IndexedFolder {
+            project: Arc::downgrade(catalog),
+            folder,
+            has_dates_taken,
+        };
+        let page = self.index_page(
+            &**catalog,
+            key,
+            IndexQuery {
+                order,
+                start,
+                limit,
+            },
+        )?;
+        let IndexPage {
+            names,
+            next,
+            offset,
+            total,
+        } = page;
         let mut items = Vec::with_capacity(names.len());
         for name in names {
             // The entry may have been removed a moment ago, or be hidden by a device's rules.
-            items.extend(existing(self.tree.lookup(folder, &name))?.map(|node| DirEntry { name, node }));
+            items.extend(
+                existing(self.tree.lookup(folder, &name))?.map(|node| DirEntry { name, node }),
+            );
         }
-        Ok(SortedPage { items, next, offset, total })
+        Ok(SortedPage {
+            items,
+            next,
+            offset,
+            total,
+        })
     }
 
     /// Like [`Listing::page`], but for entries that the caller has read, for example from the history.
@@ -144,7 +180,8 @@ impl Listing {
         let mut sorted = SortedEntries::default();
         let mut by_name = HashMap::new();
         if order.by == SortBy::TakenAt {
-            self.media.read_missing(all.iter().map(|entry| &entry.node))?;
+            self.media
+                .read_missing(all.iter().map(|entry| &entry.node))?;
         }
         for entry in all {
             let mut node = entry.node.clone();
@@ -157,9 +194,24 @@ impl Listing {
             }
         }
         sorted.sort();
-        let IndexPage { names, next, offset, total } = IndexQuery { order, start, limit }.run(&sorted);
+        let IndexPage {
+            names,
+            next,
+            offset,
+            total,
+        } = IndexQuery {
+            order,
+            start,
+            limit,
+        }
+        .run(&sorted);
         let items = names.iter().map(|name| by_name[name].clone()).collect();
-        Ok(SortedPage { items, next, offset, total })
+        Ok(SortedPage {
+            items,
+            next,
+            offset,
+            total,
+        })
     }
 
     /// Returns the number of names in a folder, or `None` if there are more than `max` and the folder has
@@ -171,7 +223,11 @@ impl Listing {
         let Some(catalog) = &self.server_catalog else {
             return Err(Error::unsupported("only a server can count names"));
         };
-        let key = IndexedFolder { project: Arc::downgrade(catalog), folder, has_dates_taken: false };
+        let key = IndexedFolder {
+            project: Arc::downgrade(catalog),
+            folder,
+            has_dates_taken: false,
+        };
         if let Some(count) = self.index_cache.count(&key, &**catalog) {
             return Ok(Some(count));
         }
@@ -180,7 +236,12 @@ impl Listing {
 
     /// Returns the number of entries in the indexes of large folders, in all projects of the server.
     pub fn indexed_entries(&self) -> usize {
-        self.index_cache.cached.lock().iter().map(|cached| cached.size.entries).sum()
+        self.index_cache
+            .cached
+            .lock()
+            .iter()
+            .map(|cached| cached.size.entries)
+            .sum()
     }
 
     /// Returns the requested page of a folder's names.
@@ -204,19 +265,26 @@ impl Listing {
             }
         };
         let deadline = Instant::now() + INDEXING_TIMEOUT;
-        let Some(mut locked) = lock_index(&index, deadline) else { return Err(still_sorting_error()) };
+        let Some(mut locked) = lock_index(&index, deadline) else {
+            return Err(still_sorting_error());
+        };
         let is_current = locked.update(catalog, deadline);
         let page = is_current.map(|is_current| is_current.then(|| locked.page(query)));
         let size = locked.size();
         drop(locked);
-        self.index_cache.record_use(&index, size, page)?.ok_or_else(still_sorting_error)
+        self.index_cache
+            .record_use(&index, size, page)?
+            .ok_or_else(still_sorting_error)
     }
 }
 
 /// Returns the number of names in a folder without its clutter, or `None` if it has more than `max` names.
 fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Option<usize>> {
     // This name sorts before all others.
-    let mut last = (folder, Name::new("\u{1}").expect("one byte is a valid name"));
+    let mut last = (
+        folder,
+        Name::new("\u{1}").expect("one byte is a valid name"),
+    );
     let mut count = 0;
     let mut clutter = 0;
     // Start with a small page, because most folders are small and the rest of the page would be filled with
@@ -224,9 +292,15 @@ fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Opti
     let mut limit = INITIAL_COUNT_PAGE;
     while count <= max {
         let page = catalog.all_names(Some(&last), limit)?;
-        let count_in_folder = page.iter().take_while(|location| location.0 == folder).count();
+        let count_in_folder = page
+            .iter()
+            .take_while(|location| location.0 == folder)
+            .count();
         count += count_in_folder;
-        clutter += page[..count_in_folder].iter().filter(|(_, name)| is_clutter(name.as_bytes())).count();
+        clutter += page[..count_in_folder]
+            .iter()
+            .filter(|(_, name)| is_clutter(name.as_bytes()))
+            .count();
         match page.into_iter().last() {
             Some(location) if count_in_folder == limit => last = location,
             _ => break,
@@ -289,7 +363,9 @@ impl FolderIndexCache {
         let is_current = locked.step(catalog);
         let size = locked.size();
         drop(locked);
-        self.record_use(&index, size, is_current).ok()?.then_some(size.entries)
+        self.record_use(&index, size, is_current)
+            .ok()?
+            .then_some(size.entries)
     }
 
     /// Adds an index, and returns it. If another request has added one meanwhile, returns that.
@@ -299,17 +375,26 @@ impl FolderIndexCache {
             return other.index.clone();
         }
         let index = Arc::new(Mutex::new(index));
-        indexes.push(CachedIndex { key, index: index.clone(), size: IndexSize::default() });
+        indexes.push(CachedIndex {
+            key,
+            index: index.clone(),
+            size: IndexSize::default(),
+        });
         index
     }
 
     /// Updates the recorded size of an index, then evicts the least recently used indexes until the rest fit.
     fn resize(&self, index: &SharedIndex, size: IndexSize) {
         let mut indexes = self.cached.lock();
-        if let Some(cached) = indexes.iter_mut().find(|cached| Arc::ptr_eq(&cached.index, index)) {
+        if let Some(cached) = indexes
+            .iter_mut()
+            .find(|cached| Arc::ptr_eq(&cached.index, index))
+        {
             cached.size = size;
         }
-        let excess = (0..indexes.len()).find(|count| fits(&indexes[*count..])).unwrap_or_default();
+        let excess = (0..indexes.len())
+            .find(|count| fits(&indexes[*count..]))
+            .unwrap_or_default();
         indexes.drain(..excess);
     }
 
@@ -319,7 +404,9 @@ impl FolderIndexCache {
         if outcome.is_ok() {
             self.resize(index, size);
         } else {
-            self.cached.lock().retain(|cached| !Arc::ptr_eq(&cached.index, index));
+            self.cached
+                .lock()
+                .retain(|cached| !Arc::ptr_eq(&cached.index, index));
         }
         outcome
     }

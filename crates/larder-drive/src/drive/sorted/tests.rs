@@ -20,13 +20,23 @@ struct Fixture {
 
 impl Fixture {
     fn new(random: Random) -> Self {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
-        let mut fixture = Self { catalog, folders: [ROOT; 2], random, time_ns: 1000 };
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), Timestamp(0), (0, 0)).expect("the catalog opens");
+        let mut fixture = Self {
+            catalog,
+            folders: [ROOT; 2],
+            random,
+            time_ns: 1000,
+        };
         for number in 0..2 {
             let folder = fixture.node(NodeKind::Folder);
             fixture.folders[number] = folder.id;
             let name = Name::new(format!("folder {number}")).expect("the name is valid");
-            let ops = vec![Op::Create { parent: ROOT, name, node: Box::new(folder) }];
+            let ops = vec![Op::Create {
+                parent: ROOT,
+                name,
+                node: Box::new(folder),
+            }];
             fixture.commit(ops).expect("the folder is created");
         }
         fixture
@@ -37,14 +47,29 @@ impl Fixture {
     }
 
     fn node(&mut self, kind: NodeKind) -> NewNode {
-        let content =
-            if kind == NodeKind::File { NodeContent::File(self.manifest_root()) } else { NodeContent::None };
+        let content = if kind == NodeKind::File {
+            NodeContent::File(self.manifest_root())
+        } else {
+            NodeContent::None
+        };
         let id = self.catalog.new_id().expect("an id is reserved");
-        NewNode { id, kind, mode: 0o755, uid: 0, gid: 0, content, mtime: None, draft: false }
+        NewNode {
+            id,
+            kind,
+            mode: 0o755,
+            uid: 0,
+            gid: 0,
+            content,
+            mtime: None,
+            draft: false,
+        }
     }
 
     fn manifest_root(&mut self) -> ManifestRoot {
-        ManifestRoot { size_bytes: self.random.below(5), ..ManifestRoot::default() }
+        ManifestRoot {
+            size_bytes: self.random.below(5),
+            ..ManifestRoot::default()
+        }
     }
 
     fn commit(&mut self, ops: Vec<Op>) -> Result<Committed> {
@@ -52,7 +77,13 @@ impl Fixture {
         self.time_ns += self.random.below(4) as i64 - 1;
         let time_ns = Timestamp(self.time_ns);
         let durability = Durability::Process;
-        self.catalog.commit(Commit { at: time_ns, op_id: None, preconditions: Vec::new(), ops, durability })
+        self.catalog.commit(Commit {
+            at: time_ns,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability,
+        })
     }
 
     /// Returns a random name in one of the folders. The name may be unused.
@@ -62,7 +93,8 @@ impl Fixture {
         let letter = ["x", "X"][number as usize % 2];
         (
             folder,
-            Name::new(letter.repeat(number as usize % 7) + &number.to_string()).expect("the name is valid"),
+            Name::new(letter.repeat(number as usize % 7) + &number.to_string())
+                .expect("the name is valid"),
         )
     }
 
@@ -72,26 +104,65 @@ impl Fixture {
         let to = self.random_location();
         let mtime = Timestamp(self.random.below(9) as i64 - 4);
         let Ok(node) = self.catalog.lookup(parent, &name) else {
-            let kind = if self.random.one_in(4) { NodeKind::Folder } else { NodeKind::File };
+            let kind = if self.random.one_in(4) {
+                NodeKind::Folder
+            } else {
+                NodeKind::File
+            };
             let draft = kind == NodeKind::File && self.random.one_in(4);
-            let node = Box::new(NewNode { draft, ..self.node(kind) });
-            self.commit(vec![Op::Create { parent, name, node }]).expect("the name is free");
+            let node = Box::new(NewNode {
+                draft,
+                ..self.node(kind)
+            });
+            self.commit(vec![Op::Create { parent, name, node }])
+                .expect("the name is free");
             return;
         };
         let id = node.id;
         let op = match self.random.below(8) {
-            0 => Op::Unlink { parent, name, mode: Unlink::Tree },
-            1 => Op::Rename { from: (parent, name), to, replace: Replace::Tree },
-            2 => Op::Exchange { a: (parent, name), b: to },
-            3 => Op::Link { node: id, parent: to.0, name: to.1 },
-            4 => Op::SetAttrs { node: id, attrs: Attrs { mtime: Some(mtime), ..Attrs::default() } },
+            0 => Op::Unlink {
+                parent,
+                name,
+                mode: Unlink::Tree,
+            },
+            1 => Op::Rename {
+                from: (parent, name),
+                to,
+                replace: Replace::Tree,
+            },
+            2 => Op::Exchange {
+                a: (parent, name),
+                b: to,
+            },
+            3 => Op::Link {
+                node: id,
+                parent: to.0,
+                name: to.1,
+            },
+            4 => Op::SetAttrs {
+                node: id,
+                attrs: Attrs {
+                    mtime: Some(mtime),
+                    ..Attrs::default()
+                },
+            },
             // This changes the folder's mtime.
             _ if node.is_folder() => {
                 let node = Box::new(self.node(NodeKind::File));
                 let name = Name::new(node.id.to_string()).expect("the name is valid");
-                Op::Create { parent: id, name, node }
+                Op::Create {
+                    parent: id,
+                    name,
+                    node,
+                }
             }
-            _ => Op::SetContent { node: id, root: self.manifest_root(), mtime, interim: None, base: None },
+            _ => Op::SetContent {
+                node: id,
+                root: self.manifest_root(),
+                mtime,
+                interim: None,
+                base: None,
+            },
         };
         // Some operations fail, such as a hard link to a folder.
         let _ = self.commit(vec![op]);
@@ -99,7 +170,8 @@ impl Fixture {
 
     /// Returns the names in the folder as they should be listed.
     fn expected_names(&self, order: SortOrder) -> Vec<Name> {
-        let all = entries(&self.catalog, self.folders[0]).map(|entry| entry.expect("the folder is readable"));
+        let all = entries(&self.catalog, self.folders[0])
+            .map(|entry| entry.expect("the folder is readable"));
         let all = all.filter(|entry| !entry.node.draft);
         let mut all: Vec<DirEntry> = all.collect();
         all.sort_by_key(|DirEntry { name, node }| match order.by {
@@ -119,18 +191,31 @@ impl Fixture {
 fn name_rank(name: &Name) -> (usize, u64) {
     let text = name.to_string_lossy();
     let digits = text.trim_start_matches(['x', 'X']);
-    (text.len() - digits.len(), digits.parse().expect("the name ends with a number"))
+    (
+        text.len() - digits.len(),
+        digits.parse().expect("the name ends with a number"),
+    )
 }
 
 /// Returns all sort orders.
 fn orders() -> impl Iterator<Item = SortOrder> {
     let all = [SortBy::Name, SortBy::Size, SortBy::ModifiedAt];
-    all.into_iter().flat_map(|by| [false, true].map(|is_descending| SortOrder { by, is_descending }))
+    all.into_iter()
+        .flat_map(|by| [false, true].map(|is_descending| SortOrder { by, is_descending }))
 }
 
 /// Returns a page of an index, and the names in it.
-fn page(index: &FolderIndex, order: SortOrder, start: ListStart<'_>, limit: usize) -> (IndexPage, Vec<Name>) {
-    let page = index.page(IndexQuery { order, start, limit });
+fn page(
+    index: &FolderIndex,
+    order: SortOrder,
+    start: ListStart<'_>,
+    limit: usize,
+) -> (IndexPage, Vec<Name>) {
+    let page = index.page(IndexQuery {
+        order,
+        start,
+        limit,
+    });
     let names = page.names.clone();
     (page, names)
 }
@@ -163,7 +248,10 @@ fn index_stays_sorted_while_the_folder_changes() {
             for _ in 0..random.below(30) {
                 fixture.change();
             }
-            while !index.step(&fixture.catalog).expect("the folder is readable") {
+            while !index
+                .step(&fixture.catalog)
+                .expect("the folder is readable")
+            {
                 if random.one_in(8) {
                     fixture.change();
                 }
@@ -174,23 +262,42 @@ fn index_stays_sorted_while_the_folder_changes() {
                 assert_eq!(list_all(&index, order, limit), expected, "{order:?}");
                 let position = random.below(expected.len() as u64 + 2) as usize;
                 let (_, names) = page(&index, order, ListStart::Offset(position), limit);
-                assert_eq!(names, expected.iter().skip(position).take(limit).cloned().collect::<Vec<_>>());
+                assert_eq!(
+                    names,
+                    expected
+                        .iter()
+                        .skip(position)
+                        .take(limit)
+                        .cloned()
+                        .collect::<Vec<_>>()
+                );
             }
             // Half of these names are unused.
             let (_, name) = fixture.random_location();
             for is_descending in [false, true] {
-                let order = SortOrder { by: SortBy::Name, is_descending };
+                let order = SortOrder {
+                    by: SortBy::Name,
+                    is_descending,
+                };
                 let names = fixture.expected_names(order);
                 let lowercase = |name: &Name| name.as_bytes().to_ascii_lowercase();
                 let is_later_file = |other: &Name| {
-                    let node = fixture.catalog.lookup(fixture.folders[0], other).expect("the entry exists");
+                    let node = fixture
+                        .catalog
+                        .lookup(fixture.folders[0], other)
+                        .expect("the entry exists");
                     !node.is_folder() && (name_rank(other) > name_rank(&name)) != is_descending
                 };
                 let exact = names.iter().position(|other| *other == name);
-                let prefixed = names.iter().position(|other| lowercase(other).starts_with(&lowercase(&name)));
+                let prefixed = names
+                    .iter()
+                    .position(|other| lowercase(other).starts_with(&lowercase(&name)));
                 let later = names.iter().position(is_later_file);
                 let expected = exact.or(prefixed).or(later).unwrap_or(names.len());
-                assert_eq!(page(&index, order, ListStart::Name(&name), limit).0.offset, expected);
+                assert_eq!(
+                    page(&index, order, ListStart::Name(&name), limit).0.offset,
+                    expected
+                );
             }
         }
     }
@@ -204,17 +311,31 @@ fn slow_scan_resumes_across_calls() {
     }
     let mut index = fixture.index(fixture.folders[0], 2);
     let mut calls = 1;
-    while !index.update(&fixture.catalog, Instant::now()).expect("the folder is readable") {
+    while !index
+        .update(&fixture.catalog, Instant::now())
+        .expect("the folder is readable")
+    {
         calls += 1;
     }
-    let order = SortOrder { by: SortBy::Size, is_descending: false };
+    let order = SortOrder {
+        by: SortBy::Size,
+        is_descending: false,
+    };
     let expected = fixture.expected_names(order);
-    assert!(calls > expected.len() / 2, "{calls} calls for {} entries", expected.len());
+    assert!(
+        calls > expected.len() / 2,
+        "{calls} calls for {} entries",
+        expected.len()
+    );
     assert_eq!(list_all(&index, order, 7), expected);
 }
 
 fn folder_key(folder: u64) -> IndexedFolder {
-    IndexedFolder { project: Weak::<KvCatalog>::new(), folder: NodeId(folder), has_dates_taken: false }
+    IndexedFolder {
+        project: Weak::<KvCatalog>::new(),
+        folder: NodeId(folder),
+        has_dates_taken: false,
+    }
 }
 
 #[test]
@@ -223,7 +344,10 @@ fn evicts_least_recently_used_indexes() {
     let cache = FolderIndexCache::default();
     let add = |folder: u64| cache.add(folder_key(folder), fixture.index(NodeId(folder), 1));
     let is_cached = |folder: u64| cache.find(&folder_key(folder)).is_some();
-    let half = IndexSize { memory_bytes: MAX_MEMORY_BYTES / 2, ..IndexSize::default() };
+    let half = IndexSize {
+        memory_bytes: MAX_MEMORY_BYTES / 2,
+        ..IndexSize::default()
+    };
     let [first, second] = [1, 2].map(add);
     cache.resize(&first, half);
     cache.resize(&second, half);
@@ -231,8 +355,18 @@ fn evicts_least_recently_used_indexes() {
     let third = add(3);
     cache.resize(&third, half);
     assert_eq!([1, 2, 3].map(is_cached), [true, false, true]);
-    cache.resize(&third, IndexSize { memory_bytes: 2 * MAX_MEMORY_BYTES, ..half });
-    assert_eq!([1, 3].map(is_cached), [false, true], "the last index is kept regardless of its size");
+    cache.resize(
+        &third,
+        IndexSize {
+            memory_bytes: 2 * MAX_MEMORY_BYTES,
+            ..half
+        },
+    );
+    assert_eq!(
+        [1, 3].map(is_cached),
+        [false, true],
+        "the last index is kept regardless of its size"
+    );
     for folder in 4..100 {
         cache.resize(&add(folder), IndexSize::default());
     }
@@ -244,10 +378,25 @@ fn counts_names_up_to_a_limit() {
     let mut fixture = Fixture::new(Random::new(1));
     let [first, second] = fixture.folders;
     for (folder, count) in [(first, 31), (second, 3 * PAGE_SIZE)] {
-        let ops = million::batches(&fixture.catalog, folder).next().expect("there is a batch");
-        fixture.commit(ops[..count].to_vec()).expect("the files are created");
-        for max in [0, 1, 31, 32, 33, 160, PAGE_SIZE, 3 * PAGE_SIZE, 4 * PAGE_SIZE] {
-            let counted = count_names(&fixture.catalog, folder, max).expect("the names are readable");
+        let ops = million::batches(&fixture.catalog, folder)
+            .next()
+            .expect("there is a batch");
+        fixture
+            .commit(ops[..count].to_vec())
+            .expect("the files are created");
+        for max in [
+            0,
+            1,
+            31,
+            32,
+            33,
+            160,
+            PAGE_SIZE,
+            3 * PAGE_SIZE,
+            4 * PAGE_SIZE,
+        ] {
+            let counted =
+                count_names(&fixture.catalog, folder, max).expect("the names are readable");
             assert_eq!(counted, (count <= max).then_some(count));
         }
     }

@@ -47,11 +47,15 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
     };
     let mut order = Vec::new();
     for (id, reversal) in &plan.reversals {
-        applier.to_remove.extend(reversal.remove.iter().map(|name| (name.clone(), *id)));
+        applier
+            .to_remove
+            .extend(reversal.remove.iter().map(|name| (name.clone(), *id)));
         applier.name_counts.insert(*id, name_count(&reversal.node));
         // A folder is removed with all its contents, so nothing in it may have changed since the plan was made.
         if reversal.ends_deleted() && reversal.node.nlink > 0 {
-            applier.ops.push(Op::Expect(Expect::Version(*id, reversal.node.version)));
+            applier
+                .ops
+                .push(Op::Expect(Expect::Version(*id, reversal.node.version)));
         }
         let turn = match reversal.add.first() {
             None if reversal.ends_deleted() => Turn::Removal,
@@ -105,21 +109,32 @@ impl Applier<'_> {
 
     /// Removes a name if the plan removes it and that has not happened yet.
     fn remove(&mut self, name: &Location) {
-        let Some(id) = self.take_name(name) else { return };
+        let Some(id) = self.take_name(name) else {
+            return;
+        };
         let reversal = &self.plan.reversals[&id];
         if reversal.ends_deleted() {
             self.expect_unchanged(reversal);
         } else if !reversal.add.is_empty() {
             self.displaced.insert(id);
         }
-        self.name_counts.entry(id).and_modify(|count| *count = count.saturating_sub(1));
-        self.ops.push(Op::Unlink { parent: name.0, name: name.1.clone(), mode: Unlink::Tree });
+        self.name_counts
+            .entry(id)
+            .and_modify(|count| *count = count.saturating_sub(1));
+        self.ops.push(Op::Unlink {
+            parent: name.0,
+            name: name.1.clone(),
+            mode: Unlink::Tree,
+        });
     }
 
     /// Gives a node the name `to`, by moving one of its other names if possible.
     fn add(&mut self, reversal: &Reversal, to: Location) -> Result<()> {
         let node = reversal.node.id;
-        let from = reversal.remove.iter().find(|name| self.to_remove.contains_key(name));
+        let from = reversal
+            .remove
+            .iter()
+            .find(|name| self.to_remove.contains_key(name));
         if let Some(from) = from {
             // Nothing can be moved out of a deleted folder, but it can be deleted there and then restored.
             let is_folder_deleted = match self.name_counts.get(&from.0) {
@@ -128,7 +143,11 @@ impl Applier<'_> {
             };
             if !is_folder_deleted {
                 self.take_name(from);
-                self.ops.push(Op::Rename { from: from.clone(), to, replace: Replace::Nothing });
+                self.ops.push(Op::Rename {
+                    from: from.clone(),
+                    to,
+                    replace: Replace::Nothing,
+                });
                 return Ok(());
             }
             self.remove(from);
@@ -136,7 +155,11 @@ impl Applier<'_> {
         let count = self.name_counts.entry(node).or_default();
         self.ops.push(match count {
             0 => Op::Undelete { node, to },
-            _ => Op::Link { node, parent: to.0, name: to.1 },
+            _ => Op::Link {
+                node,
+                parent: to.0,
+                name: to.1,
+            },
         });
         *count += 1;
         Ok(())
@@ -145,13 +168,17 @@ impl Applier<'_> {
     /// Takes a name off the list of names to remove, and requires that it still has the planned node.
     fn take_name(&mut self, name: &Location) -> Option<NodeId> {
         let id = self.to_remove.remove(name)?;
-        self.ops.push(Op::Expect(Expect::Name(name.0, name.1.clone(), Some(id))));
+        self.ops
+            .push(Op::Expect(Expect::Name(name.0, name.1.clone(), Some(id))));
         Some(id)
     }
 
     /// Requires that nobody has written to the file since the plan was made.
     fn expect_unchanged(&mut self, reversal: &Reversal) {
         let node = &reversal.node;
-        self.ops.extend(node.manifest_root().map(|root| Op::Expect(Expect::Content(node.id, root.clone()))));
+        self.ops.extend(
+            node.manifest_root()
+                .map(|root| Op::Expect(Expect::Content(node.id, root.clone()))),
+        );
     }
 }

@@ -114,11 +114,18 @@ impl History<'_> {
     /// # Errors
     /// `NotFound` if there is none; otherwise the same as [`History::undo`].
     pub fn revert_last_undo(&self, actor: &Actor) -> Result<UndoReport> {
-        let record = self.catalog().record(RawTable::Settings, &settings::last_undo(&actor.user))?;
-        let record =
-            record.ok_or_else(|| Error::not_found("you have no undo to take back in this project"))?;
-        let LastUndo { device, since, until } = postcard::from_bytes(&record)
-            .map_err(|error| Error::corrupt("invalid record of the last undo").with_source(error))?;
+        let record = self
+            .catalog()
+            .record(RawTable::Settings, &settings::last_undo(&actor.user))?;
+        let record = record
+            .ok_or_else(|| Error::not_found("you have no undo to take back in this project"))?;
+        let LastUndo {
+            device,
+            since,
+            until,
+        } = postcard::from_bytes(&record).map_err(|error| {
+            Error::corrupt("invalid record of the last undo").with_source(error)
+        })?;
         let filter = ChangeFilter {
             path: DrivePath::default(),
             user: Some(actor.user.clone()),
@@ -134,7 +141,12 @@ impl History<'_> {
         Ok(report)
     }
 
-    fn take_back(&self, actor: &Actor, filter: &ChangeFilter, is_revertible: bool) -> Result<UndoReport> {
+    fn take_back(
+        &self,
+        actor: &Actor,
+        filter: &ChangeFilter,
+        is_revertible: bool,
+    ) -> Result<UndoReport> {
         // The plan needs memory for every change, so a user gets one at a time.
         let _lock = self.commits.lock_copies(actor)?;
         self.commits.retry_rollbacks();
@@ -146,7 +158,8 @@ impl History<'_> {
         if report.changes.is_empty() {
             return Ok(report);
         }
-        self.check_unchanged_since(cursor, &plan).map_err(with_retry_hint)?;
+        self.check_unchanged_since(cursor, &plan)
+            .map_err(with_retry_hint)?;
         let started_at = self.commits.now();
         let mut batches = RestoreBatches::new(self.commits, actor);
         let applied = apply::apply(&plan, &mut batches);
@@ -166,15 +179,20 @@ impl History<'_> {
             for change in &changes {
                 let is_affected = match change {
                     CatalogChange::Linked { parent, node, .. } => {
-                        plan.reversals.contains_key(node) || plan.position(*parent)? == Position::Removed
+                        plan.reversals.contains_key(node)
+                            || plan.position(*parent)? == Position::Removed
                     }
                     CatalogChange::Unlinked { node, .. } | CatalogChange::Content(node) => {
                         plan.reversals.contains_key(node)
                     }
-                    CatalogChange::Attrs(_) | CatalogChange::Record { .. } | CatalogChange::Lock(_) => false,
+                    CatalogChange::Attrs(_)
+                    | CatalogChange::Record { .. }
+                    | CatalogChange::Lock(_) => false,
                 };
                 if is_affected {
-                    return Err(Error::conflict("a file changed while the history was being read"));
+                    return Err(Error::conflict(
+                        "a file changed while the history was being read",
+                    ));
                 }
             }
             if changes.len() < PAGE_SIZE {
@@ -186,15 +204,26 @@ impl History<'_> {
 
     /// Records the commits of `actor` since `since` for [`History::revert_last_undo`].
     pub(super) fn save_last_undo(&self, actor: &Actor, since: Timestamp) -> Result<()> {
-        let last =
-            LastUndo { device: actor.device.clone().unwrap_or_default(), since, until: self.commits.now() };
-        self.set_last_undo(actor, Some(postcard::to_stdvec(&last).expect("plain records always encode")))
+        let last = LastUndo {
+            device: actor.device.clone().unwrap_or_default(),
+            since,
+            until: self.commits.now(),
+        };
+        self.set_last_undo(
+            actor,
+            Some(postcard::to_stdvec(&last).expect("plain records always encode")),
+        )
     }
 
     fn set_last_undo(&self, actor: &Actor, value: Option<Vec<u8>>) -> Result<()> {
-        let ops =
-            vec![Op::SetRecord { table: RawTable::Settings, key: settings::last_undo(&actor.user), value }];
-        self.commits.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
+        let ops = vec![Op::SetRecord {
+            table: RawTable::Settings,
+            key: settings::last_undo(&actor.user),
+            value,
+        }];
+        self.commits
+            .commit(actor, Vec::new(), ops, Durability::Power)
+            .map(drop)
     }
 }
 

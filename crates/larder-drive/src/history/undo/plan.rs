@@ -55,9 +55,15 @@ impl<'a> Plan<'a> {
     /// Plans to take back the changes that match `filter`, with the rights and locks of `actor`.
     pub(super) fn new(history: History<'a>, actor: &Actor, filter: &ChangeFilter) -> Result<Self> {
         // Before the start of the history, the records of other people's changes may have been purged.
-        let since = filter.since.map_or(history.start(), |since| since.max(history.start()));
-        let Changes { reversals, overtaken, changed_by_others, removed_by_others } =
-            history.read_changes(filter, since)?;
+        let since = filter
+            .since
+            .map_or(history.start(), |since| since.max(history.start()));
+        let Changes {
+            reversals,
+            overtaken,
+            changed_by_others,
+            removed_by_others,
+        } = history.read_changes(filter, since)?;
         let mut plan = Self {
             history,
             since,
@@ -73,7 +79,9 @@ impl<'a> Plan<'a> {
         stop::start_phase("checking", plan.reversals.len());
         for id in plan.ids() {
             stop::step()?;
-            let Some(reversal) = plan.reversals.get_mut(&id) else { continue };
+            let Some(reversal) = plan.reversals.get_mut(&id) else {
+                continue;
+            };
             if let Err(error) = check_operations(history, actor, reversal) {
                 reversal.content = None;
                 plan.give_up(id, error)?;
@@ -110,14 +118,19 @@ impl<'a> Plan<'a> {
             let mut visible = Vec::new();
             for (location, lost_at) in &self.reversals[&id].add {
                 let was_hidden = match self.ancestor_deleted_by_others(location.0)? {
-                    Some(folder) => self.protected.get(&folder).is_none_or(|deleted_at| deleted_at < lost_at),
+                    Some(folder) => self
+                        .protected
+                        .get(&folder)
+                        .is_none_or(|deleted_at| deleted_at < lost_at),
                     None => false,
                 };
                 if !was_hidden {
                     visible.push((location.clone(), *lost_at));
                 }
             }
-            self.reversals.entry(id).and_modify(|reversal| reversal.add = visible);
+            self.reversals
+                .entry(id)
+                .and_modify(|reversal| reversal.add = visible);
         }
         Ok(())
     }
@@ -130,8 +143,10 @@ impl<'a> Plan<'a> {
         let mut outside = Vec::new();
         for (id, reversal) in &self.reversals {
             let mut is_inside = false;
-            for name in
-                self.present_names(&reversal.node)?.iter().chain(reversal.add.iter().map(|(name, _)| name))
+            for name in self
+                .present_names(&reversal.node)?
+                .iter()
+                .chain(reversal.add.iter().map(|(name, _)| name))
             {
                 is_inside |= filter.matches_path(&self.path_now(name)?)
                     || filter.matches_path(&self.path_after(name)?);
@@ -153,7 +168,10 @@ impl<'a> Plan<'a> {
         removed_by_others: &HashMap<Location, Timestamp>,
     ) -> Result<()> {
         for (location, lost_at) in &reversal.add {
-            if removed_by_others.get(location).is_some_and(|removed_at| removed_at > lost_at) {
+            if removed_by_others
+                .get(location)
+                .is_some_and(|removed_at| removed_at > lost_at)
+            {
                 return Err(changed_by_others());
             }
         }
@@ -169,7 +187,9 @@ impl<'a> Plan<'a> {
     fn ancestor_deleted_by_others(&self, folder: NodeId) -> Result<Option<NodeId>> {
         let mut current = folder;
         for _ in 0..MAX_PATH_DEPTH {
-            let Some(folder) = self.folder(current)? else { break };
+            let Some(folder) = self.folder(current)? else {
+                break;
+            };
             if folder.is_deleted {
                 return Ok((!self.reversals.contains_key(&current)).then_some(current));
             }
@@ -182,7 +202,12 @@ impl<'a> Plan<'a> {
     fn assign_names(&mut self) -> Result<()> {
         let mut wanted = Vec::new();
         for (id, reversal) in &self.reversals {
-            wanted.extend(reversal.add.iter().map(|(location, lost_at)| (*lost_at, *id, location.clone())));
+            wanted.extend(
+                reversal
+                    .add
+                    .iter()
+                    .map(|(location, lost_at)| (*lost_at, *id, location.clone())),
+            );
         }
         wanted.sort_unstable();
         for (_, id, location) in wanted.into_iter().rev() {
@@ -194,13 +219,18 @@ impl<'a> Plan<'a> {
 
     /// Reserves a name for node `id`, or gives up on the node if the name will not be free.
     fn claim(&mut self, id: NodeId, location: Location) -> Result<()> {
-        if self.reversals.get(&id).is_none_or(|reversal| reversal.add.is_empty()) {
+        if self
+            .reversals
+            .get(&id)
+            .is_none_or(|reversal| reversal.add.is_empty())
+        {
             return Ok(());
         }
         let is_vacated = match self.history.occupant(&location)? {
-            Some(occupant) => {
-                self.reversals.get(&occupant).is_some_and(|other| other.remove.contains(&location))
-            }
+            Some(occupant) => self
+                .reversals
+                .get(&occupant)
+                .is_some_and(|other| other.remove.contains(&location)),
             None => true,
         };
         if !is_vacated || self.claims.contains_key(&location) {
@@ -214,13 +244,23 @@ impl<'a> Plan<'a> {
     fn break_cycles(&mut self) -> Result<bool> {
         let mut has_changed = false;
         for id in self.ids() {
-            let Some(reversal) = self.reversals.get(&id).filter(|reversal| reversal.node.is_folder()) else {
+            let Some(reversal) = self
+                .reversals
+                .get(&id)
+                .filter(|reversal| reversal.node.is_folder())
+            else {
                 continue;
             };
             if let Some(((parent, _), _)) = reversal.add.first()
-                && self.ancestors_after(*parent)?.iter().any(|(ancestor, _)| *ancestor == id)
+                && self
+                    .ancestors_after(*parent)?
+                    .iter()
+                    .any(|(ancestor, _)| *ancestor == id)
             {
-                self.give_up(id, Error::conflict("its earlier folder has been moved into it"))?;
+                self.give_up(
+                    id,
+                    Error::conflict("its earlier folder has been moved into it"),
+                )?;
                 has_changed = true;
             }
         }
@@ -230,7 +270,11 @@ impl<'a> Plan<'a> {
     /// Keeps the new folders that contain protected nodes, and restores them if they have been deleted again.
     /// Returns true if there were any.
     fn keep_needed_folders(&mut self) -> Result<bool> {
-        if !self.reversals.values().any(|reversal| reversal.node.is_folder() && reversal.ends_deleted()) {
+        if !self
+            .reversals
+            .values()
+            .any(|reversal| reversal.node.is_folder() && reversal.ends_deleted())
+        {
             return Ok(false);
         }
         let mut protected_folders: BTreeMap<NodeId, Timestamp> = BTreeMap::new();
@@ -246,9 +290,14 @@ impl<'a> Plan<'a> {
             needed.extend(self.removed_ancestors(folder, at)?);
         }
         for (id, location) in &needed {
-            let Some(reversal) = self.reversals.get_mut(id) else { continue };
+            let Some(reversal) = self.reversals.get_mut(id) else {
+                continue;
+            };
             if reversal.node.nlink > 0 {
-                self.give_up(*id, Error::conflict("the folder contains changes that are not undone"))?;
+                self.give_up(
+                    *id,
+                    Error::conflict("the folder contains changes that are not undone"),
+                )?;
             } else {
                 reversal.add.push((location.clone(), reversal.since));
                 self.protected.insert(*id, Timestamp(i64::MAX));
@@ -260,9 +309,16 @@ impl<'a> Plan<'a> {
 
     /// Returns the folders at or above `folder` that the undo would leave deleted, and that appeared before
     /// `time`. Returns none if keeping them would not bring `folder` into the tree.
-    fn removed_ancestors(&self, folder: NodeId, mut time: Timestamp) -> Result<Vec<(NodeId, Location)>> {
+    fn removed_ancestors(
+        &self,
+        folder: NodeId,
+        mut time: Timestamp,
+    ) -> Result<Vec<(NodeId, Location)>> {
         let ancestors = self.ancestors_after(folder)?;
-        if ancestors.last().is_some_and(|(_, top)| top.location.0 != NodeId::ROOT) {
+        if ancestors
+            .last()
+            .is_some_and(|(_, top)| top.location.0 != NodeId::ROOT)
+        {
             return Ok(Vec::new());
         }
         let mut removed = Vec::new();
@@ -270,7 +326,11 @@ impl<'a> Plan<'a> {
             if !ancestor.is_deleted {
                 continue;
             }
-            let Some(reversal) = self.reversals.get(&id).filter(|reversal| reversal.since <= time) else {
+            let Some(reversal) = self
+                .reversals
+                .get(&id)
+                .filter(|reversal| reversal.since <= time)
+            else {
                 return Ok(Vec::new());
             };
             // A later move of this folder may have taken the protected work into newer folders.
@@ -285,7 +345,9 @@ impl<'a> Plan<'a> {
         let mut has_changed = false;
         for id in self.ids() {
             stop::check()?;
-            let Some(reversal) = self.reversals.get(&id) else { continue };
+            let Some(reversal) = self.reversals.get(&id) else {
+                continue;
+            };
             let mut is_unreachable = false;
             for ((folder, _), _) in &reversal.add {
                 is_unreachable |= self.position(*folder)? == Position::Unreachable;
@@ -307,7 +369,9 @@ impl<'a> Plan<'a> {
     fn give_up(&mut self, id: NodeId, error: Error) -> Result<()> {
         let mut pending = vec![(id, error)];
         while let Some((id, error)) = pending.pop() {
-            let Some(reversal) = self.leave_alone(id) else { continue };
+            let Some(reversal) = self.leave_alone(id) else {
+                continue;
+            };
             let node = &reversal.node;
             let name = match reversal.add.first() {
                 Some((name, _)) if node.nlink == 0 => Some(name.clone()),
@@ -316,11 +380,25 @@ impl<'a> Plan<'a> {
             let path = name.map_or(Ok(DrivePath::default()), |name| self.path_now(&name))?;
             self.problems.add(path, error)?;
             for location in &reversal.remove {
-                pending.extend(self.claims.get(location).map(|claimant| (*claimant, name_taken())));
+                pending.extend(
+                    self.claims
+                        .get(location)
+                        .map(|claimant| (*claimant, name_taken())),
+                );
             }
             let had_name_changes = !reversal.add.is_empty() || !reversal.remove.is_empty();
-            if had_name_changes && reversal.content.is_some() && is_in_tree(self.history.catalog(), id)? {
-                self.reversals.insert(id, Reversal { add: Vec::new(), remove: Vec::new(), ..reversal });
+            if had_name_changes
+                && reversal.content.is_some()
+                && is_in_tree(self.history.catalog(), id)?
+            {
+                self.reversals.insert(
+                    id,
+                    Reversal {
+                        add: Vec::new(),
+                        remove: Vec::new(),
+                        ..reversal
+                    },
+                );
             }
         }
         Ok(())
@@ -340,11 +418,16 @@ impl<'a> Plan<'a> {
 
     /// Describes the remaining reversals.
     pub(super) fn report(&self) -> Result<UndoReport> {
-        let mut report =
-            UndoReport { since: self.since, problems: self.problems.clone(), ..UndoReport::default() };
+        let mut report = UndoReport {
+            since: self.since,
+            problems: self.problems.clone(),
+            ..UndoReport::default()
+        };
         for reversal in self.reversals.values() {
             stop::check()?;
-            let Some((action, name)) = self.action(reversal)? else { continue };
+            let Some((action, name)) = self.action(reversal)? else {
+                continue;
+            };
             match action {
                 UndoAction::Restore => report.restored += 1,
                 UndoAction::Revert => report.reverted += 1,
@@ -397,7 +480,9 @@ impl<'a> Plan<'a> {
     /// Returns the names that a node has now. For a deleted node, returns its last name.
     fn present_names(&self, node: &Node) -> Result<Vec<Location>> {
         match &node.name {
-            Some(name) if node.is_folder() || node.nlink <= 1 => Ok(vec![(node.parent, name.clone())]),
+            Some(name) if node.is_folder() || node.nlink <= 1 => {
+                Ok(vec![(node.parent, name.clone())])
+            }
             _ => self.history.catalog().names(node.id),
         }
     }
@@ -423,7 +508,11 @@ impl<'a> Plan<'a> {
     /// Returns the position of a folder that contains node `id` after the undo, preferring one in the tree.
     pub(super) fn best_position(&self, id: NodeId) -> Result<Position> {
         let names = self.names_after(id)?;
-        let mut best = if names.is_empty() { Position::Removed } else { Position::Unreachable };
+        let mut best = if names.is_empty() {
+            Position::Removed
+        } else {
+            Position::Unreachable
+        };
         for (folder, _) in names {
             match self.position(folder)? {
                 Position::Unreachable => {}
@@ -456,7 +545,9 @@ impl<'a> Plan<'a> {
         }
         let top = ancestors.last().map_or(folder, |(_, top)| top.location.0);
         Ok(if top == NodeId::ROOT {
-            Position::InTree { depth: ancestors.len() }
+            Position::InTree {
+                depth: ancestors.len(),
+            }
         } else {
             Position::Unreachable
         })
@@ -486,7 +577,11 @@ impl<'a> Plan<'a> {
 
     fn path_after(&self, (folder, name): &Location) -> Result<DrivePath> {
         let mut names = vec![name.clone()];
-        names.extend(self.ancestors_after(*folder)?.into_iter().map(|(_, ancestor)| ancestor.location.1));
+        names.extend(
+            self.ancestors_after(*folder)?
+                .into_iter()
+                .map(|(_, ancestor)| ancestor.location.1),
+        );
         names.reverse();
         Ok(names.into())
     }
@@ -511,9 +606,16 @@ impl<'a> Plan<'a> {
             return Ok(folder.clone());
         }
         let folder = match self.history.find_node(id)? {
-            Some(Node { parent, name: Some(name), nlink, draft, .. }) => {
-                Some(Folder { location: (parent, name), is_deleted: nlink == 0 || draft })
-            }
+            Some(Node {
+                parent,
+                name: Some(name),
+                nlink,
+                draft,
+                ..
+            }) => Some(Folder {
+                location: (parent, name),
+                is_deleted: nlink == 0 || draft,
+            }),
             _ => None,
         };
         self.folders.borrow_mut().insert(id, folder.clone());
@@ -525,10 +627,17 @@ impl<'a> Plan<'a> {
 fn check_operations(history: History<'_>, actor: &Actor, reversal: &Reversal) -> Result<()> {
     let mut ops = Vec::new();
     for (location, _) in &reversal.add {
-        ops.push(Op::Undelete { node: reversal.node.id, to: location.clone() });
+        ops.push(Op::Undelete {
+            node: reversal.node.id,
+            to: location.clone(),
+        });
     }
     for (parent, name) in &reversal.remove {
-        ops.push(Op::Unlink { parent: *parent, name: name.clone(), mode: Unlink::Tree });
+        ops.push(Op::Unlink {
+            parent: *parent,
+            name: name.clone(),
+            mode: Unlink::Tree,
+        });
     }
     if let Some(old) = &reversal.content {
         if old.is_expired() {

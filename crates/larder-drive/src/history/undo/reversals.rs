@@ -36,7 +36,11 @@ impl Reversal {
 
 /// Returns the number of names of a node, including names in deleted folders.
 pub(super) fn name_count(node: &Node) -> usize {
-    if node.is_folder() { usize::from(node.nlink > 0) } else { node.nlink as usize }
+    if node.is_folder() {
+        usize::from(node.nlink > 0)
+    } else {
+        node.nlink as usize
+    }
 }
 
 /// The changes since the start of the period, divided into the selected ones and the *other* ones. A change
@@ -84,8 +88,10 @@ impl History<'_> {
                 run_start = index + 1;
                 changes.changed_by_others.insert(id, change.at);
                 if let PastChangeKind::Unlinked(name) = &change.kind {
-                    let last =
-                        changes.removed_by_others.entry((change.folder, name.clone())).or_insert(change.at);
+                    let last = changes
+                        .removed_by_others
+                        .entry((change.folder, name.clone()))
+                        .or_insert(change.at);
                     *last = change.at.max(*last);
                 }
             }
@@ -93,7 +99,10 @@ impl History<'_> {
                 if changes.reversals.len() == MAX_REVERSALS {
                     return Err(too_many_changes());
                 }
-                changes.reversals.extend(self.reversal(&node_changes[run_start..])?.map(|found| (id, found)));
+                changes.reversals.extend(
+                    self.reversal(&node_changes[run_start..])?
+                        .map(|found| (id, found)),
+                );
             } else if has_selected {
                 changes.overtaken.push(id);
             }
@@ -119,11 +128,22 @@ impl History<'_> {
     /// Returns the reversal of `run`, which are the last changes of one node, oldest first. Returns `None` if
     /// the node was deleted permanently, or is still hidden.
     fn reversal(&self, run: &[PastChange]) -> Result<Option<Reversal>> {
-        let Some(node) = self.retained_node(run[0].node)?.filter(|node| !node.draft) else { return Ok(None) };
+        let Some(node) = self.retained_node(run[0].node)?.filter(|node| !node.draft) else {
+            return Ok(None);
+        };
         let (since, until) = (run[0].at, run[run.len() - 1].at);
-        let mut reversal =
-            Reversal { node, since, until, remove: Vec::new(), add: Vec::new(), content: None };
-        if run.iter().any(|change| change.kind == PastChangeKind::Created) {
+        let mut reversal = Reversal {
+            node,
+            since,
+            until,
+            remove: Vec::new(),
+            add: Vec::new(),
+            content: None,
+        };
+        if run
+            .iter()
+            .any(|change| change.kind == PastChangeKind::Created)
+        {
             if reversal.node.nlink > 0 {
                 reversal.remove = self.catalog().names(reversal.node.id)?;
             }
@@ -137,7 +157,10 @@ impl History<'_> {
                 PastChangeKind::Unlinked(name) => (name, true),
                 PastChangeKind::Created | PastChangeKind::Replaced => continue,
             };
-            names.entry((change.folder, name.clone())).or_insert((had_name, change)).1 = change;
+            names
+                .entry((change.folder, name.clone()))
+                .or_insert((had_name, change))
+                .1 = change;
         }
         for (location, (had_name, last)) in names {
             let has_name = self.occupant(&location)? == Some(reversal.node.id);
@@ -147,7 +170,10 @@ impl History<'_> {
                 reversal.remove.push(location);
             }
         }
-        if run.iter().any(|change| change.kind == PastChangeKind::Replaced) {
+        if run
+            .iter()
+            .any(|change| change.kind == PastChangeKind::Replaced)
+        {
             for old in versions(self.catalog(), reversal.node.id) {
                 let old = old?;
                 if old.ended_at >= reversal.since {

@@ -9,9 +9,10 @@ use crate::removed_names::RemovedNames;
 use crate::{Drive, History, is_in_tree};
 use larder_core::{Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::catalog::{
-    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
-    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, OldVersion, PAGE_SIZE, RawRecord,
-    RawTable, RecordCursor, RecordScan, RecordTable, SizeEstimate, VersionedRecord,
+    Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview,
+    CatalogRecords, Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, OldVersion,
+    PAGE_SIZE, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, SizeEstimate,
+    VersionedRecord,
 };
 use larder_store::locks::LockTable;
 use parking_lot::Mutex;
@@ -36,17 +37,34 @@ pub(super) struct PastCatalog {
 }
 
 impl PastCatalog {
-    pub(super) fn new(present: Arc<Drive>, hold: Arc<HistoryHold>, removed_names: Arc<RemovedNames>) -> Self {
-        Self { present, hold, removed_names, link_counts: Mutex::default(), locks: LockTable::default() }
+    pub(super) fn new(
+        present: Arc<Drive>,
+        hold: Arc<HistoryHold>,
+        removed_names: Arc<RemovedNames>,
+    ) -> Self {
+        Self {
+            present,
+            hold,
+            removed_names,
+            link_counts: Mutex::default(),
+            locks: LockTable::default(),
+        }
     }
 
     fn history(&self) -> History<'_> {
-        History { complete_since: Some(self.hold.time), ..self.present.history() }
+        History {
+            complete_since: Some(self.hold.time),
+            ..self.present.history()
+        }
     }
 
     /// Returns `result`, unless a purge may have removed part of the history while it was being read.
     fn if_complete<T>(&self, result: Result<T>) -> Result<T> {
-        self.present.retention().holds().check_complete(self.hold.time).and(result)
+        self.present
+            .retention()
+            .holds()
+            .check_complete(self.hold.time)
+            .and(result)
     }
 
     /// Returns the state of node `id`, if it had the name `at`.
@@ -69,7 +87,9 @@ impl PastCatalog {
         let mut names = Vec::new();
         for at in candidates {
             stop::check()?;
-            let Some(node) = self.state_at(id, &at)? else { continue };
+            let Some(node) = self.state_at(id, &at)? else {
+                continue;
+            };
             // A file keeps its hard links in deleted folders, but they do not count.
             if node.is_folder() || !has_several || is_in_tree(self, at.0)? {
                 names.push(at);
@@ -91,7 +111,9 @@ impl PastCatalog {
         }
         let should_cache = candidates.len() > MAX_UNCACHED_NAMES;
         let names = self.actual_names(id, candidates)?;
-        let Some(first) = names.first().or(known) else { return Ok(None) };
+        let Some(first) = names.first().or(known) else {
+            return Ok(None);
+        };
         let links = (first.clone(), names.len().max(1) as u32);
         if should_cache {
             let mut link_counts = self.link_counts.lock();
@@ -106,45 +128,83 @@ impl PastCatalog {
     /// Completes the state that was found under the name `at`. A state has the names that its node had when
     /// the state ended, which may be none.
     fn with_links(&self, node: Node, at: Location) -> Result<Node> {
-        let links = if node.is_folder() { None } else { self.links(node.id, Some(&at))? };
+        let links = if node.is_folder() {
+            None
+        } else {
+            self.links(node.id, Some(&at))?
+        };
         let ((parent, name), nlink) = links.unwrap_or((at, 1));
-        Ok(self.with_past_times(Node { parent, name: Some(name), nlink, ..node }))
+        Ok(self.with_past_times(Node {
+            parent,
+            name: Some(name),
+            nlink,
+            ..node
+        }))
     }
 
     /// Limits the times that later changes have set to the time of the view.
     fn with_past_times(&self, node: Node) -> Node {
-        let mtime = if node.is_folder() { node.mtime.min(self.hold.time) } else { node.mtime };
-        Node { mtime, ctime: node.ctime.min(self.hold.time), ..node }
+        let mtime = if node.is_folder() {
+            node.mtime.min(self.hold.time)
+        } else {
+            node.mtime
+        };
+        Node {
+            mtime,
+            ctime: node.ctime.min(self.hold.time),
+            ..node
+        }
     }
 
     fn find_node(&self, id: NodeId) -> Result<Node> {
         if id == NodeId::ROOT {
             // All folders have a link count of 1, which tools such as find(1) understand as "not counted".
-            return Ok(self.with_past_times(Node { nlink: 1, ..self.present.node(id)? }));
+            return Ok(self.with_past_times(Node {
+                nlink: 1,
+                ..self.present.node(id)?
+            }));
         }
         let not_found = || Error::not_found(format!("node {id} did not exist at that time"));
         let (at, nlink) = self.links(id, None)?.ok_or_else(not_found)?;
         let node = self.state_at(id, &at)?.ok_or_else(not_found)?;
-        Ok(self.with_past_times(Node { parent: at.0, name: Some(at.1), nlink, ..node }))
+        Ok(self.with_past_times(Node {
+            parent: at.0,
+            name: Some(at.1),
+            nlink,
+            ..node
+        }))
     }
 
     fn find_entry(&self, parent: NodeId, name: &Name) -> Result<Node> {
         self.check_folder(parent)?;
         let state = self.history().state_at(parent, name, self.hold.time)?;
-        let state = state.ok_or_else(|| Error::not_found(format!("{name} did not exist at that time")))?;
+        let state =
+            state.ok_or_else(|| Error::not_found(format!("{name} did not exist at that time")))?;
         self.with_links(state.node, (parent, name.clone()))
     }
 
-    fn find_entries(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+    fn find_entries(
+        &self,
+        parent: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<Vec<DirEntry>> {
         self.check_folder(parent)?;
         let mut entries = Vec::new();
         let mut after = after.cloned();
         // Fill the page, because callers treat a short page as the last one.
         while entries.len() < limit {
-            let page =
-                self.history().list_at(parent, self.hold.time, after.as_ref(), limit.min(PAGE_SIZE))?;
+            let page = self.history().list_at(
+                parent,
+                self.hold.time,
+                after.as_ref(),
+                limit.min(PAGE_SIZE),
+            )?;
             for DirEntry { name, node } in page.entries.into_iter().take(limit - entries.len()) {
-                entries.push(DirEntry { node: self.with_links(node, (parent, name.clone()))?, name });
+                entries.push(DirEntry {
+                    node: self.with_links(node, (parent, name.clone()))?,
+                    name,
+                });
             }
             if page.next.is_none() {
                 break;
@@ -158,7 +218,10 @@ impl PastCatalog {
         if self.present.catalog().node(id)?.is_folder() {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::NotADirectory, format!("node {id} is not a folder")))
+        Err(Error::new(
+            ErrorKind::NotADirectory,
+            format!("node {id} is not a folder"),
+        ))
     }
 }
 
@@ -172,7 +235,10 @@ impl Catalog for PastCatalog {
     }
 
     fn names(&self, id: NodeId) -> Result<Vec<Location>> {
-        self.if_complete(self.candidate_names(id).and_then(|names| self.actual_names(id, names)))
+        self.if_complete(
+            self.candidate_names(id)
+                .and_then(|names| self.actual_names(id, names)),
+        )
     }
 
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
@@ -206,7 +272,12 @@ impl CatalogRecords for PastCatalog {
 }
 
 impl CatalogHistory for PastCatalog {
-    fn versions_page(&self, _: NodeId, _: Option<&OldVersion>, _: usize) -> Result<Vec<OldVersion>> {
+    fn versions_page(
+        &self,
+        _: NodeId,
+        _: Option<&OldVersion>,
+        _: usize,
+    ) -> Result<Vec<OldVersion>> {
         Ok(Vec::new())
     }
 
@@ -226,7 +297,12 @@ impl CatalogHistory for PastCatalog {
         Err(present_only_error())
     }
 
-    fn former_names(&self, _: &Location, _: Option<&FormerName>, _: usize) -> Result<Vec<FormerName>> {
+    fn former_names(
+        &self,
+        _: &Location,
+        _: Option<&FormerName>,
+        _: usize,
+    ) -> Result<Vec<FormerName>> {
         Err(present_only_error())
     }
 

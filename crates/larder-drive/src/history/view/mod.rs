@@ -23,7 +23,9 @@ impl Drive {
     /// while a commit from before `time` is still in progress; `Unsupported` on a device or another view.
     pub fn at(self: &Arc<Self>, time: Timestamp) -> Result<Arc<Drive>> {
         if self.placements().is_some() || self.past_time().is_some() {
-            return Err(Error::unsupported("only a server can open the past of a project"));
+            return Err(Error::unsupported(
+                "only a server can open the past of a project",
+            ));
         }
         let holds = self.retention().holds();
         holds.check_complete(time)?;
@@ -32,20 +34,31 @@ impl Drive {
             return Ok(view);
         }
         if time >= self.now() {
-            return Err(Error::invalid("that time is in the future").with_hint("choose an earlier time"));
+            return Err(
+                Error::invalid("that time is in the future").with_hint("choose an earlier time")
+            );
         }
         if time < self.retention().history_start()? {
             return Err(expired_history_error());
         }
         if self.commits().has_pending_until(time) {
-            return Err(Error::unavailable("a change from that time is still being saved"));
+            return Err(Error::unavailable(
+                "a change from that time is still being saved",
+            ));
         }
         let hold = holds.hold(time)?;
         let removed_names = open.removed_names.upgrade().unwrap_or_else(|| {
-            RemovedNames::new(self.shared_catalog(), self.clock().clone(), self.removed_names_memory())
+            RemovedNames::new(
+                self.shared_catalog(),
+                self.clock().clone(),
+                self.removed_names_memory(),
+            )
         });
         open.removed_names = Arc::downgrade(&removed_names);
-        let view = self.past_view(Arc::new(PastCatalog::new(self.clone(), hold, removed_names)), time);
+        let view = self.past_view(
+            Arc::new(PastCatalog::new(self.clone(), hold, removed_names)),
+            time,
+        );
         open.views.retain(|_, view| view.strong_count() > 0);
         open.views.insert(time, Arc::downgrade(&view));
         Ok(view)

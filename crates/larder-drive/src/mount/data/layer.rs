@@ -22,7 +22,11 @@ impl Layer {
 
     /// Returns the number of bytes in staged ranges.
     pub fn staged_bytes(&self) -> u64 {
-        self.runs.values().filter(|(_, backing)| *backing == BackingStore::Staged).map(|(len, _)| len).sum()
+        self.runs
+            .values()
+            .filter(|(_, backing)| *backing == BackingStore::Staged)
+            .map(|(len, _)| len)
+            .sum()
     }
 
     /// Removes everything from `from` to `to`.
@@ -30,16 +34,34 @@ impl Layer {
         if from >= to {
             return;
         }
-        let previous = self.runs.range(..from).next_back().map(|(at, run)| (*at, *run));
+        let previous = self
+            .runs
+            .range(..from)
+            .next_back()
+            .map(|(at, run)| (*at, *run));
         if let Some((offset, (len, backing))) = previous
             && offset + len > from
         {
             self.runs.insert(offset, (from - offset, backing));
-            self.keep_tail(Fragment { offset, len, backing }, to);
+            self.keep_tail(
+                Fragment {
+                    offset,
+                    len,
+                    backing,
+                },
+                to,
+            );
         }
         while let Some((&offset, &(len, backing))) = self.runs.range(from..to).next() {
             self.runs.remove(&offset);
-            self.keep_tail(Fragment { offset, len, backing }, to);
+            self.keep_tail(
+                Fragment {
+                    offset,
+                    len,
+                    backing,
+                },
+                to,
+            );
         }
     }
 
@@ -64,7 +86,11 @@ impl Layer {
             && offset + len == fragment.offset
             && backing.is_continued_by(len, fragment.backing)
         {
-            fragment = Fragment { offset, len: len + fragment.len, backing };
+            fragment = Fragment {
+                offset,
+                len: len + fragment.len,
+                backing,
+            };
         }
         if let Some(&(len, backing)) = self.runs.get(&fragment.end())
             && fragment.backing.is_continued_by(fragment.len, backing)
@@ -72,13 +98,18 @@ impl Layer {
             self.runs.remove(&fragment.end());
             fragment.len += len;
         }
-        self.runs.insert(fragment.offset, (fragment.len, fragment.backing));
+        self.runs
+            .insert(fragment.offset, (fragment.len, fragment.backing));
     }
 
     /// Fills the gaps in this layer with the ranges of the layer `below`.
     pub fn underlay(&mut self, below: &Layer) {
         for (&offset, &(len, backing)) in &below.runs {
-            let run = Fragment { offset, len, backing };
+            let run = Fragment {
+                offset,
+                len,
+                backing,
+            };
             let mut gaps = Vec::new();
             let _ = self.walk::<()>(run.offset, run.end(), &mut |from, to, backing| {
                 if backing.is_none() {
@@ -86,7 +117,8 @@ impl Layer {
                 }
                 ControlFlow::Continue(())
             });
-            gaps.into_iter().for_each(|(from, to)| self.insert(run.slice(from, to)));
+            gaps.into_iter()
+                .for_each(|(from, to)| self.insert(run.slice(from, to)));
         }
     }
 
@@ -98,10 +130,18 @@ impl Layer {
         visit: &mut dyn FnMut(u64, u64, Option<BackingStore>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let mut at = from;
-        let first = self.runs.range(..=from).next_back().filter(|(at, (len, _))| **at + len > from);
+        let first = self
+            .runs
+            .range(..=from)
+            .next_back()
+            .filter(|(at, (len, _))| **at + len > from);
         let start = first.map_or(from, |(at, _)| *at);
         for (&run_at, &(len, backing)) in self.runs.range(start..to.max(start)) {
-            let run = Fragment { offset: run_at, len, backing };
+            let run = Fragment {
+                offset: run_at,
+                len,
+                backing,
+            };
             let run_from = run.offset.max(from);
             let run_to = run.end().min(to);
             if run_from > at {
@@ -110,7 +150,11 @@ impl Layer {
             visit(run_from, run_to, Some(run.slice(run_from, run_to).backing))?;
             at = run_to;
         }
-        if at < to { visit(at, to, None) } else { ControlFlow::Continue(()) }
+        if at < to {
+            visit(at, to, None)
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 }
 
@@ -129,16 +173,32 @@ mod tests {
     }
 
     fn chunk(skip: u32) -> BackingStore {
-        BackingStore::Chunk { id: ChunkId([1; 32]), skip, chunk_len: 100 }
+        BackingStore::Chunk {
+            id: ChunkId([1; 32]),
+            skip,
+            chunk_len: 100,
+        }
     }
 
     #[test]
     fn adjacent_ranges_merge_and_overwrites_split_them() {
         let mut layer = Layer::default();
-        layer.insert(Fragment { offset: 10, len: 10, backing: BackingStore::Staged });
-        layer.insert(Fragment { offset: 20, len: 10, backing: BackingStore::Staged });
+        layer.insert(Fragment {
+            offset: 10,
+            len: 10,
+            backing: BackingStore::Staged,
+        });
+        layer.insert(Fragment {
+            offset: 20,
+            len: 10,
+            backing: BackingStore::Staged,
+        });
         assert_eq!(layer.len(), 1);
-        layer.insert(Fragment { offset: 15, len: 5, backing: BackingStore::Hole });
+        layer.insert(Fragment {
+            offset: 15,
+            len: 5,
+            backing: BackingStore::Hole,
+        });
         assert_eq!(
             runs(&layer, 40),
             [
@@ -154,19 +214,42 @@ mod tests {
     #[test]
     fn parts_of_a_chunk_are_merged_again() {
         let mut layer = Layer::default();
-        layer.insert(Fragment { offset: 50, len: 50, backing: chunk(50) });
-        layer.insert(Fragment { offset: 0, len: 50, backing: chunk(0) });
+        layer.insert(Fragment {
+            offset: 50,
+            len: 50,
+            backing: chunk(50),
+        });
+        layer.insert(Fragment {
+            offset: 0,
+            len: 50,
+            backing: chunk(0),
+        });
         assert_eq!(runs(&layer, 100), [(0, 100, Some(chunk(0)))]);
         layer.remove(20, 30);
-        assert_eq!(runs(&layer, 100), [(0, 20, Some(chunk(0))), (20, 30, None), (30, 100, Some(chunk(30)))]);
+        assert_eq!(
+            runs(&layer, 100),
+            [
+                (0, 20, Some(chunk(0))),
+                (20, 30, None),
+                (30, 100, Some(chunk(30)))
+            ]
+        );
     }
 
     #[test]
     fn underlay_fills_only_the_gaps() {
         let mut new = Layer::default();
-        new.insert(Fragment { offset: 10, len: 10, backing: BackingStore::Hole });
+        new.insert(Fragment {
+            offset: 10,
+            len: 10,
+            backing: BackingStore::Hole,
+        });
         let mut old = Layer::default();
-        old.insert(Fragment { offset: 0, len: 30, backing: BackingStore::Staged });
+        old.insert(Fragment {
+            offset: 0,
+            len: 30,
+            backing: BackingStore::Staged,
+        });
         new.underlay(&old);
         let expected = [
             (0, 10, Some(BackingStore::Staged)),

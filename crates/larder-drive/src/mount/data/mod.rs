@@ -28,22 +28,34 @@ impl Base {
         range: Range<u64>,
         visit: &mut dyn FnMut(Fragment) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        let Range { start: mut offset, end: to } = range;
+        let Range {
+            start: mut offset,
+            end: to,
+        } = range;
         let base_end = to.min(self.limit);
         if offset < base_end {
             for entry in self.manifest.locate(offset) {
                 // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length mismatch.
                 let clamp_u32 = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
                 let (located, chunk_len) = match entry {
-                    ManifestEntry::Extent(located) => (located, clamp_u32(located.extent.len_bytes)),
+                    ManifestEntry::Extent(located) => {
+                        (located, clamp_u32(located.extent.len_bytes))
+                    }
                     // An unloaded manifest page is treated as a chunk of impossible length. Readers load
                     // pages first, while readahead requests them like chunks.
                     ManifestEntry::Page(located) => (located, u32::MAX),
                 };
                 let end = (located.start + located.extent.len_bytes).min(base_end);
-                let backing =
-                    BackingStore::from_chunk(located.extent.id, clamp_u32(offset - located.start), chunk_len);
-                visit(Fragment { offset, len: end - offset, backing })?;
+                let backing = BackingStore::from_chunk(
+                    located.extent.id,
+                    clamp_u32(offset - located.start),
+                    chunk_len,
+                );
+                visit(Fragment {
+                    offset,
+                    len: end - offset,
+                    backing,
+                })?;
                 offset = end;
                 if offset >= base_end {
                     break;
@@ -51,7 +63,11 @@ impl Base {
             }
         }
         if offset < to {
-            visit(Fragment { offset, len: to - offset, backing: BackingStore::Hole })
+            visit(Fragment {
+                offset,
+                len: to - offset,
+                backing: BackingStore::Hole,
+            })
         } else {
             ControlFlow::Continue(())
         }
@@ -65,14 +81,24 @@ pub(super) fn walk<B>(
     range: Range<u64>,
     visit: &mut dyn FnMut(Fragment) -> ControlFlow<B>,
 ) -> ControlFlow<B> {
-    let Some((top, below)) = layers.split_first() else { return base.walk(range, visit) };
+    let Some((top, below)) = layers.split_first() else {
+        return base.walk(range, visit);
+    };
     if top.is_empty() {
         return walk(below, base, range, visit);
     }
-    top.walk(range.start, range.end, &mut |from, to, backing| match backing {
-        Some(backing) => visit(Fragment { offset: from, len: to - from, backing }),
-        None => walk(below, base, from..to, visit),
-    })
+    top.walk(
+        range.start,
+        range.end,
+        &mut |from, to, backing| match backing {
+            Some(backing) => visit(Fragment {
+                offset: from,
+                len: to - from,
+                backing,
+            }),
+            None => walk(below, base, from..to, visit),
+        },
+    )
 }
 
 /// If the version published by one fsync is replaced by the next fsync within this time, it is an interim
@@ -154,7 +180,10 @@ impl OpenFileData {
     /// Returns the base version. Its manifest contains only the pages that have already been loaded.
     pub fn base(&self) -> Base {
         let manifest = self.manifest.clone().unwrap_or_default();
-        Base { limit: self.limit.min(manifest.size_bytes()), manifest }
+        Base {
+            limit: self.limit.min(manifest.size_bytes()),
+            manifest,
+        }
     }
 
     /// Returns the start of the stream, or the end of the file if there is no stream.
@@ -164,13 +193,19 @@ impl OpenFileData {
 
     /// Visits the fragments of `range` that lie before the start of the stream, until `visit` breaks with a
     /// value.
-    pub fn walk<B>(&self, range: Range<u64>, mut visit: impl FnMut(Fragment) -> ControlFlow<B>) -> Option<B> {
+    pub fn walk<B>(
+        &self,
+        range: Range<u64>,
+        mut visit: impl FnMut(Fragment) -> ControlFlow<B>,
+    ) -> Option<B> {
         let range = range.start..range.end.min(self.stream_start());
         if range.is_empty() {
             return None;
         }
         match &self.frozen {
-            Some(frozen) => walk(&[&self.live, frozen], &self.base(), range, &mut visit).break_value(),
+            Some(frozen) => {
+                walk(&[&self.live, frozen], &self.base(), range, &mut visit).break_value()
+            }
             None => walk(&[&self.live], &self.base(), range, &mut visit).break_value(),
         }
     }
@@ -187,7 +222,11 @@ impl OpenFileData {
     pub fn holes_in(&self, from: u64, to: u64) -> u64 {
         let mut bytes = 0;
         self.for_each_fragment(from..to, |fragment| {
-            bytes += if fragment.backing == BackingStore::Hole { fragment.len } else { 0 }
+            bytes += if fragment.backing == BackingStore::Hole {
+                fragment.len
+            } else {
+                0
+            }
         });
         bytes
     }
@@ -220,7 +259,11 @@ impl OpenFileData {
                 backing: BackingStore::Hole,
             });
         }
-        self.overlay(Fragment { offset, len: bytes.len() as u64, backing: BackingStore::Staged });
+        self.overlay(Fragment {
+            offset,
+            len: bytes.len() as u64,
+            backing: BackingStore::Staged,
+        });
         Ok(())
     }
 
@@ -230,7 +273,9 @@ impl OpenFileData {
     /// # Errors
     /// Staging errors for any bytes before the start of the stream, in which case nothing has changed.
     pub fn write_to_stream(&mut self, at: u64, bytes: &[u8]) -> Result<bool> {
-        let Some(stream) = &mut self.stream else { return Ok(false) };
+        let Some(stream) = &mut self.stream else {
+            return Ok(false);
+        };
         let start = stream.start();
         let end = stream.end();
         let split = |boundary: u64| boundary.saturating_sub(at).min(bytes.len() as u64) as usize;
@@ -240,8 +285,14 @@ impl OpenFileData {
         if !after_stream.is_empty() && !stream.append(after_stream) {
             return Ok(false);
         }
-        let staged = if before_stream.is_empty() { Ok(()) } else { self.stage(at, before_stream) };
-        let Some(stream) = &mut self.stream else { return Ok(false) };
+        let staged = if before_stream.is_empty() {
+            Ok(())
+        } else {
+            self.stage(at, before_stream)
+        };
+        let Some(stream) = &mut self.stream else {
+            return Ok(false);
+        };
         if let Err(error) = staged {
             stream.truncate(end);
             return Err(error);
@@ -269,16 +320,26 @@ impl OpenFileData {
     /// # Errors
     /// Staging errors, in which case nothing has changed.
     pub fn close_stream(&mut self) -> Result<()> {
-        let Some(stream) = &self.stream else { return Ok(()) };
+        let Some(stream) = &self.stream else {
+            return Ok(());
+        };
         let start = stream.start();
         let end = stream.end();
         if stream.dirty && end > start {
             let mut at = start;
-            for bytes in stream.slices(start, end).into_iter().filter(|bytes| !bytes.is_empty()) {
+            for bytes in stream
+                .slices(start, end)
+                .into_iter()
+                .filter(|bytes| !bytes.is_empty())
+            {
                 self.staging.write(at, bytes)?;
                 at += bytes.len() as u64;
             }
-            self.live.insert(Fragment { offset: start, len: end - start, backing: BackingStore::Staged });
+            self.live.insert(Fragment {
+                offset: start,
+                len: end - start,
+                backing: BackingStore::Staged,
+            });
         }
         self.stream = None;
         Ok(())
@@ -288,7 +349,12 @@ impl OpenFileData {
     /// and extend it.
     pub fn last_chunk(&self) -> Option<Fragment> {
         let last = self.walk(self.size.checked_sub(1)?..self.size, ControlFlow::Break)?;
-        let BackingStore::Chunk { skip, chunk_len, .. } = last.backing else { return None };
+        let BackingStore::Chunk {
+            skip, chunk_len, ..
+        } = last.backing
+        else {
+            return None;
+        };
         let start = last.offset.checked_sub(u64::from(skip))?;
         if u64::from(skip) + 1 != u64::from(chunk_len)
             || chunk_len as usize >= larder_core::chunker::MAX_BYTES
@@ -301,7 +367,9 @@ impl OpenFileData {
 
     /// Applies the result of chunking a block.
     pub fn finish_chunking(&mut self, block: Arc<Block>, result: Result<ChunkList>) -> Result<()> {
-        let Some(stream) = &mut self.stream else { return Ok(()) };
+        let Some(stream) = &mut self.stream else {
+            return Ok(());
+        };
         match result {
             Err(error) => {
                 stream.in_flight = false;
@@ -319,8 +387,16 @@ impl OpenFileData {
     /// Records the chunks produced from the start of the stream, beginning at offset `offset`.
     pub fn insert_chunks(&mut self, mut offset: u64, chunks: ChunkList) {
         for (id, len) in chunks {
-            let backing = BackingStore::Chunk { id, skip: 0, chunk_len: len as u32 };
-            self.live.insert(Fragment { offset, len: len as u64, backing });
+            let backing = BackingStore::Chunk {
+                id,
+                skip: 0,
+                chunk_len: len as u32,
+            };
+            self.live.insert(Fragment {
+                offset,
+                len: len as u64,
+                backing,
+            });
             offset += len as u64;
         }
     }
@@ -332,7 +408,11 @@ impl OpenFileData {
     pub fn resize(&mut self, size: u64) -> Result<()> {
         if size > self.size {
             self.close_stream()?;
-            self.overlay(Fragment { offset: self.size, len: size - self.size, backing: BackingStore::Hole });
+            self.overlay(Fragment {
+                offset: self.size,
+                len: size - self.size,
+                backing: BackingStore::Hole,
+            });
             return Ok(());
         }
         if size == 0 {
@@ -357,7 +437,9 @@ impl OpenFileData {
     /// Returns the committed version if it is only an interim version that the commit at `now` supersedes.
     pub fn interim(&self, now: Timestamp) -> Option<ManifestRoot> {
         let age_ns = now.0.saturating_sub(self.interim_since?.0);
-        (0..INTERIM_WINDOW_NS).contains(&age_ns).then(|| self.root.clone())
+        (0..INTERIM_WINDOW_NS)
+            .contains(&age_ns)
+            .then(|| self.root.clone())
     }
 
     /// Switches to a version that another frontend published.
@@ -379,7 +461,13 @@ impl OpenFileData {
 /// Returns true if `error` may mean that existing content is unreadable. The content may be damaged, or only
 /// on a server that is unreachable, denies access or has purged it.
 pub(super) fn is_unreadable_content(error: &Error) -> bool {
-    let is_unavailable = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutOfMemory);
-    let is_rejected = matches!(error.kind(), ErrorKind::Denied | ErrorKind::Conflict | ErrorKind::NotFound);
+    let is_unavailable = matches!(
+        error.kind(),
+        ErrorKind::Unavailable | ErrorKind::OutOfMemory
+    );
+    let is_rejected = matches!(
+        error.kind(),
+        ErrorKind::Denied | ErrorKind::Conflict | ErrorKind::NotFound
+    );
     is_unavailable || is_rejected || error.kind() == ErrorKind::Corrupt
 }

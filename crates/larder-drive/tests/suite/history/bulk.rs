@@ -7,7 +7,10 @@ use larder_testkit::scaled;
 use std::time::{Duration, Instant};
 
 fn by_user(user: &str) -> ChangeFilter {
-    ChangeFilter { user: Some(user.to_owned()), ..ChangeFilter::default() }
+    ChangeFilter {
+        user: Some(user.to_owned()),
+        ..ChangeFilter::default()
+    }
 }
 
 impl Fixture {
@@ -15,21 +18,37 @@ impl Fixture {
         let mut paths = Vec::new();
         let mut before = None;
         loop {
-            let page =
-                self.drive.history().newest_deleted(filter, before, 2).expect("the history is readable");
-            let Some(last) = page.last() else { return paths };
+            let page = self
+                .drive
+                .history()
+                .newest_deleted(filter, before, 2)
+                .expect("the history is readable");
+            let Some(last) = page.last() else {
+                return paths;
+            };
             before = Some((last.entry.deletion.at, last.entry.deletion.node));
-            paths.extend(page.iter().map(|deleted_paths| deleted_paths.path.to_string()));
+            paths.extend(
+                page.iter()
+                    .map(|deleted_paths| deleted_paths.path.to_string()),
+            );
         }
     }
 
     fn restore_matching(&self, filter: &ChangeFilter) -> BulkRestore {
         self.advance_secs(1);
         let history = self.drive.history();
-        let found = history.newest_deleted(filter, None, 100_000).expect("the history is readable");
+        let found = history
+            .newest_deleted(filter, None, 100_000)
+            .expect("the history is readable");
         // Oldest first, because the last deletion of a path wins.
-        let deletions = found.into_iter().rev().map(|found| found.entry.deletion).collect();
-        history.undelete_many(&self.actor, deletions).expect("the files are restored")
+        let deletions = found
+            .into_iter()
+            .rev()
+            .map(|found| found.entry.deletion)
+            .collect();
+        history
+            .undelete_many(&self.actor, deletions)
+            .expect("the files are restored")
     }
 }
 
@@ -55,10 +74,28 @@ fn finds_and_restores_the_deletions_of_a_user_and_can_revert_that() {
     f.put("/4", "again");
     f.rm("/4");
     assert_eq!(f.deleted_paths(&by_user("ann")), ["/4", "/a", "/4"]);
-    assert_eq!(f.deleted_paths(&ChangeFilter { device: Some("phone".to_owned()), ..by_user("ben") }), ["/5"]);
-    assert_eq!(f.deleted_paths(&ChangeFilter { path: path("/a"), ..ChangeFilter::default() }), ["/a"]);
+    assert_eq!(
+        f.deleted_paths(&ChangeFilter {
+            device: Some("phone".to_owned()),
+            ..by_user("ben")
+        }),
+        ["/5"]
+    );
+    assert_eq!(
+        f.deleted_paths(&ChangeFilter {
+            path: path("/a"),
+            ..ChangeFilter::default()
+        }),
+        ["/a"]
+    );
     let since = Some(Timestamp(3600 * SECOND));
-    assert_eq!(f.deleted_paths(&ChangeFilter { since, ..ChangeFilter::default() }), ["/4", "/a", "/4"]);
+    assert_eq!(
+        f.deleted_paths(&ChangeFilter {
+            since,
+            ..ChangeFilter::default()
+        }),
+        ["/4", "/a", "/4"]
+    );
 
     let deleted = f.tree();
     let restored = f.restore_matching(&by_user("ann"));
@@ -66,7 +103,11 @@ fn finds_and_restores_the_deletions_of_a_user_and_can_revert_that() {
     paths.sort_unstable();
     // `/a/early` was deleted long before its folder, so it stays deleted.
     assert_eq!(paths, ["/4", "/a"]);
-    assert_eq!((restored.descendants, restored.problems.count), (4, 1), "`/4` was deleted twice");
+    assert_eq!(
+        (restored.descendants, restored.problems.count),
+        (4, 1),
+        "`/4` was deleted twice"
+    );
     let mut expected = before;
     expected.remove("/5");
     expected.remove("/a/early");
@@ -74,10 +115,21 @@ fn finds_and_restores_the_deletions_of_a_user_and_can_revert_that() {
     assert_eq!(f.tree(), expected);
 
     f.advance_secs(1);
-    assert_eq!(f.drive.history().revert_last_undo(&f.actor).expect("the files are deleted again").removed, 2);
+    assert_eq!(
+        f.drive
+            .history()
+            .revert_last_undo(&f.actor)
+            .expect("the files are deleted again")
+            .removed,
+        2
+    );
     assert_eq!(f.tree(), deleted);
     assert_eq!(
-        f.drive.history().revert_last_undo(&f.actor).expect_err("there is nothing left to undo").kind(),
+        f.drive
+            .history()
+            .revert_last_undo(&f.actor)
+            .expect_err("there is nothing left to undo")
+            .kind(),
         ErrorKind::NotFound
     );
 }
@@ -90,15 +142,32 @@ fn one_failure_does_not_block_other_restores() {
         f.rm(file);
     }
     f.put("/2", "new");
-    let found =
-        f.drive.history().newest_deleted(&ChangeFilter::default(), None, 9).expect("the history is readable");
-    let deletions = found.into_iter().map(|found| found.entry.deletion).collect();
-    let restored =
-        f.drive.history().undelete_many(&f.actor, deletions).expect("the other files are restored");
-    let [problem] = &restored.problems.listed[..] else { panic!("{restored:?}") };
-    assert_eq!((problem.path.to_string().as_str(), problem.code.as_str()), ("/2", "exists"));
+    let found = f
+        .drive
+        .history()
+        .newest_deleted(&ChangeFilter::default(), None, 9)
+        .expect("the history is readable");
+    let deletions = found
+        .into_iter()
+        .map(|found| found.entry.deletion)
+        .collect();
+    let restored = f
+        .drive
+        .history()
+        .undelete_many(&f.actor, deletions)
+        .expect("the other files are restored");
+    let [problem] = &restored.problems.listed[..] else {
+        panic!("{restored:?}")
+    };
+    assert_eq!(
+        (problem.path.to_string().as_str(), problem.code.as_str()),
+        ("/2", "exists")
+    );
     let contents: Vec<Option<String>> = f.tree().into_values().collect();
-    assert_eq!(contents, ["old", "new", "old"].map(|text| Some(text.to_owned())));
+    assert_eq!(
+        contents,
+        ["old", "new", "old"].map(|text| Some(text.to_owned()))
+    );
 }
 
 #[test]
@@ -113,5 +182,9 @@ fn restores_thousands_of_deletions_quickly() {
     assert_eq!(f.restore_matching(&by_user("ann")).paths.len(), files);
     assert_eq!(f.tree().len(), files);
     // One commit per file would take minutes. A release build needs a tenth of this limit.
-    assert!(started.elapsed() < Duration::from_secs(60), "it took {:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(60),
+        "it took {:?}",
+        started.elapsed()
+    );
 }

@@ -2,7 +2,9 @@
 
 use super::{Fixture, path};
 use larder_core::{ErrorKind, Name, NodeId, OpId, Stop, Timestamp};
-use larder_drive::{Actor, Clock, CommitEvent, Drive, DriveDeps, DriveSettings, Frontend, RestorePoint};
+use larder_drive::{
+    Actor, Clock, CommitEvent, Drive, DriveDeps, DriveSettings, Frontend, RestorePoint,
+};
 use larder_store::catalog::{CatalogRecords, RawTable, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, KvCatalog};
@@ -36,40 +38,87 @@ fn large_restore_uses_small_commits_and_appears_atomically() {
     let recorded = commits.clone();
     let name = Name::new("big").expect("the name is valid");
     let record = move |event: &CommitEvent<'_>| {
-        recorded.lock().push((event.changes.len(), catalog.lookup(NodeId::ROOT, &name).is_ok()));
+        recorded.lock().push((
+            event.changes.len(),
+            catalog.lookup(NodeId::ROOT, &name).is_ok(),
+        ));
     };
     let subscription = f.drive.subscribers().subscribe(Box::new(record), None);
-    let restored = f.restore("/big", RestorePoint::Latest, None).expect("the path is restored");
+    let restored = f
+        .restore("/big", RestorePoint::Latest, None)
+        .expect("the path is restored");
     drop(subscription);
     assert_eq!(f.tree(), before);
-    assert_eq!((restored.recreated - 1, restored.skipped), ((FOLDERS * (FILES + 1)) as u64, 0));
+    assert_eq!(
+        (restored.recreated - 1, restored.skipped),
+        ((FOLDERS * (FILES + 1)) as u64, 0)
+    );
     let commits = std::mem::take(&mut *commits.lock());
     let ((_, is_visible), steps) = commits.split_last().expect("there were commits");
-    assert!(*is_visible && steps.len() >= FOLDERS * FILES / 1000, "{commits:?}");
-    assert!(steps.iter().all(|(changes, is_visible)| *changes < 2000 && !is_visible), "{commits:?}");
+    assert!(
+        *is_visible && steps.len() >= FOLDERS * FILES / 1000,
+        "{commits:?}"
+    );
+    assert!(
+        steps
+            .iter()
+            .all(|(changes, is_visible)| *changes < 2000 && !is_visible),
+        "{commits:?}"
+    );
 }
 
 #[test]
 fn canceled_restore_stays_hidden_and_can_be_retried() {
     let f = Fixture::new();
     let before = remove_large_folder(&f);
-    let actor = Actor { op_id: Some(OpId(1)), ..f.actor.clone() };
-    let restore = || f.drive.history().restore(&actor, &path("/big"), RestorePoint::Latest, None);
+    let actor = Actor {
+        op_id: Some(OpId(1)),
+        ..f.actor.clone()
+    };
+    let restore = || {
+        f.drive
+            .history()
+            .restore(&actor, &path("/big"), RestorePoint::Latest, None)
+    };
     // Cancel the restore after its first commit.
     let stop = Stop::new();
     let canceler = stop.clone();
-    let subscription = f.drive.subscribers().subscribe(Box::new(move |_| canceler.set()), None);
+    let subscription = f
+        .drive
+        .subscribers()
+        .subscribe(Box::new(move |_| canceler.set()), None);
     let canceled = stop.scope(restore);
-    assert_eq!(canceled.expect_err("the restore is canceled").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        canceled.expect_err("the restore is canceled").kind(),
+        ErrorKind::Unavailable
+    );
     drop(subscription);
-    assert_eq!(f.drive.resolve(&path("/big")).expect_err("not restored").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        f.drive
+            .resolve(&path("/big"))
+            .expect_err("not restored")
+            .kind(),
+        ErrorKind::NotFound
+    );
     assert_eq!(f.deleted("/"), ["big"]);
     f.advance_secs(24 * 3600);
-    let restored = [(); 2].map(|()| restore().expect("the path is restored").recreated.saturating_sub(1));
-    assert_eq!(restored, [(FOLDERS * (FILES + 1)) as u64, 0], "the second time, nothing is left to do");
+    let restored = [(); 2].map(|()| {
+        restore()
+            .expect("the path is restored")
+            .recreated
+            .saturating_sub(1)
+    });
+    assert_eq!(
+        restored,
+        [(FOLDERS * (FILES + 1)) as u64, 0],
+        "the second time, nothing is left to do"
+    );
     assert_eq!(f.tree(), before);
     assert!(
-        f.catalog.records_page(RawTable::Restores, None, 1).expect("the index lookup succeeds").is_empty()
+        f.catalog
+            .records_page(RawTable::Restores, None, 1)
+            .expect("the index lookup succeeds")
+            .is_empty()
     );
 }
 
@@ -80,16 +129,25 @@ fn folder_survives_a_failed_rollback() {
     let faults = Faults::default();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
-    let deps =
-        DriveDeps { chunks: Arc::<MemoryChunks>::default(), catalog, clock, random: |bytes| bytes.fill(7) };
+    let deps = DriveDeps {
+        chunks: Arc::<MemoryChunks>::default(),
+        catalog,
+        clock,
+        random: |bytes| bytes.fill(7),
+    };
     let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
     let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
     let name = |text: &str| Name::new(text).expect("the name is valid");
     let make = |parent, text: &str| {
-        drive.make_folder(&actor, parent, name(text), 0o755).expect("folder was created").id
+        drive
+            .make_folder(&actor, parent, name(text), 0o755)
+            .expect("folder was created")
+            .id
     };
     let remove = |parent, text: &str| {
-        drive.remove(&actor, parent, &name(text), Unlink::EmptyFolder).expect("the name is removed");
+        drive
+            .remove(&actor, parent, &name(text), Unlink::EmptyFolder)
+            .expect("the name is removed");
     };
     let big = make(NodeId::ROOT, "big");
     for number in 0..MEMBERS {
@@ -97,15 +155,41 @@ fn folder_survives_a_failed_rollback() {
         remove(big, &number.to_string());
     }
     remove(NodeId::ROOT, "big");
-    let restore = || drive.history().restore(&actor, &path("/big"), RestorePoint::Latest, None);
-    let deleted =
-        || drive.history().deleted_in(&path("/"), None, 10).expect("the history is readable").entries.len();
+    let restore = || {
+        drive
+            .history()
+            .restore(&actor, &path("/big"), RestorePoint::Latest, None)
+    };
+    let deleted = || {
+        drive
+            .history()
+            .deleted_in(&path("/"), None, 10)
+            .expect("the history is readable")
+            .entries
+            .len()
+    };
     // Fail the second commit, and also the commit that would move the folder back to the history.
     faults.fail(StoreCall::Commit, 1, 2, ErrorKind::Unavailable);
-    assert_eq!(restore().expect_err("the disk fails").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        restore().expect_err("the disk fails").kind(),
+        ErrorKind::Unavailable
+    );
     assert_eq!(deleted(), 0, "it is hidden");
-    drive.retention().purge_history().expect("the history is purged");
+    drive
+        .retention()
+        .purge_history()
+        .expect("the history is purged");
     assert_eq!(deleted(), 1);
-    assert_eq!(restore().expect("the path is restored").recreated, 1 + MEMBERS as u64);
-    assert_eq!(drive.tree().list(big, None, usize::MAX).expect("the folder is listed").len(), MEMBERS);
+    assert_eq!(
+        restore().expect("the path is restored").recreated,
+        1 + MEMBERS as u64
+    );
+    assert_eq!(
+        drive
+            .tree()
+            .list(big, None, usize::MAX)
+            .expect("the folder is listed")
+            .len(),
+        MEMBERS
+    );
 }

@@ -21,7 +21,9 @@ fn with_old_files(count: usize) -> (Fixture, Vec<String>, Arc<Mutex<Vec<Losses>>
     f.as_user("ben", "laptop");
     let commits = Arc::<Mutex<Vec<Losses>>>::default();
     let observed = commits.clone();
-    f.drive.commits().observe_losses(Box::new(move |losses| observed.lock().push(losses)));
+    f.drive
+        .commits()
+        .observe_losses(Box::new(move |losses| observed.lock().push(losses)));
     (f, files, commits)
 }
 
@@ -31,8 +33,16 @@ fn put_backdated(f: &Fixture, file: &str) {
     let (parent, name) = f.location(file);
     let mut upload = f.drive.upload();
     upload.write(b"backdated").expect("the file is stored");
-    let target = WriteTarget { parent, name, expect: Vec::new(), mtime: Some(Timestamp(0)), mode: 0o644 };
-    upload.finish(&f.actor, target).expect("the content is stored");
+    let target = WriteTarget {
+        parent,
+        name,
+        expect: Vec::new(),
+        mtime: Some(Timestamp(0)),
+        mode: 0o644,
+    };
+    upload
+        .finish(&f.actor, target)
+        .expect("the content is stored");
 }
 
 /// Checks that `attack`, applied to each of many old files, is reported once and can be undone from there.
@@ -51,10 +61,17 @@ fn check_attack(attack: fn(&Fixture, &str)) {
     }
     assert_eq!(bursts.len(), 1);
     let (author, since) = bursts.remove(0);
-    let filter =
-        ChangeFilter { user: author.user, device: author.device, since: Some(since), ..Default::default() };
+    let filter = ChangeFilter {
+        user: author.user,
+        device: author.device,
+        since: Some(since),
+        ..Default::default()
+    };
     f.advance_secs(1);
-    f.drive.history().undo(&f.actor, &filter).expect("the changes are undone");
+    f.drive
+        .history()
+        .undo(&f.actor, &filter)
+        .expect("the changes are undone");
     assert_eq!(f.tree(), before);
     assert!(commits.lock().is_empty(), "the undo is not another burst");
 }
@@ -109,6 +126,10 @@ fn ordinary_work_loses_no_old_files() {
     f.advance_secs(3 * 86_400);
     f.put("/build/output", "second");
     f.unlink("/build", Unlink::Tree);
-    let lost: Vec<NodeId> = commits.lock().iter().flat_map(|losses| losses.files.clone()).collect();
+    let lost: Vec<NodeId> = commits
+        .lock()
+        .iter()
+        .flat_map(|losses| losses.files.clone())
+        .collect();
     assert_eq!(lost, []);
 }

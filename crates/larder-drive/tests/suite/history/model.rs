@@ -52,7 +52,12 @@ impl Drop for Model {
 
 impl Model {
     fn run(seed: u64) {
-        let mut model = Self { f: Fixture::new(), random: Random::new(seed), seed, steps: Vec::new() };
+        let mut model = Self {
+            f: Fixture::new(),
+            random: Random::new(seed),
+            seed,
+            steps: Vec::new(),
+        };
         model.record("ann", "start".to_owned());
         let mut user = USERS[0];
         let mut open_view = None;
@@ -82,9 +87,17 @@ impl Model {
         model.f.advance_secs(1);
         // Go backward, so that the later views rely on what the open view has learned from the change feed.
         for (number, step) in model.steps.iter().enumerate().rev() {
-            assert_eq!(model.f.tree_at(step.time), step.tree, "the view after step {number} has changed");
+            assert_eq!(
+                model.f.tree_at(step.time),
+                step.tree,
+                "the view after step {number} has changed"
+            );
             if number % 5 == 0 {
-                check_view(&model.f.drive.at(step.time).expect("the view opens"), &step.tree, &step.nodes);
+                check_view(
+                    &model.f.drive.at(step.time).expect("the view opens"),
+                    &step.tree,
+                    &step.nodes,
+                );
             }
         }
     }
@@ -93,7 +106,13 @@ impl Model {
         self.f.advance_secs(1);
         let tree = self.f.tree();
         let nodes = tree.keys().map(|at| (at.clone(), self.f.id(at))).collect();
-        self.steps.push(Step { user, description, time: self.f.drive.now(), tree, nodes });
+        self.steps.push(Step {
+            user,
+            description,
+            time: self.f.drive.now(),
+            tree,
+            nodes,
+        });
     }
 
     fn tree(&self) -> &Snapshot {
@@ -103,8 +122,17 @@ impl Model {
     /// Returns a path in an existing folder.
     fn any_path(&mut self) -> String {
         let mut folders = vec![String::new()];
-        folders.extend(self.tree().iter().filter(|(_, content)| content.is_none()).map(|(at, _)| at.clone()));
-        format!("{}/{}", self.random.choose(&folders), self.random.choose(&NAMES))
+        folders.extend(
+            self.tree()
+                .iter()
+                .filter(|(_, content)| content.is_none())
+                .map(|(at, _)| at.clone()),
+        );
+        format!(
+            "{}/{}",
+            self.random.choose(&folders),
+            self.random.choose(&NAMES)
+        )
     }
 
     /// Attempts a random change. Returns its description, or `None` if a file system would reject it.
@@ -114,11 +142,18 @@ impl Model {
         let is_file = matches!(self.tree().get(&from), Some(Some(_)));
         let exists = self.tree().contains_key(&from);
         let (drive, actor) = (&self.f.drive, &self.f.actor);
-        let commit = |op| drive.commit(actor, Vec::new(), vec![op], Durability::Process).ok();
+        let commit = |op| {
+            drive
+                .commit(actor, Vec::new(), vec![op], Durability::Process)
+                .ok()
+        };
         match self.random.below(13) {
             0..3 if is_file || !exists => {
-                let content =
-                    if self.random.one_in(8) { String::new() } else { self.steps.len().to_string() };
+                let content = if self.random.one_in(8) {
+                    String::new()
+                } else {
+                    self.steps.len().to_string()
+                };
                 self.f.put(&from, &content);
                 Some(format!("put {from} {content:?}"))
             }
@@ -135,13 +170,24 @@ impl Model {
                 Some(format!("delete {from}"))
             }
             8..11 if !from.starts_with(&format!("{to}/")) => {
-                let destination = Destination { replace: Replace::Tree, ..target.into() };
+                let destination = Destination {
+                    replace: Replace::Tree,
+                    ..target.into()
+                };
                 drive.rename(actor, source, destination).ok()?;
                 Some(format!("mv {from} {to}"))
             }
-            11 => commit(Op::Exchange { a: source, b: target }).map(|_| format!("swap {from} {to}")),
+            11 => commit(Op::Exchange {
+                a: source,
+                b: target,
+            })
+            .map(|_| format!("swap {from} {to}")),
             12 if is_file => {
-                commit(Op::Link { node: self.f.id(&from), parent: target.0, name: target.1 })?;
+                commit(Op::Link {
+                    node: self.f.id(&from),
+                    parent: target.0,
+                    name: target.1,
+                })?;
                 Some(format!("ln {from} {to}"))
             }
             _ => None,
@@ -172,7 +218,10 @@ impl Model {
                 return assert_eq!(self.f.tree(), before);
             }
         };
-        self.record(user, format!("restore {from:?} as of step {number} to {to:?}"));
+        self.record(
+            user,
+            format!("restore {from:?} as of step {number} to {to:?}"),
+        );
 
         let mut expected = before.clone();
         let mut problems = Vec::new();
@@ -187,15 +236,22 @@ impl Model {
         if to.is_none() && then.get(&from).is_some_and(Option::is_some) {
             // Restoring a single file writes into it, as an editor would, which its hard links show too.
             let nodes = &self.steps[self.steps.len() - 1].nodes;
-            for (at, _) in nodes.iter().filter(|(_, id)| **id == self.steps[number].nodes[&from]) {
+            for (at, _) in nodes
+                .iter()
+                .filter(|(_, id)| **id == self.steps[number].nodes[&from])
+            {
                 if nodes[at] == nodes[&from] {
                     expected.insert(at.clone(), then[&from].clone());
                 }
             }
         }
         assert_eq!(self.tree(), &expected);
-        let mut reported: Vec<String> =
-            restored.problems.listed.iter().map(|problem| problem.path.to_string()).collect();
+        let mut reported: Vec<String> = restored
+            .problems
+            .listed
+            .iter()
+            .map(|problem| problem.path.to_string())
+            .collect();
         reported.sort();
         assert_eq!(reported, problems);
     }
@@ -206,21 +262,31 @@ impl Model {
         let first = last.saturating_sub(self.random.below(12) as usize);
         let user = *self.random.choose(&USERS);
         let since = Some(self.steps[first].time);
-        let filter = ChangeFilter { user: Some(user.to_owned()), since, ..ChangeFilter::default() };
+        let filter = ChangeFilter {
+            user: Some(user.to_owned()),
+            since,
+            ..ChangeFilter::default()
+        };
         self.f.as_user("admin", "server");
         let history = self.f.drive.history();
-        let preview = history.preview_undo(&self.f.actor, &filter).expect("the history is readable");
+        let preview = history
+            .preview_undo(&self.f.actor, &filter)
+            .expect("the history is readable");
         let result = history.undo(&self.f.actor, &filter);
         self.record("admin", format!("undo {user} after step {first}"));
         let report = result.expect("the undo is committed");
         assert_eq!(preview, report);
         assert_eq!(
             report.changes.is_empty(),
-            self.steps[last].nodes == self.steps[last + 1].nodes && &self.steps[last].tree == self.tree(),
+            self.steps[last].nodes == self.steps[last + 1].nodes
+                && &self.steps[last].tree == self.tree(),
             "{report:?}"
         );
 
-        if self.steps[first + 1..=last].iter().all(|step| step.user == user) {
+        if self.steps[first + 1..=last]
+            .iter()
+            .all(|step| step.user == user)
+        {
             assert_eq!(self.tree(), &self.steps[first].tree, "{report:?}");
             assert_eq!(self.steps[last + 1].nodes, self.steps[first].nodes);
             assert_eq!(report.problems.count, 0, "{report:?}");
@@ -253,11 +319,19 @@ impl Model {
                 }
             }
             if let Some(step) = others_last_step {
-                assert_eq!(after.state_of(*id).1, step.state_of(*id).1, "node {id}: {report:?}");
+                assert_eq!(
+                    after.state_of(*id).1,
+                    step.state_of(*id).1,
+                    "node {id}: {report:?}"
+                );
             }
             let is_new = !self.steps[first].nodes.values().any(|old| old == id);
             if !is_changed_by_user && !is_new {
-                assert_eq!(after.state_of(*id), before.state_of(*id), "node {id}: {report:?}");
+                assert_eq!(
+                    after.state_of(*id),
+                    before.state_of(*id),
+                    "node {id}: {report:?}"
+                );
             }
         }
     }
@@ -270,7 +344,10 @@ impl Step {
         let mut content = None;
         for (at, _) in self.nodes.iter().filter(|(_, node)| **node == id) {
             let (folder, name) = at.rsplit_once('/').expect("paths are absolute");
-            names.insert((self.nodes.get(folder).copied().unwrap_or(NodeId::ROOT), name));
+            names.insert((
+                self.nodes.get(folder).copied().unwrap_or(NodeId::ROOT),
+                name,
+            ));
             content = self.tree.get(at);
         }
         (names, content)

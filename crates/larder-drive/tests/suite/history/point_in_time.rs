@@ -10,8 +10,13 @@ impl Fixture {
     pub(super) fn replace(&self, from: &str, to: &str) {
         self.advance_secs(1);
         let from = self.location(from);
-        let to = Destination { replace: Replace::Posix, ..self.location(to).into() };
-        self.drive.rename(&self.actor, from, to).expect("the file is renamed");
+        let to = Destination {
+            replace: Replace::Posix,
+            ..self.location(to).into()
+        };
+        self.drive
+            .rename(&self.actor, from, to)
+            .expect("the file is renamed");
     }
 
     fn link(&self, from: &str, to: &str) {
@@ -33,7 +38,8 @@ impl Fixture {
 
     /// Restores a file in place to `time`, and returns its content.
     fn as_of(&self, text: &str, time: Timestamp) -> Option<String> {
-        self.restore(text, RestorePoint::At(time), None).expect("the path is restored");
+        self.restore(text, RestorePoint::At(time), None)
+            .expect("the path is restored");
         self.tree()[text].clone()
     }
 }
@@ -48,22 +54,42 @@ fn file_moved_over_another_leaves_its_history_behind() {
     let before = f.drive.now();
     f.replace("/b", "/a");
     let after = f.drive.now();
-    let version_count = f.drive.history().versions(&path("/a")).expect("path has versions").len();
-    assert_eq!(version_count, 2, "its own content and the one moved over it");
+    let version_count = f
+        .drive
+        .history()
+        .versions(&path("/a"))
+        .expect("path has versions")
+        .len();
+    assert_eq!(
+        version_count, 2,
+        "its own content and the one moved over it"
+    );
     assert_eq!(f.as_of("/a", before).as_deref(), Some("a"));
     assert_eq!(f.as_of("/a", after).as_deref(), Some("b2"));
     assert_eq!(f.as_of("/b", before).as_deref(), Some("b2"));
     f.mv("/b", "/c");
-    let rejected = f.restore("/c", RestorePoint::Latest, None).expect_err("no other content at this path");
-    assert!(rejected.to_string().contains("versions of its old path"), "{rejected}");
+    let rejected = f
+        .restore("/c", RestorePoint::Latest, None)
+        .expect_err("no other content at this path");
+    assert!(
+        rejected.to_string().contains("versions of its old path"),
+        "{rejected}"
+    );
 }
 
 #[test]
 fn a_former_path_of_an_empty_file_shows_no_later_content() {
     let f = Fixture::new();
     let sizes = |text: &str| -> Vec<u64> {
-        let versions = f.drive.history().versions(&path(text)).expect("path has versions");
-        versions.iter().map(|version| version.node.size_bytes()).collect()
+        let versions = f
+            .drive
+            .history()
+            .versions(&path(text))
+            .expect("path has versions");
+        versions
+            .iter()
+            .map(|version| version.node.size_bytes())
+            .collect()
     };
     f.put("/a", "");
     let before = f.drive.now();
@@ -71,14 +97,19 @@ fn a_former_path_of_an_empty_file_shows_no_later_content() {
     assert_eq!([sizes("/a"), sizes("/b")], [[0], [0]]);
     f.put("/b", "later");
     assert_eq!([sizes("/a"), sizes("/b")], [[0], [5]]);
-    f.restore("/a", RestorePoint::At(before), None).expect("the file existed then");
+    f.restore("/a", RestorePoint::At(before), None)
+        .expect("the file existed then");
     assert_eq!(f.tree()["/a"].as_deref(), Some(""));
 
     f.put("/c", "");
     f.link("/c", "/link");
     f.rm("/link");
     f.put("/c", "later");
-    assert_eq!([sizes("/link"), sizes("/c")], [[0], [5]], "the remaining name has no empty version");
+    assert_eq!(
+        [sizes("/link"), sizes("/c")],
+        [[0], [5]],
+        "the remaining name has no empty version"
+    );
 
     // A client that creates a file before writing to it does not leave an empty version behind.
     f.put("/new", "");
@@ -98,7 +129,14 @@ fn a_file_saved_through_a_temporary_file_keeps_its_history() {
         f.advance_secs(10);
         saved.push((f.drive.now(), format!("whole {number}")));
     }
-    assert_eq!(f.drive.history().versions(&path("/doc")).expect("path has versions").len(), 4);
+    assert_eq!(
+        f.drive
+            .history()
+            .versions(&path("/doc"))
+            .expect("path has versions")
+            .len(),
+        4
+    );
     for (time, content) in saved {
         assert_eq!(f.as_of("/doc", time), Some(content));
     }
@@ -122,8 +160,21 @@ fn restoring_a_folder_or_its_files_gives_the_same_state() {
         let base_ctime = Some(f.drive.node(node).expect("node exists").ctime);
         f.advance_secs(1);
         let name = b"user.x".to_vec();
-        let set_xattr = Op::SetXattr { node, name, value: Some(vec![1]), mode: XattrMode::Any };
-        f.commit(vec![Op::SetTimes(vec![NodeTimes { node, ctime, mtime: None, base_ctime }]), set_xattr]);
+        let set_xattr = Op::SetXattr {
+            node,
+            name,
+            value: Some(vec![1]),
+            mode: XattrMode::Any,
+        };
+        f.commit(vec![
+            Op::SetTimes(vec![NodeTimes {
+                node,
+                ctime,
+                mtime: None,
+                base_ctime,
+            }]),
+            set_xattr,
+        ]);
         assert_eq!(f.drive.node(node).expect("node exists").ctime, ctime);
         f.put("/new", "new");
         f.replace("/new", "/d/saved");
@@ -132,13 +183,18 @@ fn restoring_a_folder_or_its_files_gives_the_same_state() {
         f.put("/elsewhere", "second");
         f.mv("/elsewhere", "/d/came");
         if whole_folder {
-            f.restore("/d", RestorePoint::At(then), None).expect("the path is restored");
+            f.restore("/d", RestorePoint::At(then), None)
+                .expect("the path is restored");
         } else {
             for file in ["/d/changed", "/d/saved", "/d/moved", "/d/gone"] {
-                f.restore(file, RestorePoint::At(then), None).expect("the path is restored");
+                f.restore(file, RestorePoint::At(then), None)
+                    .expect("the path is restored");
             }
             let moved_in = f.restore("/d/came", RestorePoint::At(then), None);
-            assert_eq!(moved_in.expect_err("did not exist then").kind(), ErrorKind::NotFound);
+            assert_eq!(
+                moved_in.expect_err("did not exist then").kind(),
+                ErrorKind::NotFound
+            );
         }
         let mut expected = before.clone();
         expected.insert("/d/came".into(), Some("second".into()));
@@ -165,7 +221,11 @@ fn all_hard_links_are_restored_with_their_folder() {
         f.rm("/d");
         assert_eq!(f.deleted("/d"), ["a", "b", "other", "sub"]);
         assert_eq!(f.deleted("/d/sub"), ["c"]);
-        let point = if is_by_time { RestorePoint::At(then) } else { RestorePoint::Latest };
+        let point = if is_by_time {
+            RestorePoint::At(then)
+        } else {
+            RestorePoint::Latest
+        };
         let restored = f.restore("/d", point, None).expect("the path is restored");
         assert_eq!((restored.recreated, restored.skipped), (6, 0));
         assert_eq!(f.tree(), before);
@@ -185,12 +245,28 @@ fn an_explicitly_set_creation_time_is_ignored() {
     let then = f.drive.now();
     f.put("/a", "one");
     f.advance_secs(1);
-    let attrs = Attrs { btime: Some(created), ..Attrs::default() };
-    f.commit(vec![Op::SetAttrs { node: f.id("/a"), attrs }]);
+    let attrs = Attrs {
+        btime: Some(created),
+        ..Attrs::default()
+    };
+    f.commit(vec![Op::SetAttrs {
+        node: f.id("/a"),
+        attrs,
+    }]);
     f.put("/a", "two");
     let rejected = f.restore("/a", RestorePoint::At(then), None);
-    assert_eq!(rejected.expect_err("did not exist then").kind(), ErrorKind::NotFound);
-    assert_eq!(f.drive.history().versions(&path("/a")).expect("path has versions").len(), 2);
+    assert_eq!(
+        rejected.expect_err("did not exist then").kind(),
+        ErrorKind::NotFound
+    );
+    assert_eq!(
+        f.drive
+            .history()
+            .versions(&path("/a"))
+            .expect("path has versions")
+            .len(),
+        2
+    );
 }
 
 #[test]
@@ -199,12 +275,17 @@ fn a_deleted_hard_link_is_restored_as_a_link_or_a_copy() {
     f.put("/a", "one");
     f.link("/a", "/b");
     f.rm("/b");
-    f.restore("/b", RestorePoint::Latest, None).expect("the path is restored");
+    f.restore("/b", RestorePoint::Latest, None)
+        .expect("the path is restored");
     assert_eq!(f.id("/a"), f.id("/b"));
     f.rm("/b");
     f.put("/a", "two");
-    f.restore("/b", RestorePoint::Latest, None).expect("the path is restored");
-    assert_eq!((f.tree()["/a"].as_deref(), f.tree()["/b"].as_deref()), (Some("two"), Some("one")));
+    f.restore("/b", RestorePoint::Latest, None)
+        .expect("the path is restored");
+    assert_eq!(
+        (f.tree()["/a"].as_deref(), f.tree()["/b"].as_deref()),
+        (Some("two"), Some("one"))
+    );
 }
 
 #[test]
@@ -218,10 +299,25 @@ fn a_file_outlives_the_folder_of_its_other_hard_link() {
     f.advance_secs(20 * DAY);
     f.unlink("/b", Unlink::File);
     f.advance_secs(20 * DAY);
-    f.drive.retention().accept_clock().expect("clock was accepted");
-    assert!(f.drive.retention().purge_history().expect("the history is purged").count > 0);
-    assert_eq!(f.deleted("/"), ["b"], "the folder was deleted 40 days ago, the file 20");
-    f.restore("/b", RestorePoint::Latest, None).expect("the path is restored");
+    f.drive
+        .retention()
+        .accept_clock()
+        .expect("clock was accepted");
+    assert!(
+        f.drive
+            .retention()
+            .purge_history()
+            .expect("the history is purged")
+            .count
+            > 0
+    );
+    assert_eq!(
+        f.deleted("/"),
+        ["b"],
+        "the folder was deleted 40 days ago, the file 20"
+    );
+    f.restore("/b", RestorePoint::Latest, None)
+        .expect("the path is restored");
     assert_eq!(f.tree(), [("/b".to_owned(), Some("one".to_owned()))].into());
 }
 
@@ -230,7 +326,9 @@ fn a_folder_is_restored_after_its_files_were_overwritten_and_renamed() {
     let f = Fixture::new();
     f.mkdir("/d");
     f.mkdir("/d/sub");
-    for file in ["/d/a", "/d/b", "/d/sub/c", "/d/link", "/d/taken", "/outside"] {
+    for file in [
+        "/d/a", "/d/b", "/d/sub/c", "/d/link", "/d/taken", "/outside",
+    ] {
         f.put(file, file);
     }
     let then = f.drive.now();
@@ -244,10 +342,19 @@ fn a_folder_is_restored_after_its_files_were_overwritten_and_renamed() {
     f.link("/outside", "/d/link");
     f.rm("/d/taken");
     f.mkdir("/d/taken");
-    let restored = f.restore("/d", RestorePoint::At(then), None).expect("the folder is restored");
+    let restored = f
+        .restore("/d", RestorePoint::At(then), None)
+        .expect("the folder is restored");
     expected.insert("/d/a.locked".into(), Some("encrypted".into()));
     expected.insert("/d/taken".into(), None);
     assert_eq!(f.tree(), expected);
-    assert_eq!((restored.recreated, restored.reverted, restored.problems.count), (3, 1, 1));
+    assert_eq!(
+        (
+            restored.recreated,
+            restored.reverted,
+            restored.problems.count
+        ),
+        (3, 1, 1)
+    );
     assert_eq!(restored.problems.listed[0].path, path("/d/taken"));
 }

@@ -17,8 +17,9 @@ enum Step {
 }
 
 /// Paths that overlap, so that steps affect one another.
-const PATHS: [&str; 10] =
-    ["/a", "/b", "/a/x", "/a/y", "/b/x", "/a/x/p", "/a/x/q", "/b/x/p", "/a/y/p", "/b/y"];
+const PATHS: [&str; 10] = [
+    "/a", "/b", "/a/x", "/a/y", "/b/x", "/a/x/p", "/a/x/q", "/b/x/p", "/a/y/p", "/b/y",
+];
 
 fn step() -> impl Strategy<Value = Step> {
     let path_index = || 0..PATHS.len();
@@ -34,10 +35,17 @@ fn step() -> impl Strategy<Value = Step> {
 impl Fixture {
     /// Performs a step if it would succeed in a shell, and skips it otherwise.
     fn step(&self, step: &Step) {
-        let is_folder = |text: &str| self.drive.resolve(&path(text)).ok().map(|node| node.is_folder());
+        let is_folder = |text: &str| {
+            self.drive
+                .resolve(&path(text))
+                .ok()
+                .map(|node| node.is_folder())
+        };
         let has_parent = |text: &str| {
             let parent = path(text).split().expect("the path is not the root").0;
-            self.drive.resolve(&parent).is_ok_and(|node| node.is_folder())
+            self.drive
+                .resolve(&parent)
+                .is_ok_and(|node| node.is_folder())
         };
         match *step {
             Step::Put(at, seed) if has_parent(PATHS[at]) && is_folder(PATHS[at]) != Some(true) => {
@@ -63,7 +71,11 @@ impl Fixture {
 
 /// Generates the steps before a top-level folder is deleted, the steps after, and the index of that folder.
 fn history() -> impl Strategy<Value = (Vec<Step>, Vec<Step>, usize)> {
-    (prop::collection::vec(step(), 1..30), prop::collection::vec(step(), 0..15), 0..2usize)
+    (
+        prop::collection::vec(step(), 1..30),
+        prop::collection::vec(step(), 0..15),
+        0..2usize,
+    )
 }
 
 /// Checks that every content a path ever had is among its versions, that a deleted folder is restored as it
@@ -76,12 +88,16 @@ fn check(before: &[Step], after: &[Step], deleted_folder: usize) -> TestCaseResu
         f.step(step);
         if number + 1 == before.len() {
             let root = PATHS[deleted_folder];
-            if f.drive.resolve(&path(root)).is_ok_and(|node| node.is_folder()) {
+            if f.drive
+                .resolve(&path(root))
+                .is_ok_and(|node| node.is_folder())
+            {
                 f.advance_secs(3600);
                 let tree = f.tree();
                 f.rm(root);
                 f.advance_secs(3600);
-                f.restore(root, RestorePoint::Latest, None).expect("the path is restored");
+                f.restore(root, RestorePoint::Latest, None)
+                    .expect("the path is restored");
                 prop_assert_eq!(f.tree(), tree);
             }
         }
@@ -94,12 +110,18 @@ fn check(before: &[Step], after: &[Step], deleted_folder: usize) -> TestCaseResu
         }
     }
     for (at, contents) in contents_by_path {
-        let versions = f.drive.history().versions(&path(&at)).expect("path has versions");
+        let versions = f
+            .drive
+            .history()
+            .versions(&path(&at))
+            .expect("path has versions");
         for content in contents {
             let is_found = versions.iter().any(|version| {
                 version.node.is_file()
                     && f.drive.reader(&version.node).is_ok_and(|reader| {
-                        reader.read(0, usize::MAX).is_ok_and(|bytes| bytes == content.as_bytes())
+                        reader
+                            .read(0, usize::MAX)
+                            .is_ok_and(|bytes| bytes == content.as_bytes())
                     })
             });
             prop_assert!(is_found, "{} of {}", content, at);
@@ -110,7 +132,8 @@ fn check(before: &[Step], after: &[Step], deleted_folder: usize) -> TestCaseResu
         for (at, content) in tree {
             let Some(content) = content else { continue };
             let copy = format!("/copy{number}{}", at.replace('/', "-"));
-            f.restore(&at, RestorePoint::At(time), Some(&copy)).expect("file existed at that time");
+            f.restore(&at, RestorePoint::At(time), Some(&copy))
+                .expect("file existed at that time");
             let copied = f.tree()[&copy].clone();
             prop_assert_eq!(copied, Some(content), "{} at {}", at, time.0);
         }
@@ -137,7 +160,12 @@ fn a_file_that_is_moved_away_and_back_loses_no_content() {
 /// The shrunk failure of seed 2196288679: `mkdir /b; mkdir /a; mv /a /b/y; mv /b/y /a`.
 #[test]
 fn a_folder_that_is_moved_away_and_back_loses_no_content() {
-    let steps = [Step::Mkdir(1), Step::Mkdir(0), Step::Move(0, 9), Step::Move(9, 0)];
+    let steps = [
+        Step::Mkdir(1),
+        Step::Mkdir(0),
+        Step::Move(0, 9),
+        Step::Move(9, 0),
+    ];
     check(&steps, &[], 0).expect("the property holds");
     check(&[Step::Put(2, 0)], &steps, 0).expect("the property holds");
 }

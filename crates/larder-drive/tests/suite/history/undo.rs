@@ -10,18 +10,29 @@ use larder_testkit::scaled;
 use std::time::Duration;
 
 fn by_ben() -> ChangeFilter {
-    ChangeFilter { user: Some("ben".to_owned()), ..ChangeFilter::default() }
+    ChangeFilter {
+        user: Some("ben".to_owned()),
+        ..ChangeFilter::default()
+    }
 }
 
 fn problem_paths(report: &UndoReport) -> Vec<String> {
-    report.problems.listed.iter().map(|problem| problem.path.to_string()).collect()
+    report
+        .problems
+        .listed
+        .iter()
+        .map(|problem| problem.path.to_string())
+        .collect()
 }
 
 impl Fixture {
     fn undo(&mut self, filter: &ChangeFilter) -> UndoReport {
         self.as_user("admin", "server");
         self.advance_secs(1);
-        self.drive.history().undo(&self.actor, filter).expect("the changes are undone")
+        self.drive
+            .history()
+            .undo(&self.actor, filter)
+            .expect("the changes are undone")
     }
 
     /// Returns the tree in one line, such as `/d/ /d/a=text`.
@@ -30,7 +41,11 @@ impl Fixture {
             Some(content) => format!("{at}={content}"),
             None => format!("{at}/"),
         };
-        self.tree().into_iter().map(entry).collect::<Vec<_>>().join(" ")
+        self.tree()
+            .into_iter()
+            .map(entry)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
@@ -57,9 +72,20 @@ fn ransomware_is_undone_and_other_work_stays() {
     let encrypted = f.listing();
 
     let report = f.undo(&by_ben());
-    assert_eq!(f.listing(), "/a=good /b=good /c=good /d=typed again /e=edited /f=new");
+    assert_eq!(
+        f.listing(),
+        "/a=good /b=good /c=good /d=typed again /e=edited /f=new"
+    );
     assert_eq!(f.id("/b"), renamed);
-    assert_eq!((report.restored, report.reverted, report.moved, report.removed), (1, 3, 0, 1));
+    assert_eq!(
+        (
+            report.restored,
+            report.reverted,
+            report.moved,
+            report.removed
+        ),
+        (1, 3, 0, 1)
+    );
     let change = &report.changes[1];
     assert_eq!(
         (change.action, &change.path, &change.from),
@@ -68,10 +94,16 @@ fn ransomware_is_undone_and_other_work_stays() {
     assert_eq!(problem_paths(&report), ["/d"]);
 
     f.advance_secs(1);
-    f.drive.history().revert_last_undo(&f.actor).expect("the undo is reverted");
+    f.drive
+        .history()
+        .revert_last_undo(&f.actor)
+        .expect("the undo is reverted");
     assert_eq!(f.listing(), encrypted);
     let again = f.drive.history().revert_last_undo(&f.actor);
-    assert_eq!(again.expect_err("nothing is left to revert").kind(), ErrorKind::NotFound);
+    assert_eq!(
+        again.expect_err("nothing is left to revert").kind(),
+        ErrorKind::NotFound
+    );
 }
 
 #[test]
@@ -89,14 +121,26 @@ fn only_the_selected_device_period_and_folder_are_undone() {
     let until = Some(f.drive.now());
     f.as_user("ben", "laptop");
     f.put("/in/late", "");
-    f.undo(&ChangeFilter { path: path("/in"), device: Some("laptop".to_owned()), since, until, ..by_ben() });
-    assert_eq!(f.listing(), "/in/ /in/early= /in/late= /in/phone= /outside=");
+    f.undo(&ChangeFilter {
+        path: path("/in"),
+        device: Some("laptop".to_owned()),
+        since,
+        until,
+        ..by_ben()
+    });
+    assert_eq!(
+        f.listing(),
+        "/in/ /in/early= /in/late= /in/phone= /outside="
+    );
 }
 
 #[test]
 fn a_new_folder_stays_or_returns_if_it_has_other_work() {
-    for delete in [|_: &Fixture| (), |f: &Fixture| f.rm("/new"), |f: &Fixture| f.unlink("/new", Unlink::Tree)]
-    {
+    for delete in [
+        |_: &Fixture| (),
+        |f: &Fixture| f.rm("/new"),
+        |f: &Fixture| f.unlink("/new", Unlink::Tree),
+    ] {
         let mut f = Fixture::new();
         f.as_user("ben", "laptop");
         f.mkdir("/new");
@@ -120,8 +164,15 @@ fn reverting_an_undo_keeps_newer_work() {
     f.rm("/d");
     f.undo(&by_ben());
     f.put("/d/new", "text");
-    let report = f.drive.history().revert_last_undo(&f.actor).expect("the undo is reverted");
-    assert_eq!((f.listing().as_str(), problem_paths(&report)), ("/d/ /d/new=text", vec!["/d".to_owned()]));
+    let report = f
+        .drive
+        .history()
+        .revert_last_undo(&f.actor)
+        .expect("the undo is reverted");
+    assert_eq!(
+        (f.listing().as_str(), problem_paths(&report)),
+        ("/d/ /d/new=text", vec!["/d".to_owned()])
+    );
 }
 
 #[test]
@@ -151,8 +202,16 @@ fn a_creation_time_that_a_client_sets_does_not_decide_who_created_a_file() {
     f.put("/ben", "text");
     let bens_time = Some(f.drive.now());
     let set_btime = |f: &Fixture, at: &str, btime| {
-        let ops = vec![Op::SetAttrs { node: f.id(at), attrs: Attrs { btime, ..Attrs::default() } }];
-        f.drive.commit(&f.actor, Vec::new(), ops, Durability::Process).expect("the time is set");
+        let ops = vec![Op::SetAttrs {
+            node: f.id(at),
+            attrs: Attrs {
+                btime,
+                ..Attrs::default()
+            },
+        }];
+        f.drive
+            .commit(&f.actor, Vec::new(), ops, Durability::Process)
+            .expect("the time is set");
     };
     set_btime(&f, "/ben", Some(Timestamp(-1000 * 24 * 3600 * SECOND)));
     f.as_user("ann", "laptop");
@@ -169,7 +228,10 @@ fn a_creation_time_that_a_client_sets_does_not_decide_who_created_a_file() {
         f.advance_secs(1);
         set_btime(&f, "/ann", Some(f.drive.now()));
     }
-    f.drive.retention().purge_history().expect("the history is purged");
+    f.drive
+        .retention()
+        .purge_history()
+        .expect("the history is purged");
     f.undo(&by_ben());
     assert_eq!(f.listing(), "/ann=text");
 }
@@ -184,7 +246,10 @@ fn a_file_whose_versions_were_purged_is_reported_and_left_alone() {
     f.put("/b", "bad");
     f.purge_versions("/a");
     let report = f.undo(&by_ben());
-    assert_eq!((f.listing().as_str(), problem_paths(&report)), ("/a=bad /b=good", vec!["/a".to_owned()]));
+    assert_eq!(
+        (f.listing().as_str(), problem_paths(&report)),
+        ("/a=bad /b=good", vec!["/a".to_owned()])
+    );
 }
 
 #[test]
@@ -193,7 +258,10 @@ fn changes_before_the_history_begins_are_not_undone() {
     f.as_user("ben", "laptop");
     f.put("/old", "text");
     f.advance_secs(40 * 24 * 3600);
-    let report = f.undo(&ChangeFilter { since: Some(Timestamp(0)), ..by_ben() });
+    let report = f.undo(&ChangeFilter {
+        since: Some(Timestamp(0)),
+        ..by_ben()
+    });
     assert_eq!(f.listing(), "/old=text");
     assert!(report.since > Timestamp(10 * 24 * 3600 * SECOND));
 }
@@ -213,10 +281,24 @@ fn a_long_chain_of_renames_is_undone() {
     let cursor = f.catalog.latest_cursor().expect("the feed is readable");
     let stop = Stop::new();
     assert_eq!(stop.scope(|| f.undo(&by_ben())).moved, files);
-    assert_eq!(stop.progress(), Progress { phase: Some("applying"), done: files, total: files });
+    assert_eq!(
+        stop.progress(),
+        Progress {
+            phase: Some("applying"),
+            done: files,
+            total: files
+        }
+    );
     assert_eq!(f.tree(), before);
-    let (changes, _) = f.catalog.changes(&cursor, usize::MAX).expect("the feed is readable");
-    assert_eq!(changes.len() as u64, 2 * files, "each file loses one name and gains one");
+    let (changes, _) = f
+        .catalog
+        .changes(&cursor, usize::MAX)
+        .expect("the feed is readable");
+    assert_eq!(
+        changes.len() as u64,
+        2 * files,
+        "each file loses one name and gains one"
+    );
 }
 
 #[test]
@@ -231,9 +313,15 @@ fn progress_only_grows_and_ends_at_the_total() {
     for number in 0..changes {
         f.put(&format!("/{number}"), "encrypted");
     }
-    let end_of = |phase| Progress { phase: Some(phase), done: changes, total: changes };
+    let end_of = |phase| Progress {
+        phase: Some(phase),
+        done: changes,
+        total: changes,
+    };
     let preview = Stop::new();
-    preview.scope(|| f.drive.history().preview_undo(&f.actor, &by_ben())).expect("the undo is planned");
+    preview
+        .scope(|| f.drive.history().preview_undo(&f.actor, &by_ben()))
+        .expect("the undo is planned");
     assert_eq!(preview.progress(), end_of("checking"));
 
     let (undo, finished) = (Stop::new(), Stop::new());
@@ -252,8 +340,16 @@ fn progress_only_grows_and_ends_at_the_total() {
     assert_eq!(undo.progress(), end_of("applying"));
     assert!(f.tree() == before);
     let phases = [None, Some("reading"), Some("checking"), Some("applying")];
-    let rank = |sample: &Progress| (phases.iter().position(|phase| *phase == sample.phase), sample.done);
+    let rank = |sample: &Progress| {
+        (
+            phases.iter().position(|phase| *phase == sample.phase),
+            sample.done,
+        )
+    };
     for pair in samples.windows(2) {
-        assert!(rank(&pair[0]) <= rank(&pair[1]) && pair[1].done <= pair[1].total, "{pair:?}");
+        assert!(
+            rank(&pair[0]) <= rank(&pair[1]) && pair[1].done <= pair[1].total,
+            "{pair:?}"
+        );
     }
 }

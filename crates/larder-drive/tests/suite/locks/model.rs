@@ -6,12 +6,30 @@ use larder_testkit::property_config;
 /// A step of a random history.
 #[derive(Clone, Debug)]
 enum Action {
-    Make { parent: usize },
-    Lock { user: usize, node: usize, deep: bool, shared: bool },
-    Release { lock: usize },
-    Move { node: usize, to: usize, has_tokens: bool },
-    Remove { node: usize, has_tokens: bool },
-    Wait { seconds: i64 },
+    Make {
+        parent: usize,
+    },
+    Lock {
+        user: usize,
+        node: usize,
+        deep: bool,
+        shared: bool,
+    },
+    Release {
+        lock: usize,
+    },
+    Move {
+        node: usize,
+        to: usize,
+        has_tokens: bool,
+    },
+    Remove {
+        node: usize,
+        has_tokens: bool,
+    },
+    Wait {
+        seconds: i64,
+    },
     Restart,
 }
 
@@ -58,8 +76,11 @@ impl Model {
     }
 
     fn is_allowed(&self, f: &Fixture, caller: &Actor, node: NodeId, deep: bool) -> bool {
-        let overlapping =
-            self.locks.iter().map(|(lock, _)| lock).filter(|lock| self.overlaps(f, lock, node, deep));
+        let overlapping = self
+            .locks
+            .iter()
+            .map(|(lock, _)| lock)
+            .filter(|lock| self.overlaps(f, lock, node, deep));
         let mut shared = false;
         let mut has_shared_token = false;
         for lock in overlapping {
@@ -75,15 +96,25 @@ impl Model {
 
     /// Removes the locks on `root` and its descendants, because their paths no longer exist.
     fn remove_locks_within(&mut self, f: &Fixture, root: NodeId) {
-        let gone: Vec<bool> =
-            self.locks.iter().map(|(lock, _)| self.ancestors(f, lock.root).contains(&root)).collect();
+        let gone: Vec<bool> = self
+            .locks
+            .iter()
+            .map(|(lock, _)| self.ancestors(f, lock.root).contains(&root))
+            .collect();
         let mut gone = gone.into_iter();
-        self.locks.retain(|_| !gone.next().expect("one flag for each lock"));
+        self.locks
+            .retain(|_| !gone.next().expect("one flag for each lock"));
     }
 
     fn actor_with_tokens(&self, has_tokens: bool) -> Actor {
-        let tokens = self.locks.iter().filter(|(lock, _)| has_tokens && lock.user == USERS[0]);
-        Actor { lock_tokens: tokens.map(|(lock, _)| lock.token.clone()).collect(), ..actor(USERS[0]) }
+        let tokens = self
+            .locks
+            .iter()
+            .filter(|(lock, _)| has_tokens && lock.user == USERS[0]);
+        Actor {
+            lock_tokens: tokens.map(|(lock, _)| lock.token.clone()).collect(),
+            ..actor(USERS[0])
+        }
     }
 }
 
@@ -92,13 +123,23 @@ fn act(f: Fixture, model: &mut Model, act: Action, number: usize) -> Fixture {
     match act {
         Action::Make { parent } => {
             let parent = pick(parent);
-            let caller =
-                Actor { lock_tokens: model.locks.iter().map(|l| l.0.token.clone()).collect(), ..actor("x") };
-            if let Ok(node) = f.drive.make_folder(&caller, parent, name(&format!("n{number}")), 0o755) {
+            let caller = Actor {
+                lock_tokens: model.locks.iter().map(|l| l.0.token.clone()).collect(),
+                ..actor("x")
+            };
+            if let Ok(node) =
+                f.drive
+                    .make_folder(&caller, parent, name(&format!("n{number}")), 0o755)
+            {
                 model.nodes.push(node.id);
             }
         }
-        Action::Lock { user, node, deep, shared } => {
+        Action::Lock {
+            user,
+            node,
+            deep,
+            shared,
+        } => {
             let node = pick(node);
             let overlapping = model
                 .locks
@@ -107,25 +148,39 @@ fn act(f: Fixture, model: &mut Model, act: Action, number: usize) -> Fixture {
             let result = f.lock(USERS[user], node, deep, shared);
             let exists = f.drive.node(node).is_ok_and(|node| !node.draft);
             assert_eq!(result.is_ok(), exists && !overlapping, "{result:?}");
-            model.locks.extend(result.ok().map(|lock| (lock, model.now_s + 60)));
+            model
+                .locks
+                .extend(result.ok().map(|lock| (lock, model.now_s + 60)));
         }
         Action::Release { lock } if !model.locks.is_empty() => {
             let (lock, _) = model.locks.remove(lock % model.locks.len());
-            f.drive.locks().release(&actor(&lock.user), &lock.token).expect("lock was released");
+            f.drive
+                .locks()
+                .release(&actor(&lock.user), &lock.token)
+                .expect("lock was released");
         }
-        Action::Move { node, to, has_tokens } => {
+        Action::Move {
+            node,
+            to,
+            has_tokens,
+        } => {
             let node = pick(node);
             let to = pick(to);
-            let Some((from, caller)) = location(&f, node).zip(Some(model.actor_with_tokens(has_tokens)))
+            let Some((from, caller)) =
+                location(&f, node).zip(Some(model.actor_with_tokens(has_tokens)))
             else {
                 return f;
             };
             let allowed = model.is_allowed(&f, &caller, node, true)
                 && model.is_allowed(&f, &caller, from.0, false)
                 && model.is_allowed(&f, &caller, to, false);
-            let moved = f.drive.rename(&caller, from, (to, name(&format!("m{number}"))));
+            let moved = f
+                .drive
+                .rename(&caller, from, (to, name(&format!("m{number}"))));
             assert!(allowed || moved.is_err(), "moved despite a lock");
-            let is_rejected = moved.as_ref().is_err_and(|error| error.kind() == ErrorKind::Locked);
+            let is_rejected = moved
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::Locked);
             assert!(!allowed || !is_rejected, "{moved:?}");
             if moved.is_ok() {
                 model.remove_locks_within(&f, node);
@@ -133,14 +188,19 @@ fn act(f: Fixture, model: &mut Model, act: Action, number: usize) -> Fixture {
         }
         Action::Remove { node, has_tokens } => {
             let node = pick(node);
-            let Some((parent, node_name)) = location(&f, node) else { return f };
+            let Some((parent, node_name)) = location(&f, node) else {
+                return f;
+            };
             let caller = model.actor_with_tokens(has_tokens);
             let tokens = model.locks.iter().map(|(lock, _)| lock.token.clone());
             let tokens: Vec<String> = tokens.collect();
-            let is_inside: Vec<bool> =
-                model.locks.iter().map(|(l, _)| model.ancestors(&f, l.root).contains(&node)).collect();
-            let allowed =
-                model.is_allowed(&f, &caller, node, true) && model.is_allowed(&f, &caller, parent, false);
+            let is_inside: Vec<bool> = model
+                .locks
+                .iter()
+                .map(|(l, _)| model.ancestors(&f, l.root).contains(&node))
+                .collect();
+            let allowed = model.is_allowed(&f, &caller, node, true)
+                && model.is_allowed(&f, &caller, parent, false);
             let removed = f.drive.remove(&caller, parent, &node_name, Unlink::Tree);
             assert_eq!(removed.is_ok(), allowed, "{removed:?}");
             if allowed {
@@ -166,7 +226,11 @@ fn act(f: Fixture, model: &mut Model, act: Action, number: usize) -> Fixture {
 }
 
 fn location(f: &Fixture, node: NodeId) -> Option<(NodeId, Name)> {
-    let node = f.drive.node(node).ok().filter(|node| node.nlink > 0 && node.id != NodeId::ROOT)?;
+    let node = f
+        .drive
+        .node(node)
+        .ok()
+        .filter(|node| node.nlink > 0 && node.id != NodeId::ROOT)?;
     Some((node.parent, node.name?))
 }
 

@@ -44,8 +44,17 @@ fn a_file_closed_during_a_lookup_or_listing_has_its_new_size() {
     let clock = Clock::manual(Timestamp(1));
     let catalog = Arc::new(KvCatalog::open(index, clock.now(), (0, 0)).expect("catalog opens"));
     let chunks = Arc::new(MemoryChunks::default());
-    let deps = DriveDeps { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
-    let mount = Arc::new(Drive::open(deps, DriveSettings::default()).expect("drive opens").mount());
+    let deps = DriveDeps {
+        chunks,
+        catalog,
+        clock,
+        random: |bytes| bytes.fill(7),
+    };
+    let mount = Arc::new(
+        Drive::open(deps, DriveSettings::default())
+            .expect("drive opens")
+            .mount(),
+    );
     let actor = Actor::for_mount(mount.number(), 0, 0);
     let write_and_close_on_next_read = |handle: Handle| {
         mount.append(handle, b"bytes").expect("the file is written");
@@ -59,9 +68,24 @@ fn a_file_closed_during_a_lookup_or_listing_has_its_new_size() {
     let created = mount.create(&actor, (ROOT, name("file")), 0o644, RDWR);
     let (node, handle) = created.expect("the file is created");
     write_and_close_on_next_read(handle);
-    assert_eq!(mount.lookup(ROOT, &name("file")).expect("the file exists").size_bytes(), 5);
-    write_and_close_on_next_read(mount.open(&actor, node.id, RDWR).expect("the file is opened"));
-    assert_eq!(mount.list(ROOT, None, 9).expect("the folder is listed")[0].node.size_bytes(), 10);
+    assert_eq!(
+        mount
+            .lookup(ROOT, &name("file"))
+            .expect("the file exists")
+            .size_bytes(),
+        5
+    );
+    write_and_close_on_next_read(
+        mount
+            .open(&actor, node.id, RDWR)
+            .expect("the file is opened"),
+    );
+    assert_eq!(
+        mount.list(ROOT, None, 9).expect("the folder is listed")[0]
+            .node
+            .size_bytes(),
+        10
+    );
     assert!(hook.lock().is_none());
 }
 
@@ -69,16 +93,30 @@ fn a_file_closed_during_a_lookup_or_listing_has_its_new_size() {
 fn read_only_lookup_and_close_need_no_server() {
     let device = Device::new();
     let (id, writer) = device.create("file", b"bytes");
-    let lookup = |text: &str| device.mount.lookup_local(ROOT, &name(text)).map(|node| node.id);
+    let lookup = |text: &str| {
+        device
+            .mount
+            .lookup_local(ROOT, &name(text))
+            .map(|node| node.id)
+    };
     assert_eq!(lookup("file"), None, "its size may change");
-    assert!(!device.mount.try_close_reader(writer), "it may have changes to publish");
+    assert!(
+        !device.mount.try_close_reader(writer),
+        "it may have changes to publish"
+    );
     device.settle(&[writer]);
 
     device.server.is_unreachable.store(true, Ordering::Relaxed);
     let requests = device.server.request_count();
     assert_eq!([lookup("file"), lookup("another")], [Some(id), None]);
-    let reader = device.mount.open(&device.actor, id, RDONLY).expect("the file is opened");
+    let reader = device
+        .mount
+        .open(&device.actor, id, RDONLY)
+        .expect("the file is opened");
     assert!(device.mount.try_close_reader(reader));
-    assert!(!device.mount.try_close_reader(reader), "the handle is closed");
+    assert!(
+        !device.mount.try_close_reader(reader),
+        "the handle is closed"
+    );
     assert_eq!(device.server.request_count(), requests);
 }

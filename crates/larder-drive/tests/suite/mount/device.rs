@@ -10,7 +10,9 @@ use larder_drive::{
 use larder_policy::push::PushEvent;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, KvCatalog, Lease, PutOutcome};
-use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up};
+use larder_sync::{
+    ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up,
+};
 use larder_testkit::Server;
 use larder_testkit::faulty::{Faults, Faulty};
 use parking_lot::Mutex;
@@ -52,33 +54,59 @@ impl Device {
         let server = Server::new();
         let clock = Clock::manual(Timestamp(1));
         let origin: Arc<dyn Origin> = server.clone();
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let faults = Faults::default();
         let catalog = Faulty::new(catalog, faults.clone());
-        let mirror =
-            Mirror::open(Arc::new(catalog), origin.clone(), || Timestamp(1), 1).expect("mirror opens");
+        let mirror = Mirror::open(Arc::new(catalog), origin.clone(), || Timestamp(1), 1)
+            .expect("mirror opens");
         let mirror = Arc::new(mirror);
         let chunks = Arc::<HookedChunks>::default();
-        let deps =
-            DriveDeps { chunks: chunks.clone(), catalog: mirror.clone(), clock: clock.clone(), random };
+        let deps = DriveDeps {
+            chunks: chunks.clone(),
+            catalog: mirror.clone(),
+            clock: clock.clone(),
+            random,
+        };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         let label = Arc::new(|_| "conflict".into());
-        let conflicts = ConflictSettings { label, policy: ConflictPolicy::KeepBoth };
+        let conflicts = ConflictSettings {
+            label,
+            policy: ConflictPolicy::KeepBoth,
+        };
         let started = Instant::now();
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
         let recovery_folder = Arc::new(|_| "Recovered".to_owned());
-        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor, recovery_folder);
+        let deps = SyncDeps::new(
+            drive.clone(),
+            mirror.clone(),
+            origin,
+            actor,
+            recovery_folder,
+        );
         let uploader = Uploader::new(deps.clone(), conflicts, started);
         let mount = drive.mount();
         let actor = Actor::new(Frontend::Mount, 0, 0, "");
         let uploader = Mutex::new((uploader, started));
         mount.list(ROOT, None, 9).expect("root folder is readable");
-        Arc::new(Self { server, mount, chunks, mirror, faults, actor, deps, clock, uploader })
+        Arc::new(Self {
+            server,
+            mount,
+            chunks,
+            mirror,
+            faults,
+            actor,
+            deps,
+            clock,
+            uploader,
+        })
     }
 
     /// Creates and publishes a file with this content, and keeps it open.
     pub fn create(&self, text: &str, content: &[u8]) -> (NodeId, Handle) {
-        let created = self.mount.create(&self.actor, (ROOT, name(text)), 0o644, RDWR);
+        let created = self
+            .mount
+            .create(&self.actor, (ROOT, name(text)), 0o644, RDWR);
         let (node, handle) = created.expect("the file is created");
         self.write(handle, content);
         self.mount.fsync(handle).expect("the file is published");
@@ -92,13 +120,24 @@ impl Device {
 
     /// Creates a mount that hides the paths that `rules` exclude.
     pub fn mount_with(&self, rules: &str) -> Mount {
-        let record = RulesRecord { text: rules.to_owned(), ..RulesRecord::default() };
-        self.deps.drive.filtered_by(Arc::new(Placements::fixed(record))).mount()
+        let record = RulesRecord {
+            text: rules.to_owned(),
+            ..RulesRecord::default()
+        };
+        self.deps
+            .drive
+            .filtered_by(Arc::new(Placements::fixed(record)))
+            .mount()
     }
 
     /// Writes at the start of a file.
     pub fn write(&self, handle: Handle, content: &[u8]) {
-        assert_eq!(self.mount.write(handle, 0, content).expect("the file is written"), content.len());
+        assert_eq!(
+            self.mount
+                .write(handle, 0, content)
+                .expect("the file is written"),
+            content.len()
+        );
     }
 
     /// Writes more than is buffered in memory, so that the commit has to split the data into chunks.
@@ -131,7 +170,10 @@ impl Device {
                 return;
             }
         }
-        panic!("the outbox never drains: {:?}", self.mirror.store.queued(0, 9));
+        panic!(
+            "the outbox never drains: {:?}",
+            self.mirror.store.queued(0, 9)
+        );
     }
 
     /// Advances the time by `elapsed` and uploads the changes that are due.
@@ -139,7 +181,10 @@ impl Device {
         let (uploader, now) = &mut *self.uploader.lock();
         *now += elapsed;
         let is_done = |outcome| matches!(outcome, StepOutcome::Idle | StepOutcome::Deferred(_));
-        assert!((0..MAX_STEPS).any(|_| is_done(uploader.step(*now))), "the upload never finishes");
+        assert!(
+            (0..MAX_STEPS).any(|_| is_done(uploader.step(*now))),
+            "the upload never finishes"
+        );
     }
 
     /// Sends one request, which contains changes that are due for upload.
@@ -177,7 +222,9 @@ impl Device {
     pub fn rename(&self, from: &str, to: &str) {
         let from = (ROOT, name(from));
         let to = (ROOT, name(to));
-        self.mount.rename(&self.actor, from, to, RenameFlags::Replace).expect("the file is renamed");
+        self.mount
+            .rename(&self.actor, from, to, RenameFlags::Replace)
+            .expect("the file is renamed");
     }
 
     /// Applies all changes from the server.
@@ -188,7 +235,11 @@ impl Device {
     /// Purges all history up to now, as happens when the disk is full. A file that is opened after a version
     /// was replaced does not protect that version.
     pub fn purge(&self) {
-        self.deps.drive.retention().purge_history_older_than(0).expect("the history is purged");
+        self.deps
+            .drive
+            .retention()
+            .purge_history_older_than(0)
+            .expect("the history is purged");
     }
 
     /// Advances the clock by a second.
@@ -201,19 +252,37 @@ impl Device {
     pub fn names(&self) -> Vec<String> {
         let list_names = |catalog: &dyn Catalog| -> Vec<String> {
             let listed = catalog.list(ROOT, None, 100).expect("the folder is listed");
-            listed.into_iter().map(|entry| entry.name.to_string()).collect()
+            listed
+                .into_iter()
+                .map(|entry| entry.name.to_string())
+                .collect()
         };
         let local = list_names(&*self.mirror);
-        assert_eq!(local, list_names(&self.server.catalog), "on the device and on the server");
-        assert_eq!(self.mirror.conflicts().expect("conflicts are readable"), [], "no other device wrote");
+        assert_eq!(
+            local,
+            list_names(&self.server.catalog),
+            "on the device and on the server"
+        );
+        assert_eq!(
+            self.mirror.conflicts().expect("conflicts are readable"),
+            [],
+            "no other device wrote"
+        );
         local
     }
 
     /// Returns the content of the server's version of a file.
     pub fn uploaded(&self, text: &str) -> Vec<u8> {
-        let node = self.server.catalog.lookup(ROOT, &name(text)).expect("name exists");
+        let node = self
+            .server
+            .catalog
+            .lookup(ROOT, &name(text))
+            .expect("name exists");
         let extents = &node.manifest_root().expect("node is a file").extents;
-        extents.iter().flat_map(|extent| self.chunks.get(&extent.id).expect("chunk is stored")).collect()
+        extents
+            .iter()
+            .flat_map(|extent| self.chunks.get(&extent.id).expect("chunk is stored"))
+            .collect()
     }
 }
 

@@ -105,7 +105,9 @@ impl ChunkStore for FaultyChunks {
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
-        chunks.iter().try_for_each(|(id, body)| self.put(lease, id, body).map(drop))?;
+        chunks
+            .iter()
+            .try_for_each(|(id, body)| self.put(lease, id, body).map(drop))?;
         self.batched_puts.fetch_add(chunks.len(), Ordering::Relaxed);
         Ok(())
     }

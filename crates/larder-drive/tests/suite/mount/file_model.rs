@@ -24,11 +24,22 @@ enum Step {
 }
 
 fn offset() -> impl Strategy<Value = u64> {
-    prop_oneof![0..200u64, 0..300_000u64, 0..5_000_000u64, (0..1200u64).prop_map(|page| page * 4096)]
+    prop_oneof![
+        0..200u64,
+        0..300_000u64,
+        0..5_000_000u64,
+        (0..1200u64).prop_map(|page| page * 4096)
+    ]
 }
 
 fn length() -> impl Strategy<Value = usize> {
-    prop_oneof![1..200usize, Just(4096usize), 1..200_000usize, 1..2_500_000usize, Just(1usize << 20)]
+    prop_oneof![
+        1..200usize,
+        Just(4096usize),
+        1..200_000usize,
+        1..2_500_000usize,
+        Just(1usize << 20)
+    ]
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -80,11 +91,24 @@ impl Machine {
         let append = world.open(id, RDWR);
         let rdonly = world.open(id, RDONLY);
         let other = Self::other(&world);
-        Self { world, id, rdwr, append, rdonly, other, live: Vec::new(), committed: Vec::new(), seed: 1 }
+        Self {
+            world,
+            id,
+            rdwr,
+            append,
+            rdonly,
+            other,
+            live: Vec::new(),
+            committed: Vec::new(),
+            seed: 1,
+        }
     }
 
     fn other(world: &World) -> (Handle, Vec<u8>) {
-        let (_, handle) = match world.mount.lookup(NodeId::ROOT, &super::world::name("other")) {
+        let (_, handle) = match world
+            .mount
+            .lookup(NodeId::ROOT, &super::world::name("other"))
+        {
             Ok(node) => {
                 world
                     .mount
@@ -96,9 +120,15 @@ impl Machine {
             Err(_) => world.create("other"),
         };
         let bytes = noise(99, 3_000_000);
-        world.mount.write(handle, 0, &bytes[..2_000_000]).expect("the file is written");
+        world
+            .mount
+            .write(handle, 0, &bytes[..2_000_000])
+            .expect("the file is written");
         world.mount.flush(handle).expect("the file is published");
-        world.mount.write(handle, 2_000_000, &bytes[2_000_000..]).expect("the file is written");
+        world
+            .mount
+            .write(handle, 2_000_000, &bytes[2_000_000..])
+            .expect("the file is written");
         (handle, bytes)
     }
 
@@ -120,25 +150,43 @@ impl Machine {
         match *step {
             Step::Write { at, len } => {
                 let bytes = self.noise(len);
-                assert_eq!(self.world.mount.write(self.rdwr, at, &bytes).expect("the file is written"), len);
+                assert_eq!(
+                    self.world
+                        .mount
+                        .write(self.rdwr, at, &bytes)
+                        .expect("the file is written"),
+                    len
+                );
                 self.model_write(at as usize, &bytes);
             }
             Step::Append { len } => {
                 let bytes = self.noise(len);
-                assert_eq!(self.world.mount.append(self.append, &bytes).expect("the file is written"), len);
+                assert_eq!(
+                    self.world
+                        .mount
+                        .append(self.append, &bytes)
+                        .expect("the file is written"),
+                    len
+                );
                 self.model_write(self.live.len(), &bytes);
             }
             Step::Truncate { size } => {
                 let mount = &self.world.mount;
                 let result = mount.set_size(&self.world.actor, self.id, size, Some(self.rdwr));
                 result.expect("the file is truncated");
-                assert_eq!(mount.node(self.id).expect("the file exists").size_bytes(), size);
+                assert_eq!(
+                    mount.node(self.id).expect("the file exists").size_bytes(),
+                    size
+                );
                 self.live.resize(size as usize, 0);
             }
             Step::Read { at, len } => {
                 let from = (at as usize).min(self.live.len());
                 let to = (from + len).min(self.live.len());
-                assert!(self.world.read(self.rdonly, at, len) == self.live[from..to], "read {at}+{len}");
+                assert!(
+                    self.world.read(self.rdonly, at, len) == self.live[from..to],
+                    "read {at}+{len}"
+                );
             }
             Step::Allocate { at, len, mode } => self.allocate(at, len, mode),
             Step::CopyWithin { from, to, len } => self.copy_within(from, to, len),
@@ -177,11 +225,16 @@ impl Machine {
     }
 
     fn allocate(&mut self, at: u64, len: u64, mode: Allocate) {
-        self.world.mount.allocate(self.rdwr, at, len, mode).expect("the range is allocated");
+        self.world
+            .mount
+            .allocate(self.rdwr, at, len, mode)
+            .expect("the range is allocated");
         let end = (at + len) as usize;
         let at = at as usize;
-        if matches!(mode, Allocate::Extend | Allocate::ZeroRange { keep_size: false })
-            && self.live.len() < end
+        if matches!(
+            mode,
+            Allocate::Extend | Allocate::ZeroRange { keep_size: false }
+        ) && self.live.len() < end
         {
             self.live.resize(end, 0);
         }
@@ -199,7 +252,12 @@ impl Machine {
         while total_copied < len {
             let from = from.handle.at(from.offset + total_copied);
             let to = to.handle.at(to.offset + total_copied);
-            match self.world.mount.copy_range(from, to, len - total_copied).expect("the range is copied") {
+            match self
+                .world
+                .mount
+                .copy_range(from, to, len - total_copied)
+                .expect("the range is copied")
+            {
                 0 => break,
                 copied => total_copied += copied,
             }
@@ -209,8 +267,14 @@ impl Machine {
 
     fn copy_within(&mut self, from: u64, to: u64, len: u64) {
         if from < to + len && to < from + len {
-            let copied = self.world.mount.copy_range(self.rdwr.at(from), self.append.at(to), len);
-            assert_eq!(copied.expect_err("the ranges overlap").kind(), larder_core::ErrorKind::Invalid);
+            let copied = self
+                .world
+                .mount
+                .copy_range(self.rdwr.at(from), self.append.at(to), len);
+            assert_eq!(
+                copied.expect_err("the ranges overlap").kind(),
+                larder_core::ErrorKind::Invalid
+            );
             return;
         }
         // Stop at the current end of the file. The copy extends the file, so a later call would otherwise
@@ -230,17 +294,38 @@ impl Machine {
         let size = self.live.len() as u64;
         let mut at = 0;
         while at < size {
-            let data = self.world.mount.seek(self.rdonly, at, Seek::Data).unwrap_or(size);
-            assert!(data >= at && self.live[at as usize..data as usize].iter().all(|byte| *byte == 0));
+            let data = self
+                .world
+                .mount
+                .seek(self.rdonly, at, Seek::Data)
+                .unwrap_or(size);
+            assert!(
+                data >= at
+                    && self.live[at as usize..data as usize]
+                        .iter()
+                        .all(|byte| *byte == 0)
+            );
             if data == size {
                 break;
             }
-            let hole =
-                self.world.mount.seek(self.rdonly, data, Seek::Hole).expect("a hole follows at the end");
-            assert!(hole > data && hole <= size, "hole at {hole} after data at {data} of {size}");
+            let hole = self
+                .world
+                .mount
+                .seek(self.rdonly, data, Seek::Hole)
+                .expect("a hole follows at the end");
+            assert!(
+                hole > data && hole <= size,
+                "hole at {hole} after data at {data} of {size}"
+            );
             at = hole;
         }
-        assert!(self.world.mount.seek(self.rdonly, size, Seek::Hole).is_err(), "ENXIO at the end");
+        assert!(
+            self.world
+                .mount
+                .seek(self.rdonly, size, Seek::Hole)
+                .is_err(),
+            "ENXIO at the end"
+        );
     }
 
     fn open(&mut self) {
@@ -251,7 +336,10 @@ impl Machine {
 
     fn reopen(&mut self) {
         for handle in [self.rdonly, self.append, self.rdwr] {
-            self.world.mount.release(handle).expect("the handle is released");
+            self.world
+                .mount
+                .release(handle)
+                .expect("the handle is released");
         }
         self.committed = self.live.clone();
         self.open();
@@ -260,13 +348,30 @@ impl Machine {
     /// Replaces the file through another frontend while it is open only for reading.
     fn replace(&mut self, len: usize) {
         let bytes = self.noise(len);
-        assert!(self.world.put(NAME, &bytes).is_err(), "it is open for writing");
-        self.world.mount.release(self.rdwr).expect("the handle is released");
-        self.world.mount.release(self.append).expect("the handle is released");
-        self.world.put(NAME, &bytes).expect("no writer has the file open");
-        assert!(self.world.read_all(self.rdonly) == self.live, "a handle keeps its version");
+        assert!(
+            self.world.put(NAME, &bytes).is_err(),
+            "it is open for writing"
+        );
+        self.world
+            .mount
+            .release(self.rdwr)
+            .expect("the handle is released");
+        self.world
+            .mount
+            .release(self.append)
+            .expect("the handle is released");
+        self.world
+            .put(NAME, &bytes)
+            .expect("no writer has the file open");
+        assert!(
+            self.world.read_all(self.rdonly) == self.live,
+            "a handle keeps its version"
+        );
         let reader = self.world.open(self.id, RDONLY);
-        assert!(self.world.read_all(self.rdonly) == self.live, "a new handle does not change that");
+        assert!(
+            self.world.read_all(self.rdonly) == self.live,
+            "a new handle does not change that"
+        );
         self.world
             .mount
             .release(std::mem::replace(&mut self.rdonly, reader))
@@ -284,7 +389,10 @@ impl Machine {
         let root = node.manifest_root().expect("node is a file");
         assert!(root.allocated_bytes <= root.size_bytes, "{root:?}");
         assert!(self.world.read_all(self.rdonly) == self.live, "live bytes");
-        assert!(self.world.committed(NAME).expect("file is committed") == self.committed, "committed bytes");
+        assert!(
+            self.world.committed(NAME).expect("file is committed") == self.committed,
+            "committed bytes"
+        );
     }
 }
 

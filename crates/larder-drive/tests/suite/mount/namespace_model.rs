@@ -75,12 +75,19 @@ fn check_result<T: Debug>(result: Result<T>, expected_errors: &[ErrorKind]) -> O
 
 impl Machine {
     fn new(backend: Backend) -> Self {
-        Self { world: World::new(backend), model: Model::new(ROOT.0, 0o755), open: Vec::new() }
+        Self {
+            world: World::new(backend),
+            model: Model::new(ROOT.0, 0o755),
+            open: Vec::new(),
+        }
     }
 
     fn resolve(&self, (folder, text): Position) -> tree_model::Location {
         let folders = self.model.folders();
-        (folders[folder as usize % folders.len()], name(["a", "b", "c", "d"][text as usize]))
+        (
+            folders[folder as usize % folders.len()],
+            name(["a", "b", "c", "d"][text as usize]),
+        )
     }
 
     fn inode_at(&self, position: Position) -> Option<u64> {
@@ -107,9 +114,11 @@ impl Machine {
                 let location = self.resolve(location);
                 let mount = &self.world.mount;
                 let actor = &self.world.actor;
-                let created = mount.create(actor, (NodeId(location.0), location.1.clone()), 0o644, RDWR);
+                let created =
+                    mount.create(actor, (NodeId(location.0), location.1.clone()), 0o644, RDWR);
                 let op = Op::Create(location, Inode::new(NodeKind::File, 0o644));
-                if let Some((node, handle)) = self.check_result(&op, created, |(node, _)| node.id.0) {
+                if let Some((node, handle)) = self.check_result(&op, created, |(node, _)| node.id.0)
+                {
                     self.open.push((handle, node.id.0));
                 }
             }
@@ -119,10 +128,15 @@ impl Machine {
             Step::Rmdir(location) => self.remove(location, true),
             Step::Rename(from, to, flags) => self.rename(from, to, flags),
             Step::Write(handle, byte) => {
-                let Some((handle, id)) = self.pick(handle) else { return };
+                let Some((handle, id)) = self.pick(handle) else {
+                    return;
+                };
                 let bytes = &mut self.model.inodes.get_mut(&id).expect("inode exists").bytes;
                 let offset = bytes.len() as u64;
-                self.world.mount.write(handle, offset, &[byte]).expect("the file is written");
+                self.world
+                    .mount
+                    .write(handle, offset, &[byte])
+                    .expect("the file is written");
                 bytes.push(byte);
             }
             Step::Close(index) => {
@@ -130,11 +144,19 @@ impl Machine {
                     return;
                 }
                 let (handle, _) = self.open.swap_remove(index as usize % self.open.len());
-                self.world.mount.release(handle).expect("the handle is released");
+                self.world
+                    .mount
+                    .release(handle)
+                    .expect("the handle is released");
             }
             Step::Chmod(location, mode) => {
-                let Some(id) = self.inode_at(location) else { return };
-                let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
+                let Some(id) = self.inode_at(location) else {
+                    return;
+                };
+                let attrs = Attrs {
+                    mode: Some(mode),
+                    ..Attrs::default()
+                };
                 self.world
                     .mount
                     .set_attrs(&self.world.actor, NodeId(id), attrs)
@@ -142,7 +164,9 @@ impl Machine {
                 self.model.inodes.get_mut(&id).expect("inode exists").mode = mode;
             }
             Step::SetXattr(location, value) => {
-                let Some(id) = self.inode_at(location) else { return };
+                let Some(id) = self.inode_at(location) else {
+                    return;
+                };
                 let mount = &self.world.mount;
                 let actor = &self.world.actor;
                 mount
@@ -151,12 +175,25 @@ impl Machine {
                 self.model.inodes.get_mut(&id).expect("inode exists").xattr = Some(vec![value]);
             }
             Step::RemoveXattr(location) => {
-                let Some(id) = self.inode_at(location) else { return };
-                let taken = self.model.inodes.get_mut(&id).expect("inode exists").xattr.take();
-                let expected_errors: &[ErrorKind] =
-                    if taken.is_none() { &[ErrorKind::NotFound] } else { &[] };
+                let Some(id) = self.inode_at(location) else {
+                    return;
+                };
+                let taken = self
+                    .model
+                    .inodes
+                    .get_mut(&id)
+                    .expect("inode exists")
+                    .xattr
+                    .take();
+                let expected_errors: &[ErrorKind] = if taken.is_none() {
+                    &[ErrorKind::NotFound]
+                } else {
+                    &[]
+                };
                 check_result(
-                    self.world.mount.remove_xattr(&self.world.actor, NodeId(id), b"user.x"),
+                    self.world
+                        .mount
+                        .remove_xattr(&self.world.actor, NodeId(id), b"user.x"),
                     expected_errors,
                 );
             }
@@ -183,14 +220,24 @@ impl Machine {
         let mount = &self.world.mount;
         let actor = &self.world.actor;
         let created = mount.make(actor, (NodeId(location.0), location.1.clone()), make, 0o750);
-        self.check_result(&Op::Create(location, Inode::new(kind, 0o750)), created, |node| node.id.0);
+        self.check_result(
+            &Op::Create(location, Inode::new(kind, 0o750)),
+            created,
+            |node| node.id.0,
+        );
     }
 
     fn link(&mut self, node: Position, location: Position) {
-        let Some(id) = self.inode_at(node) else { return };
+        let Some(id) = self.inode_at(node) else {
+            return;
+        };
         let location = self.resolve(location);
-        let linked =
-            self.world.mount.link(&self.world.actor, NodeId(id), NodeId(location.0), location.1.clone());
+        let linked = self.world.mount.link(
+            &self.world.actor,
+            NodeId(id),
+            NodeId(location.0),
+            location.1.clone(),
+        );
         self.check_result(&Op::Link(id, location), linked, |node| node.id.0);
     }
 
@@ -199,9 +246,15 @@ impl Machine {
         let mount = &self.world.mount;
         let actor = &self.world.actor;
         let (removed, op) = if is_folder {
-            (mount.rmdir(actor, NodeId(location.0), &location.1), Op::Rmdir(location))
+            (
+                mount.rmdir(actor, NodeId(location.0), &location.1),
+                Op::Rmdir(location),
+            )
         } else {
-            (mount.unlink(actor, NodeId(location.0), &location.1), Op::Unlink(location))
+            (
+                mount.unlink(actor, NodeId(location.0), &location.1),
+                Op::Unlink(location),
+            )
         };
         self.check_result(&op, removed, |_| 0);
     }
@@ -214,7 +267,8 @@ impl Machine {
             (RenameMode::NoReplace, RenameFlags::NoReplace),
             (RenameMode::Exchange, RenameFlags::Exchange),
         ][flags as usize];
-        let to_drive_location = |(folder, name): &tree_model::Location| (NodeId(*folder), name.clone());
+        let to_drive_location =
+            |(folder, name): &tree_model::Location| (NodeId(*folder), name.clone());
         let renamed = self.world.mount.rename(
             &self.world.actor,
             to_drive_location(&from),
@@ -226,13 +280,27 @@ impl Machine {
 
     fn check(&self) {
         for folder in self.model.folders() {
-            let listed = self.world.mount.list(NodeId(folder), None, 100).expect("folder is readable");
-            let names: Vec<_> = listed.iter().map(|entry| (entry.name.clone(), entry.node.id.0)).collect();
-            let expected: Vec<_> =
-                self.model.inodes[&folder].entries.iter().map(|(n, id)| (n.clone(), *id)).collect();
+            let listed = self
+                .world
+                .mount
+                .list(NodeId(folder), None, 100)
+                .expect("folder is readable");
+            let names: Vec<_> = listed
+                .iter()
+                .map(|entry| (entry.name.clone(), entry.node.id.0))
+                .collect();
+            let expected: Vec<_> = self.model.inodes[&folder]
+                .entries
+                .iter()
+                .map(|(n, id)| (n.clone(), *id))
+                .collect();
             assert_eq!(names, expected);
             for entry in listed {
-                let found = self.world.mount.lookup(NodeId(folder), &entry.name).expect("the name exists");
+                let found = self
+                    .world
+                    .mount
+                    .lookup(NodeId(folder), &entry.name)
+                    .expect("the name exists");
                 assert_eq!(found, entry.node, "lookup and list agree");
                 self.check_node(&found);
             }
@@ -240,7 +308,11 @@ impl Machine {
         for (handle, id) in &self.open {
             assert_eq!(self.world.read_all(*handle), self.model.inodes[id].bytes);
             assert_eq!(
-                self.world.mount.node(NodeId(*id)).expect("the file is open").nlink,
+                self.world
+                    .mount
+                    .node(NodeId(*id))
+                    .expect("the file is open")
+                    .nlink,
                 self.model.nlink(*id)
             );
         }

@@ -34,7 +34,10 @@ impl Gate {
             }
             false
         });
-        Self { is_reached, _resume: resume }
+        Self {
+            is_reached,
+            _resume: resume,
+        }
     }
 
     fn wait(&self) {
@@ -48,16 +51,26 @@ fn a_file_removed_while_it_is_opened_is_not_written() {
     let id = world.put("file", b"old").expect("the content is stored");
     let gate = Gate::new(&world, id);
     thread::scope(|scope| {
-        let removing = scope.spawn(|| world.drive.remove(&world.dav, ROOT, &name("file"), Unlink::File));
+        let removing = scope.spawn(|| {
+            world
+                .drive
+                .remove(&world.dav, ROOT, &name("file"), Unlink::File)
+        });
         gate.wait();
         let opening = scope.spawn(|| world.mount.open(&world.actor, id, RDWR));
         while !world.drive.files_in_use().writers().contains(&id) {
             thread::yield_now();
         }
         drop(gate);
-        removing.join().expect("no panic").expect("the file is removed");
+        removing
+            .join()
+            .expect("no panic")
+            .expect("the file is removed");
         let opened = opening.join().expect("no panic");
-        assert_eq!(opened.expect_err("writes would be lost").kind(), ErrorKind::Conflict);
+        assert_eq!(
+            opened.expect_err("writes would be lost").kind(),
+            ErrorKind::Conflict
+        );
     });
 }
 
@@ -68,17 +81,29 @@ fn rename_does_not_replace_a_concurrently_created_file() {
     let gate = Gate::new(&world, id);
     thread::scope(|scope| {
         let from = (ROOT, name("from"));
-        let to = Destination { replace: Replace::Tree, ..(ROOT, name("new")).into() };
+        let to = Destination {
+            replace: Replace::Tree,
+            ..(ROOT, name("new")).into()
+        };
         let renaming = scope.spawn(|| world.drive.rename(&world.dav, from, to));
         gate.wait();
         let (_, handle) = world.create("new");
         drop(gate);
         let renamed = renaming.join().expect("no panic");
-        assert_eq!(renamed.expect_err("the name is taken").kind(), ErrorKind::Conflict);
-        world.mount.write(handle, 0, b"new").expect("the file is written");
+        assert_eq!(
+            renamed.expect_err("the name is taken").kind(),
+            ErrorKind::Conflict
+        );
+        world
+            .mount
+            .write(handle, 0, b"new")
+            .expect("the file is written");
         world.mount.release(handle).expect("the file is published");
     });
-    assert_eq!(world.committed("new").expect("the change is published"), b"new");
+    assert_eq!(
+        world.committed("new").expect("the change is published"),
+        b"new"
+    );
     assert_eq!(world.committed("from").expect("not renamed"), b"other");
 }
 
@@ -88,17 +113,35 @@ fn removal_spares_a_concurrently_created_file() {
     let id = world.put("file", b"old").expect("the content is stored");
     let gate = Gate::new(&world, id);
     thread::scope(|scope| {
-        let removing = scope.spawn(|| world.drive.remove(&world.dav, ROOT, &name("file"), Unlink::File));
+        let removing = scope.spawn(|| {
+            world
+                .drive
+                .remove(&world.dav, ROOT, &name("file"), Unlink::File)
+        });
         gate.wait();
-        world.mount.unlink(&world.actor, ROOT, &name("file")).expect("the name is removed");
+        world
+            .mount
+            .unlink(&world.actor, ROOT, &name("file"))
+            .expect("the name is removed");
         let (_, handle) = world.create("file");
         drop(gate);
         let removed = removing.join().expect("no panic");
-        assert_eq!(removed.expect_err("the new file is open for writing").kind(), ErrorKind::Locked);
-        world.mount.write(handle, 0, b"new").expect("the file is written");
+        assert_eq!(
+            removed
+                .expect_err("the new file is open for writing")
+                .kind(),
+            ErrorKind::Locked
+        );
+        world
+            .mount
+            .write(handle, 0, b"new")
+            .expect("the file is written");
         world.mount.release(handle).expect("the file is published");
     });
-    assert_eq!(world.committed("file").expect("the change is published"), b"new");
+    assert_eq!(
+        world.committed("file").expect("the change is published"),
+        b"new"
+    );
 }
 
 /// Calls `change` while another frontend removes the folder `top`, and returns its result. `change` receives
@@ -106,24 +149,41 @@ fn removal_spares_a_concurrently_created_file() {
 fn while_removed(change: fn(&World, NodeId, NodeId) -> Result<()>) -> Result<()> {
     let world = World::new(Backend::Memory);
     let folder = |parent, text| {
-        let result = world.mount.make(&world.actor, (parent, name(text)), MakeKind::Folder, 0o755);
+        let result = world
+            .mount
+            .make(&world.actor, (parent, name(text)), MakeKind::Folder, 0o755);
         result.expect("folder was created").id
     };
     let root = folder(ROOT, "top");
     let sub = folder(root, "sub");
     let (open, handle) = world.create("open");
-    world.mount.write(handle, 0, b"written").expect("the file is written");
+    world
+        .mount
+        .write(handle, 0, b"written")
+        .expect("the file is written");
     let gate = Gate::new(&world, root);
     let changed = thread::scope(|scope| {
-        let removing = scope.spawn(|| world.drive.remove(&world.dav, ROOT, &name("top"), Unlink::Tree));
+        let removing = scope.spawn(|| {
+            world
+                .drive
+                .remove(&world.dav, ROOT, &name("top"), Unlink::Tree)
+        });
         gate.wait();
         let changing = scope.spawn(|| change(&world, sub, open));
         drop(gate);
-        removing.join().expect("no panic").expect("the folder is removed");
+        removing
+            .join()
+            .expect("no panic")
+            .expect("the folder is removed");
         changing.join().expect("no panic")
     });
     world.mount.release(handle).expect("the file is published");
-    assert_eq!(world.committed("open").expect("the file still has its name"), b"written");
+    assert_eq!(
+        world
+            .committed("open")
+            .expect("the file still has its name"),
+        b"written"
+    );
     changed
 }
 
@@ -132,20 +192,36 @@ fn folder_being_removed_rejects_new_entries() {
     type Change = fn(&World, NodeId, NodeId) -> Result<()>;
     let changes: [(&str, Change); 5] = [
         ("create", |world, sub, _| {
-            world.mount.create(&world.actor, (sub, name("new")), 0o644, RDWR).map(drop)
+            world
+                .mount
+                .create(&world.actor, (sub, name("new")), 0o644, RDWR)
+                .map(drop)
         }),
         ("mkdir", |world, sub, _| {
-            world.mount.make(&world.actor, (sub, name("new")), MakeKind::Folder, 0o755).map(drop)
+            world
+                .mount
+                .make(&world.actor, (sub, name("new")), MakeKind::Folder, 0o755)
+                .map(drop)
         }),
         ("symlink", |world, sub, _| {
             let kind = MakeKind::Symlink(b"target".to_vec());
-            world.mount.make(&world.actor, (sub, name("new")), kind, 0o777).map(drop)
+            world
+                .mount
+                .make(&world.actor, (sub, name("new")), kind, 0o777)
+                .map(drop)
         }),
-        ("link", |world, sub, open| world.mount.link(&world.actor, open, sub, name("new")).map(drop)),
+        ("link", |world, sub, open| {
+            world
+                .mount
+                .link(&world.actor, open, sub, name("new"))
+                .map(drop)
+        }),
         ("rename", |world, sub, _| {
             let from = (ROOT, name("open"));
             let to = (sub, name("new"));
-            world.mount.rename(&world.actor, from, to, RenameFlags::Replace)
+            world
+                .mount
+                .rename(&world.actor, from, to, RenameFlags::Replace)
         }),
     ];
     for (operation, change) in changes {
@@ -165,22 +241,36 @@ fn look_up_during_replacement(is_open: bool) {
             for _ in 0..replacements() {
                 let (_, handle) = world.create("new");
                 if !is_open {
-                    world.mount.release(replaced).expect("the old file is closed");
+                    world
+                        .mount
+                        .release(replaced)
+                        .expect("the old file is closed");
                 }
                 let [from, to] = [name("new"), file.clone()].map(|name| (ROOT, name));
-                let renamed = world.mount.rename(&world.actor, from, to, RenameFlags::Replace);
+                let renamed = world
+                    .mount
+                    .rename(&world.actor, from, to, RenameFlags::Replace);
                 renamed.expect("the file is renamed");
                 if is_open {
-                    world.mount.release(replaced).expect("the old file is closed");
+                    world
+                        .mount
+                        .release(replaced)
+                        .expect("the old file is closed");
                 }
                 replaced = handle;
             }
         });
         while !replacing.is_finished() {
-            let found = world.mount.lookup(ROOT, &file).expect("the name leads to the old or the new file");
+            let found = world
+                .mount
+                .lookup(ROOT, &file)
+                .expect("the name leads to the old or the new file");
             assert!(found.nlink > 0, "{found:?}");
             let listed = world.mount.list(ROOT, None, 9).expect("the folder exists");
-            let found = listed.iter().find(|entry| entry.name == file).expect("the name is listed");
+            let found = listed
+                .iter()
+                .find(|entry| entry.name == file)
+                .expect("the name is listed");
             assert!(found.node.nlink > 0, "{found:?}");
         }
     });
@@ -197,22 +287,36 @@ fn a_listing_is_complete_while_names_are_removed() {
     const PAGE_SIZE: usize = 100;
     let world = World::new(Backend::Memory);
     let name_to_remove = |n| name(&format!("a{n:04}"));
-    let names = (0..replacements()).map(name_to_remove).chain((0..PAGE_SIZE).map(|n| name(&format!("b{n}"))));
+    let names = (0..replacements())
+        .map(name_to_remove)
+        .chain((0..PAGE_SIZE).map(|n| name(&format!("b{n}"))));
     for name in names {
-        world.mount.make(&world.actor, (ROOT, name), MakeKind::Fifo, 0o644).expect("the name is free");
+        world
+            .mount
+            .make(&world.actor, (ROOT, name), MakeKind::Fifo, 0o644)
+            .expect("the name is free");
     }
     thread::scope(|scope| {
         let removing = scope.spawn(|| {
             for name in (0..replacements()).map(name_to_remove) {
-                world.mount.unlink(&world.actor, ROOT, &name).expect("the name is removed");
+                world
+                    .mount
+                    .unlink(&world.actor, ROOT, &name)
+                    .expect("the name is removed");
             }
         });
         while !removing.is_finished() {
             let mut found = 0;
             let mut after = None;
             loop {
-                let page = world.mount.list(ROOT, after.as_ref(), PAGE_SIZE).expect("the folder exists");
-                found += page.iter().filter(|entry| entry.name.as_bytes().starts_with(b"b")).count();
+                let page = world
+                    .mount
+                    .list(ROOT, after.as_ref(), PAGE_SIZE)
+                    .expect("the folder exists");
+                found += page
+                    .iter()
+                    .filter(|entry| entry.name.as_bytes().starts_with(b"b"))
+                    .count();
                 after = page.last().map(|entry| entry.name.clone());
                 if page.len() < PAGE_SIZE {
                     break;

@@ -8,8 +8,8 @@ use larder_core::{ChunkId, ErrorKind, Manifest, NodeContent, NodeId, NodeKind, R
 use larder_device_proto::{RulesRecord, SliceCipher, SliceRequest};
 use larder_drive::fetch::{self, FetchCommand, ProcessLookup, ReadContext, ReadingProcess};
 use larder_drive::{
-    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Handle, Mount,
-    PinOutcome, Placements, StartedRead,
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Handle,
+    Mount, PinOutcome, Placements, StartedRead,
 };
 use larder_policy::peers::BloomFilter;
 use larder_policy::plan::Priority;
@@ -52,10 +52,20 @@ fn create(catalog: &dyn Catalog, text: &str, content: NodeContent) -> NodeId {
         mtime: None,
         draft: false,
     });
-    let ops = vec![Op::Create { parent: ROOT, name: name(text), node }];
+    let ops = vec![Op::Create {
+        parent: ROOT,
+        name: name(text),
+        node,
+    }];
     let at = Timestamp(1);
     catalog
-        .commit(Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process })
+        .commit(Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        })
         .expect("the change is committed");
     id
 }
@@ -69,31 +79,57 @@ impl Device {
         let mut manifest = Manifest::default();
         let add = |seed| server.chunks.add(noise(seed, CHUNK_BYTES).into());
         let ids: Vec<ChunkId> = (0..count).map(add).collect();
-        ids.iter().for_each(|id| manifest.push(*id, CHUNK_BYTES as u64));
-        let content = NodeContent::File(manifest.to_root(|_, _| Ok(())).expect("the manifest is valid"));
-        let local_catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        ids.iter()
+            .for_each(|id| manifest.push(*id, CHUNK_BYTES as u64));
+        let content = NodeContent::File(
+            manifest
+                .to_root(|_, _| Ok(()))
+                .expect("the manifest is valid"),
+        );
+        let local_catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let id = create(&local_catalog, "file", content);
 
         let placements = Arc::new(Placements::fixed(RulesRecord::default()));
-        let catalog = Arc::new(FilteredCatalog::new(Arc::new(local_catalog), placements.clone()));
+        let catalog = Arc::new(FilteredCatalog::new(
+            Arc::new(local_catalog),
+            placements.clone(),
+        ));
         let deps = || DriveDeps {
             chunks: chunks.clone(),
             catalog: catalog.clone(),
             clock: clock.clone(),
             random: |bytes| bytes.fill(7),
         };
-        let settings = fetch::FetchSettings { deadline, pause_blocks_readers: false };
+        let settings = fetch::FetchSettings {
+            deadline,
+            pause_blocks_readers: false,
+        };
         let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
-        let drive =
-            Drive::open_remote(deps(), DriveSettings::default(), fetch, placements).expect("drive opens");
+        let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
+            .expect("drive opens");
         let mount = drive.mount();
-        let handle =
-            mount.open(&Actor::new(Frontend::Mount, 0, 0, ""), id, RDONLY).expect("the file is opened");
-        Self { server, chunks, drive, mount, file: id, handle, ids }
+        let handle = mount
+            .open(&Actor::new(Frontend::Mount, 0, 0, ""), id, RDONLY)
+            .expect("the file is opened");
+        Self {
+            server,
+            chunks,
+            drive,
+            mount,
+            file: id,
+            handle,
+            ids,
+        }
     }
 
     /// Starts reading `count` chunks at chunk index `first`. The result is sent to the returned channel.
-    fn start_read(&self, first: usize, count: usize, context: ReadContext) -> Receiver<Result<Vec<Bytes>>> {
+    fn start_read(
+        &self,
+        first: usize,
+        count: usize,
+        context: ReadContext,
+    ) -> Receiver<Result<Vec<Bytes>>> {
         let (sender, receiver) = channel();
         let offset = (first * CHUNK_BYTES) as u64;
         match self
@@ -102,7 +138,9 @@ impl Device {
             .expect("the read starts")
         {
             StartedRead::Done(parts) => sender.send(Ok(parts)).expect("received below"),
-            StartedRead::Partial(read) => read.fetch_missing(context, move |parts| _ = sender.send(parts)),
+            StartedRead::Partial(read) => {
+                read.fetch_missing(context, move |parts| _ = sender.send(parts))
+            }
             StartedRead::Blocked => panic!("the manifest is on this device"),
         }
         receiver
@@ -110,23 +148,44 @@ impl Device {
 
     /// Returns how many bytes of the file are on the device.
     fn local_bytes(&self) -> u64 {
-        let node = self.drive.catalog().node(self.file).expect("the file exists");
-        self.drive.contents().residency(&node).expect("the index is readable").bytes
+        let node = self
+            .drive
+            .catalog()
+            .node(self.file)
+            .expect("the file exists");
+        self.drive
+            .contents()
+            .residency(&node)
+            .expect("the index is readable")
+            .bytes
     }
 
     /// Reads one chunk.
     fn read(&self, chunk: usize) -> Result<Vec<Bytes>> {
-        self.start_read(chunk, 1, ReadContext::default()).recv_timeout(TIMEOUT).expect("there is a response")
+        self.start_read(chunk, 1, ReadContext::default())
+            .recv_timeout(TIMEOUT)
+            .expect("there is a response")
     }
 }
 
 #[test]
 fn each_missing_chunk_is_looked_up_and_requested_once() {
     let device = Device::new(8, TIMEOUT);
-    let read = device.mount.read(device.handle, 0, 8 * CHUNK_BYTES).expect("the file is read").concat();
-    assert!(read == (0..8).flat_map(|seed| noise(seed, CHUNK_BYTES)).collect::<Vec<u8>>());
+    let read = device
+        .mount
+        .read(device.handle, 0, 8 * CHUNK_BYTES)
+        .expect("the file is read")
+        .concat();
+    assert!(
+        read == (0..8)
+            .flat_map(|seed| noise(seed, CHUNK_BYTES))
+            .collect::<Vec<u8>>()
+    );
     assert_eq!(
-        (device.chunks.gets.load(Ordering::Relaxed), device.drive.contents().cache_counts().misses),
+        (
+            device.chunks.gets.load(Ordering::Relaxed),
+            device.drive.contents().cache_counts().misses
+        ),
         (8, 8)
     );
     let calls = device.server.chunks.calls();
@@ -140,14 +199,29 @@ fn peers_get_no_slices_of_drafts_or_deleted_files() {
     let slices = |id: NodeId| {
         let node = device.drive.catalog().node(id).expect("the file exists");
         let file_id = SliceCipher::new(node.manifest_root().expect("the node is a file")).id();
-        let request = SliceRequest { node: id, file_id, count: 2, filters: filter };
-        device.drive.fetcher().expect("it is a device").slices_for(&request).map(|(_, ids)| ids)
+        let request = SliceRequest {
+            node: id,
+            file_id,
+            count: 2,
+            filters: filter,
+        };
+        device
+            .drive
+            .fetcher()
+            .expect("it is a device")
+            .slices_for(&request)
+            .map(|(_, ids)| ids)
     };
     assert_eq!(slices(device.file), Some(device.ids.clone()));
     let actor = Actor::new(Frontend::Mount, 0, 0, "");
-    let (draft, _open) =
-        device.mount.create(&actor, (ROOT, name("new")), 0o644, RDWR).expect("it is created");
-    device.mount.unlink(&actor, ROOT, &name("file")).expect("the file is deleted");
+    let (draft, _open) = device
+        .mount
+        .create(&actor, (ROOT, name("new")), 0o644, RDWR)
+        .expect("it is created");
+    device
+        .mount
+        .unlink(&actor, ROOT, &name("file"))
+        .expect("the file is deleted");
     assert_eq!([slices(draft.id), slices(device.file)], [None, None]);
 }
 
@@ -156,10 +230,17 @@ fn a_read_waits_only_for_its_own_chunks() {
     let device = Device::new(40, TIMEOUT);
     device.server.chunks.hold(&device.ids[..1]);
     let slow = device.start_read(0, 1, ReadContext::default());
-    assert_eq!(device.read(30).expect("the file arrives").concat(), noise(30, CHUNK_BYTES));
+    assert_eq!(
+        device.read(30).expect("the file arrives").concat(),
+        noise(30, CHUNK_BYTES)
+    );
     assert!(slow.try_recv().is_err(), "its chunk is still on the server");
     device.server.chunks.release();
-    assert!(slow.recv_timeout(TIMEOUT).expect("there is a response").is_ok());
+    assert!(
+        slow.recv_timeout(TIMEOUT)
+            .expect("there is a response")
+            .is_ok()
+    );
 }
 
 #[test]
@@ -167,11 +248,21 @@ fn reads_complete_before_their_chunks_are_stored() {
     let device = Device::new(8, TIMEOUT);
     device.chunks.close_gate();
     for _ in 0..2 {
-        assert_eq!(device.read(0).expect("the file arrives").concat(), noise(0, CHUNK_BYTES));
+        assert_eq!(
+            device.read(0).expect("the file arrives").concat(),
+            noise(0, CHUNK_BYTES)
+        );
     }
     device.chunks.wait_for_blocked_writer();
-    assert_eq!((device.chunks.size().0, device.server.chunks.sent()), (0, 1));
-    assert_eq!(device.local_bytes(), CHUNK_BYTES as u64, "a chunk that was read counts as local");
+    assert_eq!(
+        (device.chunks.size().0, device.server.chunks.sent()),
+        (0, 1)
+    );
+    assert_eq!(
+        device.local_bytes(),
+        CHUNK_BYTES as u64,
+        "a chunk that was read counts as local"
+    );
     device.chunks.open_gate();
 }
 
@@ -181,7 +272,11 @@ fn storing_applies_backpressure_to_a_call() {
     device.chunks.close_gate();
     let full_read = device.start_read(0, 8, ReadContext::default());
     device.chunks.wait_for_blocked_writer();
-    assert_eq!(device.server.chunks.sent(), 1, "memory for chunks that are not stored is bounded");
+    assert_eq!(
+        device.server.chunks.sent(),
+        1,
+        "memory for chunks that are not stored is bounded"
+    );
     device.chunks.open_gate();
     assert_eq!(
         full_read
@@ -201,8 +296,16 @@ fn chunks_of_a_long_read_are_stored_in_batches() {
     // On a busy machine, the chunks may not arrive in quick enough succession on the first try.
     while batched == 0 {
         let device = Device::new(60, TIMEOUT);
-        let read = device.mount.read(device.handle, 0, 60 * CHUNK_BYTES).expect("the file is read");
-        assert!(read.concat() == (0..60).flat_map(|seed| noise(seed, CHUNK_BYTES)).collect::<Vec<u8>>());
+        let read = device
+            .mount
+            .read(device.handle, 0, 60 * CHUNK_BYTES)
+            .expect("the file is read");
+        assert!(
+            read.concat()
+                == (0..60)
+                    .flat_map(|seed| noise(seed, CHUNK_BYTES))
+                    .collect::<Vec<u8>>()
+        );
         while device.chunks.size().0 < 60 {
             assert!(started.elapsed() < TIMEOUT, "all chunks are stored");
             std::thread::yield_now();
@@ -226,12 +329,21 @@ fn arrived_chunks_can_be_read_while_the_server_stalls() {
     }
     // Read each chunk twice. After the first round, the prefetch buffer has dropped most of them.
     for chunk in (0..ARRIVED).chain(0..ARRIVED) {
-        let response = device.start_read(chunk, 1, ReadContext::default()).try_recv();
-        let read = response.expect("the read does not wait").expect("the data is read");
+        let response = device
+            .start_read(chunk, 1, ReadContext::default())
+            .try_recv();
+        let read = response
+            .expect("the read does not wait")
+            .expect("the data is read");
         assert!(read.concat() == noise(chunk as u64, CHUNK_BYTES));
     }
     device.server.chunks.release();
-    assert!(full_read.recv_timeout(TIMEOUT).expect("there is a response").is_ok());
+    assert!(
+        full_read
+            .recv_timeout(TIMEOUT)
+            .expect("there is a response")
+            .is_ok()
+    );
 }
 
 #[test]
@@ -243,21 +355,39 @@ fn reads_need_no_space_on_the_disk() {
             .start_read(0, 8, ReadContext::default())
             .recv_timeout(TIMEOUT)
             .expect("there is a response");
-        assert_eq!(read.expect("the data is read").concat().len(), 8 * CHUNK_BYTES);
+        assert_eq!(
+            read.expect("the data is read").concat().len(),
+            8 * CHUNK_BYTES
+        );
     }
-    assert_eq!((device.chunks.size().0, device.server.chunks.calls().len()), (0, 1));
+    assert_eq!(
+        (device.chunks.size().0, device.server.chunks.calls().len()),
+        (0, 1)
+    );
 }
 
 #[test]
 fn small_copies_refer_only_to_chunks_on_the_device() {
     let device = Device::new(2, TIMEOUT);
     let actor = Actor::new(Frontend::Mount, 0, 0, "");
-    let created = device.mount.create(&actor, (ROOT, name("copy")), 0o644, RDWR);
+    let created = device
+        .mount
+        .create(&actor, (ROOT, name("copy")), 0o644, RDWR);
     let (_, copy) = created.expect("the file is created");
     let file_bytes = 2 * CHUNK_BYTES as u64;
-    let copied = || device.mount.copy_range(device.handle.at(0), copy.at(0), file_bytes);
-    assert_eq!(copied().expect_err("the content is on the server").kind(), ErrorKind::Unsupported);
-    device.mount.read(device.handle, 0, 2 * CHUNK_BYTES).expect("the file is read");
+    let copied = || {
+        device
+            .mount
+            .copy_range(device.handle.at(0), copy.at(0), file_bytes)
+    };
+    assert_eq!(
+        copied().expect_err("the content is on the server").kind(),
+        ErrorKind::Unsupported
+    );
+    device
+        .mount
+        .read(device.handle, 0, 2 * CHUNK_BYTES)
+        .expect("the file is read");
     let started = Instant::now();
     while device.chunks.size().0 < 2 {
         assert!(started.elapsed() < TIMEOUT, "both chunks are stored");
@@ -271,24 +401,45 @@ fn small_copies_refer_only_to_chunks_on_the_device() {
 fn large_copies_refer_to_chunks_that_the_server_has_confirmed() {
     let device = Device::new(4, TIMEOUT);
     let actor = Actor::new(Frontend::Mount, 0, 0, "");
-    let created = device.mount.create(&actor, (ROOT, name("copy")), 0o644, RDWR);
+    let created = device
+        .mount
+        .create(&actor, (ROOT, name("copy")), 0o644, RDWR);
     let (_, copy) = created.expect("the file is created");
     let file_bytes = 4 * CHUNK_BYTES as u64;
-    let copied =
-        || device.mount.copy_range(device.handle.at(0), copy.at(0), file_bytes).map_err(|e| e.kind());
+    let copied = || {
+        device
+            .mount
+            .copy_range(device.handle.at(0), copy.at(0), file_bytes)
+            .map_err(|e| e.kind())
+    };
 
     device.server.missing_chunks.lock().push(device.ids[3]);
-    assert_eq!(copied(), Err(ErrorKind::Unsupported), "the chunk is purged, or only on a host device");
+    assert_eq!(
+        copied(),
+        Err(ErrorKind::Unsupported),
+        "the chunk is purged, or only on a host device"
+    );
     device.server.missing_chunks.lock().clear();
     device.server.is_read_only.store(true, Ordering::Relaxed);
-    assert_eq!(copied(), Err(ErrorKind::Unsupported), "the copy could not be pushed");
+    assert_eq!(
+        copied(),
+        Err(ErrorKind::Unsupported),
+        "the copy could not be pushed"
+    );
     device.server.is_read_only.store(false, Ordering::Relaxed);
     assert_eq!(copied(), Ok(file_bytes));
     assert_eq!(device.server.chunks.sent(), 0);
 
     // The server does not know the copy yet.
-    device.server.chunk_files.lock().extend(device.ids.iter().map(|id| (*id, ROOT)));
-    let read = device.mount.read(copy, 3 * CHUNK_BYTES as u64, CHUNK_BYTES).expect("the copy is read");
+    device
+        .server
+        .chunk_files
+        .lock()
+        .extend(device.ids.iter().map(|id| (*id, ROOT)));
+    let read = device
+        .mount
+        .read(copy, 3 * CHUNK_BYTES as u64, CHUNK_BYTES)
+        .expect("the copy is read");
     assert!(read.concat() == noise(3, CHUNK_BYTES));
     device.mount.release(copy).expect("the copy is published");
 }
@@ -299,9 +450,13 @@ fn a_chunk_that_arrives_after_a_pause_is_fetched_once() {
     let fetcher = device.drive.fetcher().expect("the content is on a server");
     device.chunks.close_gate();
     let priority = Priority::new(5).expect("the priority is valid");
-    fetcher.request_files(device.file, priority, None, None).expect("the file is requested");
+    fetcher
+        .request_files(device.file, priority, None, None)
+        .expect("the file is requested");
     device.chunks.wait_for_blocked_writer();
-    fetcher.command(FetchCommand::Pause, TransferScope::All).expect("everything is paused");
+    fetcher
+        .command(FetchCommand::Pause, TransferScope::All)
+        .expect("everything is paused");
     device.chunks.open_gate();
     let started = Instant::now();
     let state = || fetcher.report(ROOT).files[0].progress.state;
@@ -321,11 +476,16 @@ fn paused_requests_do_not_block_pinned_files() {
     let content = catalog.node(device.file).expect("the file exists").content;
     (0..1000).for_each(|number| _ = create(catalog, &number.to_string(), content.clone()));
     let priority = Priority::new(5).expect("the priority is valid");
-    fetcher.request_files(ROOT, priority, None, None).expect("all files are requested");
+    fetcher
+        .request_files(ROOT, priority, None, None)
+        .expect("all files are requested");
     let paused = fetcher.command(FetchCommand::Pause, TransferScope::Only(ROOT));
     assert_eq!(paused.expect("the files are paused"), 1001);
     let pinned = create(catalog, "pinned", content);
-    assert_eq!(fetcher.pin(pinned).expect("the file is pinned"), PinOutcome::Fetching);
+    assert_eq!(
+        fetcher.pin(pinned).expect("the file is pinned"),
+        PinOutcome::Fetching
+    );
 }
 
 #[test]
@@ -335,19 +495,29 @@ fn panicking_callback_does_not_affect_other_reads() {
     for chunk in (1..12_usize).rev() {
         let context = ReadContext::default();
         let offset = (chunk * CHUNK_BYTES) as u64;
-        match device.mount.start_read(device.handle, offset, CHUNK_BYTES, context).expect("the read starts") {
+        match device
+            .mount
+            .start_read(device.handle, offset, CHUNK_BYTES, context)
+            .expect("the read starts")
+        {
             StartedRead::Partial(read) => read.fetch_missing(context, |_| panic!("on purpose")),
             _ => panic!("the chunk is on the server"),
         }
     }
-    assert_eq!(device.read(0).expect("the file arrives").concat(), noise(0, CHUNK_BYTES));
+    assert_eq!(
+        device.read(0).expect("the file arrives").concat(),
+        noise(0, CHUNK_BYTES)
+    );
 }
 
 #[test]
 fn reads_fail_fast_after_a_timeout_until_the_server_responds() {
     let device = Device::new(40, Duration::from_secs(1));
     device.server.chunks.hold(&device.ids);
-    assert_eq!(device.read(0).expect_err("the server is silent").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        device.read(0).expect_err("the server is silent").kind(),
+        ErrorKind::Unavailable
+    );
     // Every 5 s, one read retries the server and waits for the result. On a busy machine, that may be one of
     // these reads.
     let started = Instant::now();
@@ -355,7 +525,8 @@ fn reads_fail_fast_after_a_timeout_until_the_server_responds() {
         let response = device.start_read(chunk, 1, ReadContext::default());
         let at_once = response.try_recv();
         let is_at_once = at_once.is_ok();
-        let read = at_once.unwrap_or_else(|_| response.recv_timeout(TIMEOUT).expect("there is a response"));
+        let read = at_once
+            .unwrap_or_else(|_| response.recv_timeout(TIMEOUT).expect("there is a response"));
         assert!(read.is_err(), "the server is silent");
         is_at_once
     };
@@ -375,7 +546,11 @@ struct Killed(&'static str);
 
 impl ProcessLookup for Killed {
     fn process(&self, thread: u32) -> Option<ReadingProcess> {
-        Some(ReadingProcess { pid: thread, name: self.0.to_owned(), executable: None })
+        Some(ReadingProcess {
+            pid: thread,
+            name: self.0.to_owned(),
+            executable: None,
+        })
     }
 
     fn has_exited(&self, _: u32) -> bool {
@@ -388,15 +563,28 @@ fn reads_of_killed_processes_are_canceled_early() {
     let device = Device::new(8, 100 * TIMEOUT);
     device.server.chunks.hold(&device.ids);
     let read = device.start_read(0, 1, ReadContext::new(7, &Killed("cat")));
-    assert!(read.recv_timeout(TIMEOUT).expect("there is a response").is_err());
+    assert!(
+        read.recv_timeout(TIMEOUT)
+            .expect("there is a response")
+            .is_err()
+    );
 }
 
 #[test]
 fn nothing_is_fetched_for_indexers() {
     let device = Device::new(8, TIMEOUT);
-    let read = |context| device.start_read(0, 1, context).recv_timeout(TIMEOUT).expect("there is a response");
-    let error = read(ReadContext::new(7, &Killed("updatedb"))).expect_err("the file is on the server");
-    assert_eq!((error.kind(), device.server.chunks.sent()), (ErrorKind::Denied, 0));
+    let read = |context| {
+        device
+            .start_read(0, 1, context)
+            .recv_timeout(TIMEOUT)
+            .expect("there is a response")
+    };
+    let error =
+        read(ReadContext::new(7, &Killed("updatedb"))).expect_err("the file is on the server");
+    assert_eq!(
+        (error.kind(), device.server.chunks.sent()),
+        (ErrorKind::Denied, 0)
+    );
     device.read(0).expect("the file arrives");
     read(ReadContext::new(7, &Killed("updatedb"))).expect("the chunk is on this device now");
 }
@@ -408,15 +596,28 @@ fn appending_does_not_need_the_existing_content() {
     device.server.chunks.hold(&[small, device.ids[0]]);
     let mut manifest = Manifest::default();
     manifest.push(small, 4);
-    let content = NodeContent::File(manifest.to_root(|_, _| Ok(())).expect("the manifest is valid"));
+    let content = NodeContent::File(
+        manifest
+            .to_root(|_, _| Ok(()))
+            .expect("the manifest is valid"),
+    );
     let todo = create(device.drive.catalog(), "todo", content);
     for (file, first, len) in [(todo, small, 4), (device.file, device.ids[0], CHUNK_BYTES)] {
         let actor = Actor::new(Frontend::Mount, 0, 0, "");
-        let handle = device.mount.open(&actor, file, RDWR).expect("the file is opened");
-        device.mount.append(handle, b"two\n").expect("the server is not needed");
+        let handle = device
+            .mount
+            .open(&actor, file, RDWR)
+            .expect("the file is opened");
+        device
+            .mount
+            .append(handle, b"two\n")
+            .expect("the server is not needed");
         device.mount.flush(handle).expect("the file is published");
         let node = device.drive.catalog().node(file).expect("the file exists");
         let root = node.manifest_root().expect("the node is a file");
-        assert_eq!((root.size_bytes, root.extents[0].id), (len as u64 + 4, first));
+        assert_eq!(
+            (root.size_bytes, root.extents[0].id),
+            (len as u64 + 4, first)
+        );
     }
 }

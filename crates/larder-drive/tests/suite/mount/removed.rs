@@ -27,7 +27,10 @@ fn a_file_removed_while_open_stays_removed() {
         }
         device.unlink("x").expect("the name is removed");
         device.write(handle, b"late");
-        device.mount.fsync(handle).expect("there is nothing to publish");
+        device
+            .mount
+            .fsync(handle)
+            .expect("there is nothing to publish");
         device.write_large(handle);
         assert_eq!(device.mount.node(id).expect("the file is open").nlink, 0);
         device.settle(&[handle]);
@@ -46,7 +49,10 @@ fn a_file_replaced_while_open_stays_replaced() {
         let (_, new) = device.create("temporary", b"new");
         let from = (ROOT, name("temporary"));
         let to = (ROOT, name("file"));
-        device.mount.rename(&device.actor, from, to, RenameFlags::Replace).expect("the file is renamed");
+        device
+            .mount
+            .rename(&device.actor, from, to, RenameFlags::Replace)
+            .expect("the file is renamed");
         device.write(old, b"late");
         device.settle(&[old, new]);
         assert_eq!(device.names(), ["file"]);
@@ -57,18 +63,29 @@ fn a_file_replaced_while_open_stays_replaced() {
 #[test]
 fn replacing_an_unpublished_file_uploads_one_creation() {
     let device = Device::new();
-    let created = device.mount.create(&device.actor, (ROOT, name("file")), 0o644, RDWR);
+    let created = device
+        .mount
+        .create(&device.actor, (ROOT, name("file")), 0o644, RDWR);
     let (_, old) = created.expect("the file is created");
     let (id, new) = device.create("temporary", b"new");
     device.rename("temporary", "file");
-    let queued = device.mirror.store.queued(0, 100).expect("outbox is readable");
+    let queued = device
+        .mirror
+        .store
+        .queued(0, 100)
+        .expect("outbox is readable");
     let mut steps: Vec<OutboxStep> = queued.into_iter().flat_map(|entry| entry.steps).collect();
     steps.retain(|step| !step.touched().names.is_empty());
-    let [OutboxStep::Create { at, node }] = &steps[..] else { panic!("expected one creation: {steps:?}") };
+    let [OutboxStep::Create { at, node }] = &steps[..] else {
+        panic!("expected one creation: {steps:?}")
+    };
     assert_eq!((at, node.node.id), (&(ROOT, name("file")), id));
     device.write(old, b"late");
     device.settle(&[old, new]);
-    assert_eq!((device.names(), device.uploaded("file")), (vec!["file".to_owned()], b"new".to_vec()));
+    assert_eq!(
+        (device.names(), device.uploaded("file")),
+        (vec!["file".to_owned()], b"new".to_vec())
+    );
 }
 
 #[test]
@@ -94,13 +111,22 @@ fn a_reused_name_belongs_only_to_the_newest_file() {
 fn after_unlinking_one_name_writes_go_to_the_other() {
     let device = Device::new();
     let (id, handle) = device.create("one", b"before");
-    device.mount.link(&device.actor, id, ROOT, name("two")).expect("the link is created");
+    device
+        .mount
+        .link(&device.actor, id, ROOT, name("two"))
+        .expect("the link is created");
     device.settle(&[]);
     device.unlink("two").expect("the name is removed");
     device.write(handle, b"after.");
     device.settle(&[handle]);
-    assert_eq!((device.names(), device.uploaded("one")), (vec!["one".to_owned()], b"after.".to_vec()));
-    let handle = device.mount.open(&device.actor, id, RDWR).expect("the file is opened");
+    assert_eq!(
+        (device.names(), device.uploaded("one")),
+        (vec!["one".to_owned()], b"after.".to_vec())
+    );
+    let handle = device
+        .mount
+        .open(&device.actor, id, RDWR)
+        .expect("the file is opened");
     device.unlink("one").expect("the name is removed");
     device.write(handle, b"late");
     device.settle(&[handle]);
@@ -120,7 +146,10 @@ fn a_removal_during_a_commit_wins() {
         let remove = move || removing.unlink("x").expect("removed during the commit");
         *device.chunks.hook.lock() = Some(Box::new(remove));
         device.settle(&[handle]);
-        assert!(device.chunks.hook.lock().is_none(), "the content was stored");
+        assert!(
+            device.chunks.hook.lock().is_none(),
+            "the content was stored"
+        );
         assert_eq!(device.names(), [] as [&str; 0]);
     }
 }
@@ -132,10 +161,26 @@ fn attributes_of_a_removed_file_are_not_uploaded() {
     device.settle(&[]);
     device.unlink("x").expect("the name is removed");
     let queue_len = device.mirror.queue_state().expect("outbox is readable").len;
-    let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
-    assert_eq!(device.mount.set_attrs(&device.actor, id, attrs).expect("the attributes are set").mode, 0o600);
-    device.mount.set_xattr(&device.actor, id, Xattr::new(b"user.a", b"1")).expect("the attribute is set");
-    assert_eq!(device.mirror.queue_state().expect("outbox is readable").len, queue_len);
+    let attrs = Attrs {
+        mode: Some(0o600),
+        ..Attrs::default()
+    };
+    assert_eq!(
+        device
+            .mount
+            .set_attrs(&device.actor, id, attrs)
+            .expect("the attributes are set")
+            .mode,
+        0o600
+    );
+    device
+        .mount
+        .set_xattr(&device.actor, id, Xattr::new(b"user.a", b"1"))
+        .expect("the attribute is set");
+    assert_eq!(
+        device.mirror.queue_state().expect("outbox is readable").len,
+        queue_len
+    );
     device.settle(&[handle]);
     assert_eq!(device.names(), [] as [&str; 0]);
 }
@@ -146,12 +191,22 @@ fn saving_a_file_removed_by_the_server_restores_it() {
     let (_, handle) = device.create("x", b"before");
     device.settle(&[]);
     device.write(handle, b"mine");
-    let unlink = Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File };
-    device.server.run(unlink).expect("the server removes the name");
+    let unlink = Op::Unlink {
+        parent: ROOT,
+        name: name("x"),
+        mode: Unlink::File,
+    };
+    device
+        .server
+        .run(unlink)
+        .expect("the server removes the name");
     device.pull();
     assert!(is_missing(&device.mount.lookup(ROOT, &name("x"))));
     device.settle(&[handle]);
-    assert_eq!((device.names(), device.uploaded("x")), (vec!["x".to_owned()], b"minere".to_vec()));
+    assert_eq!(
+        (device.names(), device.uploaded("x")),
+        (vec!["x".to_owned()], b"minere".to_vec())
+    );
 }
 
 #[test]
@@ -160,22 +215,43 @@ fn revived_file_gets_a_name_that_the_rules_do_not_hide() {
     let (_, hidden) = device.create("x", b"hidden");
     let mount = device.mount_with("exclude x");
     let folder = mount
-        .make(&device.actor, (ROOT, name("folder")), MakeKind::Folder, 0o755)
+        .make(
+            &device.actor,
+            (ROOT, name("folder")),
+            MakeKind::Folder,
+            0o755,
+        )
         .expect("node was created")
         .id;
-    let (_, handle) =
-        mount.create(&device.actor, (folder, name("x")), 0o644, RDWR).expect("the file is created");
+    let (_, handle) = mount
+        .create(&device.actor, (folder, name("x")), 0o644, RDWR)
+        .expect("the file is created");
     mount.fsync(handle).expect("the file is published");
     device.settle(&[hidden]);
-    mount.write(handle, 0, b"mine").expect("the file is written");
-    for (parent, text, mode) in [(folder, "x", Unlink::File), (ROOT, "folder", Unlink::EmptyFolder)] {
-        device.server.run(Op::Unlink { parent, name: name(text), mode }).expect("removed on the server");
+    mount
+        .write(handle, 0, b"mine")
+        .expect("the file is written");
+    for (parent, text, mode) in [
+        (folder, "x", Unlink::File),
+        (ROOT, "folder", Unlink::EmptyFolder),
+    ] {
+        device
+            .server
+            .run(Op::Unlink {
+                parent,
+                name: name(text),
+                mode,
+            })
+            .expect("removed on the server");
     }
     device.pull();
     mount.release(handle).expect("the file is published");
     device.settle(&[]);
     assert_eq!(device.names(), ["x", "x (kept 1)"]);
-    assert_eq!((device.uploaded("x"), device.uploaded("x (kept 1)")), (b"hidden".to_vec(), b"mine".to_vec()));
+    assert_eq!(
+        (device.uploaded("x"), device.uploaded("x (kept 1)")),
+        (b"hidden".to_vec(), b"mine".to_vec())
+    );
 }
 
 #[test]
@@ -186,12 +262,22 @@ fn a_file_removed_by_the_server_during_a_commit_is_restored() {
     device.write(handle, b"mine");
     let removing = device.clone();
     *device.chunks.hook.lock() = Some(Box::new(move || {
-        let unlink = Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File };
-        removing.server.run(unlink).expect("the server removes the name");
+        let unlink = Op::Unlink {
+            parent: ROOT,
+            name: name("x"),
+            mode: Unlink::File,
+        };
+        removing
+            .server
+            .run(unlink)
+            .expect("the server removes the name");
         removing.pull();
     }));
     device.settle(&[handle]);
-    assert_eq!((device.names(), device.uploaded("x")), (vec!["x".to_owned()], b"minere".to_vec()));
+    assert_eq!(
+        (device.names(), device.uploaded("x")),
+        (vec!["x".to_owned()], b"minere".to_vec())
+    );
 }
 
 #[test]
@@ -200,8 +286,15 @@ fn revived_file_removed_locally_stays_removed() {
     let (id, handle) = device.create("x", b"before");
     device.settle(&[]);
     for text_to_write in ["mine", "once more"] {
-        let unlink = Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File };
-        device.server.run(unlink).expect("the server removes the name");
+        let unlink = Op::Unlink {
+            parent: ROOT,
+            name: name("x"),
+            mode: Unlink::File,
+        };
+        device
+            .server
+            .run(unlink)
+            .expect("the server removes the name");
         device.pull();
         device.write(handle, text_to_write.as_bytes());
         device.mount.fsync(handle).expect("file is restored");
@@ -212,7 +305,14 @@ fn revived_file_removed_locally_stays_removed() {
     device.write(handle, b"late");
     device.settle(&[handle]);
     assert_eq!(device.names(), [] as [&str; 0]);
-    assert_eq!(device.mirror.node(id).expect("node is in the history").nlink, 0);
+    assert_eq!(
+        device
+            .mirror
+            .node(id)
+            .expect("node is in the history")
+            .nlink,
+        0
+    );
 }
 
 #[test]
@@ -223,23 +323,45 @@ fn a_file_restored_by_another_frontend_gets_later_writes() {
     device.unlink("x").expect("the name is removed");
     device.settle(&[]);
     device.write(handle, b"after.");
-    device.server.run(Op::Undelete { node: id, to: (ROOT, name("back")) }).expect("restored on the server");
+    device
+        .server
+        .run(Op::Undelete {
+            node: id,
+            to: (ROOT, name("back")),
+        })
+        .expect("restored on the server");
     device.pull();
     device.settle(&[handle]);
-    assert_eq!((device.names(), device.uploaded("back")), (vec!["back".to_owned()], b"after.".to_vec()));
+    assert_eq!(
+        (device.names(), device.uploaded("back")),
+        (vec!["back".to_owned()], b"after.".to_vec())
+    );
 }
 
 #[test]
 fn a_reader_of_a_removed_file_sees_later_writes() {
     let device = Device::new();
     let (id, handle) = device.create("x", b"before");
-    let reader = device.mount.open(&device.actor, id, RDONLY).expect("the file is opened");
+    let reader = device
+        .mount
+        .open(&device.actor, id, RDONLY)
+        .expect("the file is opened");
     device.settle(&[]);
     device.unlink("x").expect("the name is removed");
     device.write(handle, b"after.");
     device.settle(&[handle]);
-    assert_eq!(device.mount.read(reader, 0, 100).expect("the file is read").concat(), b"after.");
-    device.mount.release(reader).expect("the handle is released");
+    assert_eq!(
+        device
+            .mount
+            .read(reader, 0, 100)
+            .expect("the file is read")
+            .concat(),
+        b"after."
+    );
+    device
+        .mount
+        .release(reader)
+        .expect("the handle is released");
 }
 
 #[test]
@@ -251,14 +373,20 @@ fn writes_in_a_removed_folder_survive_its_purge() {
         let file = device.server.create(folder, "file", NodeKind::File);
         device.pull();
         for (parent, text) in [(ROOT, "top"), (top, "folder"), (folder, "file")] {
-            device.mount.lookup(parent, &name(text)).expect("the name is there");
+            device
+                .mount
+                .lookup(parent, &name(text))
+                .expect("the name is there");
         }
         device.server.remove(ROOT, "top");
         device.pull();
         device.tick();
         // The removed folder is still the working directory of a process.
         let opened = if is_new {
-            device.mount.create(&device.actor, (folder, name("new")), 0o644, RDWR).map(|created| created.1)
+            device
+                .mount
+                .create(&device.actor, (folder, name("new")), 0o644, RDWR)
+                .map(|created| created.1)
         } else {
             device.mount.open(&device.actor, file, RDWR)
         };
@@ -267,10 +395,17 @@ fn writes_in_a_removed_folder_survive_its_purge() {
         device.purge();
         device.write(handle, b"late");
         device.settle(&[handle]);
-        let mut node =
-            device.server.catalog.lookup(ROOT, &name(recovered_name)).expect("the content is kept");
+        let mut node = device
+            .server
+            .catalog
+            .lookup(ROOT, &name(recovered_name))
+            .expect("the content is kept");
         for text in ["folder", "new"].into_iter().filter(|_| is_new) {
-            node = device.server.catalog.lookup(node.id, &name(text)).expect("the content is kept");
+            node = device
+                .server
+                .catalog
+                .lookup(node.id, &name(text))
+                .expect("the content is kept");
         }
         assert_eq!(node.manifest_root().expect("node is a file").size_bytes, 4);
     }

@@ -14,10 +14,27 @@ const NEW: &[u8] = b"the new content, which is longer";
 fn replace(device: &Device, id: NodeId, content: &[u8]) {
     let chunk = ChunkId::from_body(content);
     let size_bytes = content.len() as u64;
-    device.chunks.put(&device.chunks.lease(), &chunk, content).expect("the content is stored");
-    let extents = vec![Extent { id: chunk, len_bytes: size_bytes }];
-    let root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 0, extents };
-    let op = Op::SetContent { node: id, root, mtime: Timestamp(9), interim: None, base: None };
+    device
+        .chunks
+        .put(&device.chunks.lease(), &chunk, content)
+        .expect("the content is stored");
+    let extents = vec![Extent {
+        id: chunk,
+        len_bytes: size_bytes,
+    }];
+    let root = ManifestRoot {
+        size_bytes,
+        allocated_bytes: size_bytes,
+        depth: 0,
+        extents,
+    };
+    let op = Op::SetContent {
+        node: id,
+        root,
+        mtime: Timestamp(9),
+        interim: None,
+        base: None,
+    };
     device.server.run(op).expect("replaced on the server");
     device.pull();
 }
@@ -30,18 +47,31 @@ fn published(device: &Device) -> NodeId {
 }
 
 fn open(device: &Device, id: NodeId, flags: OpenFlags) -> Handle {
-    device.mount.open(&device.actor, id, flags).expect("the file is opened")
+    device
+        .mount
+        .open(&device.actor, id, flags)
+        .expect("the file is opened")
 }
 
 fn read(device: &Device, handle: Handle) -> Vec<u8> {
-    device.mount.read(handle, 0, 1 << 20).expect("the file is read").concat()
+    device
+        .mount
+        .read(handle, 0, 1 << 20)
+        .expect("the file is read")
+        .concat()
 }
 
 /// Returns the name and content of each file in the server's root folder.
 fn uploaded(device: &Device) -> Vec<(String, Vec<u8>)> {
-    let listed = device.server.catalog.list(ROOT, None, 100).expect("the folder is listed");
+    let listed = device
+        .server
+        .catalog
+        .list(ROOT, None, 100)
+        .expect("the folder is listed");
     let names = listed.into_iter().map(|entry| entry.name.to_string());
-    names.map(|name| (name.clone(), device.uploaded(&name))).collect()
+    names
+        .map(|name| (name.clone(), device.uploaded(&name)))
+        .collect()
 }
 
 fn file(name: &str, content: &[u8]) -> (String, Vec<u8>) {
@@ -55,32 +85,87 @@ fn open_handles_keep_the_old_content_of_a_replaced_file() {
     let inode = device.mount.inodes().current(id);
     let reader = open(&device, id, RDONLY);
     let writer = open(&device, id, RDWR);
-    assert_eq!(device.mount.read(reader, 0, 4).expect("the file is read").concat(), OLD[..4]);
+    assert_eq!(
+        device
+            .mount
+            .read(reader, 0, 4)
+            .expect("the file is read")
+            .concat(),
+        OLD[..4]
+    );
     replace(&device, id, NEW);
     assert_eq!(
-        device.mount.read(reader, 4, 100).expect("the file is read").concat(),
+        device
+            .mount
+            .read(reader, 4, 100)
+            .expect("the file is read")
+            .concat(),
         OLD[4..],
         "the rest of the old content"
     );
-    assert_eq!(device.mount.lookup(ROOT, &name("file")).expect("name exists").size_bytes(), NEW.len() as u64);
+    assert_eq!(
+        device
+            .mount
+            .lookup(ROOT, &name("file"))
+            .expect("name exists")
+            .size_bytes(),
+        NEW.len() as u64
+    );
     let new_handle = open(&device, id, RDWR);
-    assert_eq!((read(&device, new_handle), read(&device, writer)), (NEW.to_vec(), OLD.to_vec()));
+    assert_eq!(
+        (read(&device, new_handle), read(&device, writer)),
+        (NEW.to_vec(), OLD.to_vec())
+    );
 
     device.write(writer, b"THE");
-    assert_eq!(read(&device, reader), b"THE old content", "older handles see each other's writes");
+    assert_eq!(
+        read(&device, reader),
+        b"THE old content",
+        "older handles see each other's writes"
+    );
     assert_eq!(read(&device, new_handle), NEW);
     device.mount.fsync(writer).expect("the file is synced");
-    assert_eq!(device.mount.lookup(ROOT, &name("file")).expect("name exists").size_bytes(), NEW.len() as u64);
-    let copy = device.mount.lookup(ROOT, &name("file (kept 1)")).expect("the copy is published").id;
-    assert!(device.is_busy(copy), "other frontends cannot remove a file that is being written");
-    device.mount.append(writer, b" and more").expect("the file is written");
+    assert_eq!(
+        device
+            .mount
+            .lookup(ROOT, &name("file"))
+            .expect("name exists")
+            .size_bytes(),
+        NEW.len() as u64
+    );
+    let copy = device
+        .mount
+        .lookup(ROOT, &name("file (kept 1)"))
+        .expect("the copy is published")
+        .id;
+    assert!(
+        device.is_busy(copy),
+        "other frontends cannot remove a file that is being written"
+    );
+    device
+        .mount
+        .append(writer, b" and more")
+        .expect("the file is written");
     let stat = device.mount.inode_node(inode).expect("the file is open");
-    assert_eq!((stat.size_bytes(), stat.nlink), (OLD.len() as u64 + 9, 0), "fstat(2) of the old content");
+    assert_eq!(
+        (stat.size_bytes(), stat.nlink),
+        (OLD.len() as u64 + 9, 0),
+        "fstat(2) of the old content"
+    );
     device.settle(&[writer, reader, new_handle]);
     assert!(!device.is_busy(copy) && !device.is_busy(id));
-    assert_eq!(uploaded(&device), [file("file", NEW), file("file (kept 1)", b"THE old content and more")]);
+    assert_eq!(
+        uploaded(&device),
+        [
+            file("file", NEW),
+            file("file (kept 1)", b"THE old content and more")
+        ]
+    );
     let conflicts = device.mirror.conflicts().expect("conflicts are readable");
-    assert!(matches!(&conflicts[..], [conflict] if conflict.theirs == id), "{conflicts:?}");
+    assert!(
+        matches!(&conflicts[..], [conflict] if conflict.theirs == id),
+        "{conflicts:?}"
+    );
 }
 
 #[test]
@@ -89,12 +174,21 @@ fn late_writes_are_published_by_the_last_close() {
     let id = published(&device);
     let writer = open(&device, id, RDWR);
     replace(&device, id, NEW);
-    device.mount.flush(writer).expect("there is nothing to publish");
+    device
+        .mount
+        .flush(writer)
+        .expect("there is nothing to publish");
     // Memory-mapped pages are written back like this, after close(2).
     device.write(writer, b"THE");
-    device.mount.release(writer).expect("the handle is released");
+    device
+        .mount
+        .release(writer)
+        .expect("the handle is released");
     device.settle(&[]);
-    assert_eq!(uploaded(&device), [file("file", NEW), file("file (kept 1)", b"THE old content")]);
+    assert_eq!(
+        uploaded(&device),
+        [file("file", NEW), file("file (kept 1)", b"THE old content")]
+    );
 }
 
 #[test]
@@ -125,7 +219,10 @@ fn a_file_that_only_this_device_writes_is_never_replaced() {
             device.pull();
         }
         device.mount.refresh(id);
-        assert_eq!(device.mount.inodes().find(Inode(id.0)), InodeTarget::Current(id));
+        assert_eq!(
+            device.mount.inodes().find(Inode(id.0)),
+            InodeTarget::Current(id)
+        );
         assert_eq!(read(&device, reader), text.as_bytes());
     }
     device.settle(&[writer, reader]);
@@ -145,10 +242,25 @@ fn after_a_conflict_an_open_file_continues_in_its_copy() {
     device.mount.fsync(writer).expect("the file is synced");
     device.push();
     device.pull();
-    assert_eq!(uploaded(&device), [file("file", NEW), file("file (conflict)", b"THE old content")]);
-    device.mount.append(writer, b" and more").expect("the file is written");
+    assert_eq!(
+        uploaded(&device),
+        [
+            file("file", NEW),
+            file("file (conflict)", b"THE old content")
+        ]
+    );
+    device
+        .mount
+        .append(writer, b" and more")
+        .expect("the file is written");
     device.settle(&[writer]);
-    assert_eq!(uploaded(&device), [file("file", NEW), file("file (conflict)", b"THE old content and more")]);
+    assert_eq!(
+        uploaded(&device),
+        [
+            file("file", NEW),
+            file("file (conflict)", b"THE old content and more")
+        ]
+    );
 }
 
 #[test]
@@ -163,7 +275,11 @@ fn a_copy_changed_or_removed_by_others_is_not_reused() {
         device.settle(&[]);
     };
     save(b"ONE");
-    let copy = device.mount.lookup(ROOT, &name("file (kept 1)")).expect("name exists").id;
+    let copy = device
+        .mount
+        .lookup(ROOT, &name("file (kept 1)"))
+        .expect("name exists")
+        .id;
     replace(&device, copy, b"theirs");
     save(b"TWO");
     let theirs = file("file (kept 1)", b"theirs");
@@ -172,5 +288,9 @@ fn a_copy_changed_or_removed_by_others_is_not_reused() {
     device.unlink("file (kept 2)").expect("the name is removed");
     save(b"SIX");
     device.settle(&[writer]);
-    assert_eq!(uploaded(&device), [file("file", NEW), theirs], "a copy removed while open stays removed");
+    assert_eq!(
+        uploaded(&device),
+        [file("file", NEW), theirs],
+        "a copy removed while open stays removed"
+    );
 }

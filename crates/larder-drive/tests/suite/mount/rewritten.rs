@@ -30,7 +30,11 @@ fn few_of_two_thousand_commits_are_uploaded() {
     let device = Device::new();
     let (id, handle) = device.create("database", b"0000");
     device.push_due(TICK);
-    assert_eq!(device.uploaded("database"), b"0000", "the first content is uploaded at once");
+    assert_eq!(
+        device.uploaded("database"),
+        b"0000",
+        "the first content is uploaded at once"
+    );
     let version = || device.server.catalog.node(id).expect("node exists").version;
     let before = version();
     for commit in 0..2000_u32 {
@@ -39,8 +43,15 @@ fn few_of_two_thousand_commits_are_uploaded() {
         device.push_due(TICK);
     }
     // The commits span 40 s of simulated time, so uploads are expected after 5, 10 and 20 s.
-    assert!(version() - before <= 4, "{} contents uploaded", version() - before);
-    assert!(device.mirror.is_queued(id).expect("outbox is readable"), "the deferred change is in the outbox");
+    assert!(
+        version() - before <= 4,
+        "{} contents uploaded",
+        version() - before
+    );
+    assert!(
+        device.mirror.is_queued(id).expect("outbox is readable"),
+        "the deferred change is in the outbox"
+    );
     // Once the file is idle, its last version is uploaded.
     (0..600).for_each(|_| device.push_due(TICK));
     assert_eq!(device.uploaded("database"), b"1999");
@@ -80,8 +91,14 @@ fn later_changes_do_not_overtake_deferred_ones() {
     // the two writes from being coalesced.
     let hook_device = device.clone();
     device.faults.after_next_outbox_read(Box::new(move || {
-        let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
-        hook_device.mount.set_attrs(&hook_device.actor, id, attrs).expect("the attributes are set");
+        let attrs = Attrs {
+            mode: Some(0o600),
+            ..Attrs::default()
+        };
+        hook_device
+            .mount
+            .set_attrs(&hook_device.actor, id, attrs)
+            .expect("the attributes are set");
         hook_device.write(handle, b"six");
         hook_device.mount.fsync(handle).expect("the file is synced");
     }));
@@ -126,8 +143,15 @@ fn content_that_changes_during_its_upload_is_sent_once() {
     }));
     device.push_due(Duration::from_secs(2));
     device.push_due(Duration::from_secs(2));
-    assert!(device.uploaded("database") == content(4), "the newest content is uploaded");
-    assert_eq!(device.sent_bytes(), 150_000, "the third content is not sent");
+    assert!(
+        device.uploaded("database") == content(4),
+        "the newest content is uploaded"
+    );
+    assert_eq!(
+        device.sent_bytes(),
+        150_000,
+        "the third content is not sent"
+    );
     device.settle(&[handle]);
 }
 
@@ -152,10 +176,21 @@ fn failed_uploads_leave_one_content_to_send() {
     (0..3).for_each(|_| device.fail_to_push(Duration::from_secs(40)));
     *device.server.fault.lock() = None;
     write_at(&device, handle, 0, b"six");
-    let queued = device.mirror.store.queued(0, 9).expect("outbox is readable");
-    assert_eq!(queued.len(), 1, "all versions are coalesced into one entry: {queued:?}");
+    let queued = device
+        .mirror
+        .store
+        .queued(0, 9)
+        .expect("outbox is readable");
+    assert_eq!(
+        queued.len(),
+        1,
+        "all versions are coalesced into one entry: {queued:?}"
+    );
     device.settle(&[handle]);
-    assert_eq!((device.uploaded("database"), device.sent_bytes()), (b"six".to_vec(), 6));
+    assert_eq!(
+        (device.uploaded("database"), device.sent_bytes()),
+        (b"six".to_vec(), 6)
+    );
 }
 
 #[test]
@@ -169,7 +204,11 @@ fn new_file_is_uploaded_despite_continuous_writes() {
     *device.server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
         if matches!(request, Request::Chunks) && count < 3 {
             count += 1;
-            let exists = hook_device.server.catalog.lookup(ROOT, &name("log")).is_ok();
+            let exists = hook_device
+                .server
+                .catalog
+                .lookup(ROOT, &name("log"))
+                .is_ok();
             assert!(exists || count < 3, "the second attempt succeeds");
             write_at(&hook_device, handle, 0, &[count; 3]);
         }
@@ -206,7 +245,10 @@ fn file_can_be_removed_while_the_server_is_full() {
 
 /// Writes like SQLite, which syncs each file before moving on to the next.
 fn write_at(device: &Device, handle: Handle, offset: usize, content: &[u8]) {
-    let written = device.mount.write(handle, offset as u64, content).expect("the file is written");
+    let written = device
+        .mount
+        .write(handle, offset as u64, content)
+        .expect("the file is written");
     assert_eq!(written, content.len());
     device.mount.fsync(handle).expect("the file is synced");
 }
@@ -214,19 +256,41 @@ fn write_at(device: &Device, handle: Handle, offset: usize, content: &[u8]) {
 /// Makes commit `number` of a database with a rollback journal, which exists only during the commit.
 fn commit_with_journal(device: &Device, database: Handle, number: usize, duration: Duration) {
     let (_, journal) = device.create("database-journal", b"pages as they were");
-    write_at(device, database, number * ROW_BYTES, &noise(number as u64, ROW_BYTES));
+    write_at(
+        device,
+        database,
+        number * ROW_BYTES,
+        &noise(number as u64, ROW_BYTES),
+    );
     device.push_due(duration / 2);
     device.mount.release(journal).expect("the handle is closed");
-    device.unlink("database-journal").expect("the name is removed");
+    device
+        .unlink("database-journal")
+        .expect("the name is removed");
     device.push_due(duration / 2);
 }
 
 /// Makes commit `number` of a database with a write-ahead log.
-fn commit_with_log(device: &Device, [database, log]: [Handle; 2], number: usize, duration: Duration) {
-    write_at(device, log, number % CHECKPOINT_INTERVAL * PAGE_BYTES, &noise(number as u64, PAGE_BYTES));
+fn commit_with_log(
+    device: &Device,
+    [database, log]: [Handle; 2],
+    number: usize,
+    duration: Duration,
+) {
+    write_at(
+        device,
+        log,
+        number % CHECKPOINT_INTERVAL * PAGE_BYTES,
+        &noise(number as u64, PAGE_BYTES),
+    );
     if number % CHECKPOINT_INTERVAL == CHECKPOINT_INTERVAL - 1 {
         let rows = noise(number as u64, CHECKPOINT_INTERVAL * ROW_BYTES);
-        write_at(device, database, (number + 1 - CHECKPOINT_INTERVAL) * ROW_BYTES, &rows);
+        write_at(
+            device,
+            database,
+            (number + 1 - CHECKPOINT_INTERVAL) * ROW_BYTES,
+            &rows,
+        );
     }
     device.push_due(duration);
 }
@@ -276,7 +340,10 @@ fn busy_database_uploads_at_most_three_times_its_size() {
             println!(
                 "{amplification:.2} times the size sent, with {duration:?} for a commit, log: {has_log}"
             );
-            assert!((1.0..=3.0).contains(&amplification), "{amplification:.2} times the size sent");
+            assert!(
+                (1.0..=3.0).contains(&amplification),
+                "{amplification:.2} times the size sent"
+            );
         }
     }
 }

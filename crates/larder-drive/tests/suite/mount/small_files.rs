@@ -6,7 +6,8 @@ use larder_core::{ChunkId, Manifest, NodeContent, NodeId, NodeKind, Timestamp};
 use larder_device_proto::RulesRecord;
 use larder_drive::fetch::{FetchCommand, FetchSettings};
 use larder_drive::{
-    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Mount, Placements,
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Mount,
+    Placements,
 };
 use larder_policy::plan::Priority;
 use larder_policy::{NetworkMode, TransferScope};
@@ -19,11 +20,17 @@ use std::time::{Duration, Instant};
 
 const FILE_BYTES: usize = 1000;
 
-#[expect(clippy::disallowed_methods, reason = "polls a condition, with a deadline")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "polls a condition, with a deadline"
+)]
 fn wait_until(expectation: &str, is_met: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !is_met() {
-        assert!(Instant::now() < deadline, "timed out waiting until {expectation}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {expectation}"
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -42,23 +49,46 @@ impl Device {
     fn new(count: u64, rules: &str) -> Self {
         let server = Server::new();
         let clock = Clock::manual(Timestamp(1));
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let (mut files, mut chunks, mut ops) = (Vec::new(), Vec::new(), Vec::new());
         for number in 0..count {
             let chunk = server.chunks.add(noise(number, FILE_BYTES).into());
             let mut manifest = Manifest::default();
             manifest.push(chunk, FILE_BYTES as u64);
-            let content = NodeContent::File(manifest.to_root(|_, _| Ok(())).expect("the manifest is valid"));
+            let content = NodeContent::File(
+                manifest
+                    .to_root(|_, _| Ok(()))
+                    .expect("the manifest is valid"),
+            );
             let id = catalog.new_id().expect("an id is reserved");
             let kind = NodeKind::File;
-            let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
-            ops.push(Op::Create { parent: ROOT, name: name(&format!("{number:04}.txt")), node: node.into() });
+            let node = NewNode {
+                id,
+                kind,
+                mode: 0o644,
+                uid: 0,
+                gid: 0,
+                content,
+                mtime: None,
+                draft: false,
+            };
+            ops.push(Op::Create {
+                parent: ROOT,
+                name: name(&format!("{number:04}.txt")),
+                node: node.into(),
+            });
             files.push(id);
             chunks.push(chunk);
         }
-        catalog.commit(Commit::new(clock.now(), ops, Durability::Process)).expect("the files are created");
+        catalog
+            .commit(Commit::new(clock.now(), ops, Durability::Process))
+            .expect("the files are created");
 
-        let rules = RulesRecord { text: rules.to_owned(), ..RulesRecord::default() };
+        let rules = RulesRecord {
+            text: rules.to_owned(),
+            ..RulesRecord::default()
+        };
         let placements = Arc::new(Placements::fixed(rules));
         let catalog = Arc::new(FilteredCatalog::new(Arc::new(catalog), placements.clone()));
         let deps = DriveDeps {
@@ -67,11 +97,20 @@ impl Device {
             clock,
             random: |bytes| bytes.fill(7),
         };
-        let settings = FetchSettings { deadline: Duration::from_secs(60), pause_blocks_readers: false };
+        let settings = FetchSettings {
+            deadline: Duration::from_secs(60),
+            pause_blocks_readers: false,
+        };
         let fetcher = Fetcher::start(server.clone(), &deps, settings).expect("the threads start");
-        let drive =
-            Drive::open_remote(deps, DriveSettings::default(), fetcher, placements).expect("the drive opens");
-        Self { server, mount: drive.mount(), drive, files, chunks }
+        let drive = Drive::open_remote(deps, DriveSettings::default(), fetcher, placements)
+            .expect("the drive opens");
+        Self {
+            server,
+            mount: drive.mount(),
+            drive,
+            files,
+            chunks,
+        }
     }
 
     fn fetcher(&self) -> &Fetcher {
@@ -79,14 +118,23 @@ impl Device {
     }
 
     fn command(&self, command: FetchCommand) {
-        self.fetcher().command(command, TransferScope::All).expect("the command succeeds");
+        self.fetcher()
+            .command(command, TransferScope::All)
+            .expect("the command succeeds");
     }
 
     /// Reads a file, checks its content, and waits for the prefetching that this causes.
     fn read(&self, number: usize) {
         let actor = Actor::new(Frontend::Mount, 0, 0, "");
-        let handle = self.mount.open(&actor, self.files[number], RDONLY).expect("the file opens");
-        let content = self.mount.read(handle, 0, FILE_BYTES).expect("the file is read").concat();
+        let handle = self
+            .mount
+            .open(&actor, self.files[number], RDONLY)
+            .expect("the file opens");
+        let content = self
+            .mount
+            .read(handle, 0, FILE_BYTES)
+            .expect("the file is read")
+            .concat();
         assert!(content == noise(number as u64, FILE_BYTES));
         self.mount.release(handle).expect("the file closes");
         wait_until("the fetcher is idle", || self.fetcher().is_idle());
@@ -97,15 +145,25 @@ impl Device {
         let fetcher = self.fetcher();
         self.command(FetchCommand::Pause);
         let priority = Priority::new(5).expect("the priority is valid");
-        fetcher.request_files(ROOT, priority, None, limit_bytes_per_s).expect("the files are requested");
-        wait_until("all files are queued", || fetcher.counts().queued_chunks == self.files.len());
+        fetcher
+            .request_files(ROOT, priority, None, limit_bytes_per_s)
+            .expect("the files are requested");
+        wait_until("all files are queued", || {
+            fetcher.counts().queued_chunks == self.files.len()
+        });
         self.command(FetchCommand::Resume);
         wait_until("all files are fetched", || fetcher.unfinished().is_empty());
         assert_eq!(self.stored_count(), self.files.len());
     }
 
     fn stored_count(&self) -> usize {
-        self.chunks.len() - self.drive.chunks().missing(&self.chunks).expect("the index is readable").len()
+        self.chunks.len()
+            - self
+                .drive
+                .chunks()
+                .missing(&self.chunks)
+                .expect("the index is readable")
+                .len()
     }
 
     fn call_lengths(&self) -> Vec<usize> {
@@ -124,7 +182,11 @@ fn requested_files_share_a_call() {
 #[test]
 fn a_file_that_a_shared_call_leaves_out_is_requested_alone() {
     let device = Device::new(20, "");
-    device.server.chunk_files.lock().extend([7, 8].map(|at| (device.chunks[at], device.files[at])));
+    device
+        .server
+        .chunk_files
+        .lock()
+        .extend([7, 8].map(|at| (device.chunks[at], device.files[at])));
     device.fetch_all(None);
     assert_eq!(device.call_lengths(), [20, 1, 1]);
 }
@@ -140,10 +202,20 @@ fn files_with_their_own_rate_limit_do_not_share_calls() {
 fn reading_a_folder_takes_few_calls_and_wastes_nothing() {
     let device = Device::new(200, "");
     (0..200).for_each(|number| device.read(number));
-    assert!(device.call_lengths().len() <= 15, "{:?}", device.call_lengths());
-    assert_eq!((device.server.chunks.sent(), device.stored_count()), (200, 200));
+    assert!(
+        device.call_lengths().len() <= 15,
+        "{:?}",
+        device.call_lengths()
+    );
+    assert_eq!(
+        (device.server.chunks.sent(), device.stored_count()),
+        (200, 200)
+    );
     let counts = device.fetcher().counts().prefetch;
-    assert_eq!((counts.used_bytes, counts.wasted_bytes), (198 * FILE_BYTES as u64, 0));
+    assert_eq!(
+        (counts.used_bytes, counts.wasted_bytes),
+        (198 * FILE_BYTES as u64, 0)
+    );
 }
 
 #[test]
@@ -167,8 +239,13 @@ fn a_prefetched_file_is_stored_when_it_is_pinned() {
     let device = Device::new(4, "");
     (0..2).for_each(|number| device.read(number));
     assert_eq!((device.server.chunks.sent(), device.stored_count()), (4, 2));
-    device.fetcher().pin(device.files[3]).expect("the file is pinned");
-    wait_until("the file is fetched", || device.fetcher().unfinished().is_empty());
+    device
+        .fetcher()
+        .pin(device.files[3])
+        .expect("the file is pinned");
+    wait_until("the file is fetched", || {
+        device.fetcher().unfinished().is_empty()
+    });
     assert_eq!(device.stored_count(), 3);
 }
 
@@ -189,7 +266,11 @@ fn nothing_is_prefetched_while_paused_or_metered() {
 #[test]
 fn a_guess_that_a_shared_call_leaves_out_is_dropped() {
     let device = Device::new(4, "");
-    device.server.chunk_files.lock().insert(device.chunks[3], device.files[3]);
+    device
+        .server
+        .chunk_files
+        .lock()
+        .insert(device.chunks[3], device.files[3]);
     (0..2).for_each(|number| device.read(number));
     assert_eq!(device.call_lengths().len(), 3);
     device.read(3);
@@ -201,5 +282,9 @@ fn excluded_files_are_not_prefetched() {
     (0..10).for_each(|number| device.read(number));
     let requested = device.server.chunks.calls().concat();
     assert!(requested.contains(&device.chunks[20]));
-    assert!(device.chunks[10..20].iter().all(|id| !requested.contains(id)));
+    assert!(
+        device.chunks[10..20]
+            .iter()
+            .all(|id| !requested.contains(id))
+    );
 }

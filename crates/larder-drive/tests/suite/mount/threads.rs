@@ -16,21 +16,33 @@ fn bytes_written_during_a_commit_are_not_lost() {
     let world = World::new(Backend::Memory);
     let (_, handle) = world.create("file");
     let mut expected = noise(1, 3_000_000);
-    world.mount.write(handle, 0, &expected).expect("the file is written");
+    world
+        .mount
+        .write(handle, 0, &expected)
+        .expect("the file is written");
     thread::scope(|scope| {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.fsync(handle));
         world.chunks.wait_for_blocked_writer();
         for (at, len) in [(5, 10), (2_500_000, 20), (2_999_999, 100)] {
             let bytes = noise(at, len);
-            world.mount.write(handle, at, &bytes).expect("a write does not wait for the commit");
+            world
+                .mount
+                .write(handle, at, &bytes)
+                .expect("a write does not wait for the commit");
             let end = at as usize + len;
             expected.resize(expected.len().max(end), 0);
             expected[at as usize..end].copy_from_slice(&bytes);
         }
-        assert!(world.read_all(handle) == expected, "a read does not wait either");
+        assert!(
+            world.read_all(handle) == expected,
+            "a read does not wait either"
+        );
         world.chunks.open_gate();
-        commit.join().expect("no panic").expect("the change is published");
+        commit
+            .join()
+            .expect("no panic")
+            .expect("the change is published");
     });
     assert!(world.read_all(handle) == expected);
     assert_eq!(
@@ -47,9 +59,15 @@ fn a_truncation_during_a_commit_is_kept() {
     let world = World::new(Backend::Memory);
     let (id, handle) = world.create("file");
     let bytes = noise(1, 3_000_000);
-    world.mount.write(handle, 0, &bytes).expect("the file is written");
+    world
+        .mount
+        .write(handle, 0, &bytes)
+        .expect("the file is written");
     world.mount.flush(handle).expect("the file is published");
-    world.mount.write(handle, 100, b"change").expect("the file is written");
+    world
+        .mount
+        .write(handle, 100, b"change")
+        .expect("the file is written");
     thread::scope(|scope| {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.flush(handle));
@@ -59,7 +77,10 @@ fn a_truncation_during_a_commit_is_kept() {
             result.expect("the file is truncated");
         }
         world.chunks.open_gate();
-        commit.join().expect("no panic").expect("the change is published");
+        commit
+            .join()
+            .expect("no panic")
+            .expect("the change is published");
     });
     let expected = [&bytes[..50], &[0; 150]].concat();
     assert!(world.read_all(handle) == expected);
@@ -71,8 +92,14 @@ fn a_truncation_during_a_commit_is_kept() {
 fn chmod_of_a_new_file_does_not_wait_for_its_commit() {
     let world = World::new(Backend::Memory);
     let (id, handle) = world.create("file");
-    world.mount.write(handle, 0, &noise(1, 3_000_000)).expect("the file is written");
-    let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
+    world
+        .mount
+        .write(handle, 0, &noise(1, 3_000_000))
+        .expect("the file is written");
+    let attrs = Attrs {
+        mode: Some(0o600),
+        ..Attrs::default()
+    };
     thread::scope(|scope| {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.flush(handle));
@@ -80,22 +107,42 @@ fn chmod_of_a_new_file_does_not_wait_for_its_commit() {
         let result = world.mount.set_attrs(&world.actor, id, attrs);
         result.expect("a new mode does not wait for the commit");
         world.chunks.open_gate();
-        commit.join().expect("no panic").expect("the file is published");
+        commit
+            .join()
+            .expect("no panic")
+            .expect("the file is published");
     });
-    assert_eq!(world.drive.node(id).expect("other frontends see the file").mode, 0o600);
+    assert_eq!(
+        world
+            .drive
+            .node(id)
+            .expect("other frontends see the file")
+            .mode,
+        0o600
+    );
 }
 
 #[test]
 fn files_saved_while_they_are_created_get_their_mode() {
     let world = World::new(Backend::Memory);
-    let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
+    let attrs = Attrs {
+        mode: Some(0o600),
+        ..Attrs::default()
+    };
     thread::scope(|scope| {
         let creating = scope.spawn(|| {
             for number in 0..FILES {
                 let (id, handle) = world.create(&number.to_string());
-                world.mount.set_attrs(&world.actor, id, attrs).expect("the mode is set");
+                world
+                    .mount
+                    .set_attrs(&world.actor, id, attrs)
+                    .expect("the mode is set");
                 world.mount.release(handle).expect("the file is published");
-                assert_eq!(world.drive.node(id).expect("node exists").mode, 0o600, "file {number}");
+                assert_eq!(
+                    world.drive.node(id).expect("node exists").mode,
+                    0o600,
+                    "file {number}"
+                );
             }
         });
         while !creating.is_finished() {
@@ -110,16 +157,25 @@ fn failed_commit_keeps_its_changes() {
     let world = World::new(Backend::Memory);
     let (_, handle) = world.create("file");
     let mut expected = noise(1, 200_000);
-    world.mount.write(handle, 0, &expected).expect("the file is written");
+    world
+        .mount
+        .write(handle, 0, &expected)
+        .expect("the file is written");
     world.mount.flush(handle).expect("the file is published");
-    world.mount.write(handle, 1000, &[1; 5000]).expect("the file is written");
+    world
+        .mount
+        .write(handle, 1000, &[1; 5000])
+        .expect("the file is written");
     expected[1000..6000].fill(1);
     world.chunks.full.store(true, Ordering::Release);
     thread::scope(|scope| {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.flush(handle));
         world.chunks.wait_for_blocked_writer();
-        world.mount.write(handle, 3000, &[2; 5000]).expect("the file is written");
+        world
+            .mount
+            .write(handle, 3000, &[2; 5000])
+            .expect("the file is written");
         expected[3000..8000].fill(2);
         world.chunks.open_gate();
         assert!(commit.join().expect("no panic").is_err());
@@ -136,7 +192,10 @@ fn spawn_named<'scope, T: Send + 'scope>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> thread::ScopedJoinHandle<'scope, T> {
-    thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, work).expect("thread was started")
+    thread::Builder::new()
+        .name(name.to_owned())
+        .spawn_scoped(scope, work)
+        .expect("thread was started")
 }
 
 #[test]
@@ -147,28 +206,46 @@ fn a_commit_during_chunking_leaves_the_block_to_its_writer() {
     chunks.block_thread("larder-cut");
     for other in 0..5 {
         let (_, handle) = world.create(&format!("other{other}"));
-        world.mount.write(handle, 0, &block).expect("the file is written");
+        world
+            .mount
+            .write(handle, 0, &block)
+            .expect("the file is written");
         // The worker holds the first block, and the other blocks fill its queue.
         chunks.wait_until_blocked("larder-cut");
     }
     let (_, handle) = world.create("file");
     let filled = 3_000_000;
-    world.mount.write(handle, 0, &block[..filled]).expect("the file is written");
+    world
+        .mount
+        .write(handle, 0, &block[..filled])
+        .expect("the file is written");
     thread::scope(|scope| {
-        ["committer", "writer"].into_iter().for_each(|name| chunks.block_thread(name));
+        ["committer", "writer"]
+            .into_iter()
+            .for_each(|name| chunks.block_thread(name));
         let commit = spawn_named(scope, "committer", || world.mount.fsync(handle));
         chunks.wait_until_blocked("committer");
-        let write =
-            spawn_named(scope, "writer", || world.mount.write(handle, filled as u64, &block[filled..]));
+        let write = spawn_named(scope, "writer", || {
+            world.mount.write(handle, filled as u64, &block[filled..])
+        });
         chunks.wait_until_blocked("writer");
         chunks.release_thread("committer");
-        commit.join().expect("no panic").expect("the change is published");
+        commit
+            .join()
+            .expect("no panic")
+            .expect("the change is published");
         chunks.release_thread("writer");
         chunks.release_thread("larder-cut");
-        write.join().expect("no panic").expect("the file is written");
+        write
+            .join()
+            .expect("no panic")
+            .expect("the file is written");
     });
     assert!(world.read_all(handle) == block);
-    world.mount.write(handle, block.len() as u64, b"more").expect("the file is written");
+    world
+        .mount
+        .write(handle, block.len() as u64, b"more")
+        .expect("the file is written");
     world.mount.flush(handle).expect("the file is published");
     assert!(world.committed("file").expect("file is committed") == [&block[..], b"more"].concat());
 }
@@ -178,14 +255,23 @@ fn a_file_removed_during_a_commit_stays_readable() {
     let world = World::new(Backend::Memory);
     let (_, handle) = world.create("draft");
     let bytes = noise(1, 3_000_000);
-    world.mount.write(handle, 0, &bytes).expect("the file is written");
+    world
+        .mount
+        .write(handle, 0, &bytes)
+        .expect("the file is written");
     thread::scope(|scope| {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.fsync(handle));
         world.chunks.wait_for_blocked_writer();
-        world.mount.unlink(&world.actor, ROOT, &name("draft")).expect("the name is removed");
+        world
+            .mount
+            .unlink(&world.actor, ROOT, &name("draft"))
+            .expect("the name is removed");
         world.chunks.open_gate();
-        commit.join().expect("no panic").expect("there is nothing to publish");
+        commit
+            .join()
+            .expect("no panic")
+            .expect("there is nothing to publish");
     });
     world.chunks.memory.sweep(|_| false);
     assert!(world.read_all(handle) == bytes);
@@ -197,13 +283,22 @@ fn a_copy_protects_its_source_chunks_from_the_start() {
     let world = World::new(Backend::Memory);
     let bytes = noise(1, 3 << 20);
     let (from_id, from) = world.create("from");
-    world.mount.write(from, 0, &bytes).expect("the file is written");
-    world.mount.set_size(&world.actor, from_id, 2 << 20, Some(from)).expect("the file is truncated");
+    world
+        .mount
+        .write(from, 0, &bytes)
+        .expect("the file is written");
+    world
+        .mount
+        .set_size(&world.actor, from_id, 2 << 20, Some(from))
+        .expect("the file is truncated");
     let (_, to) = world.create("to");
     thread::scope(|scope| {
         world.chunks.block_thread("larder-cut");
         // The copy has to wait for this block.
-        world.mount.write(to, 0, &noise(2, 3 << 20)).expect("the file is written");
+        world
+            .mount
+            .write(to, 0, &noise(2, 3 << 20))
+            .expect("the file is written");
         world.chunks.wait_until_blocked("larder-cut");
         let (done, done_receiver) = std::sync::mpsc::channel();
         let mount = &world.mount;
@@ -214,8 +309,14 @@ fn a_copy_protects_its_source_chunks_from_the_start() {
         world.mount.flush(from).expect("the file is published");
         world.chunks.memory.sweep(|_| false);
         world.chunks.release_thread("larder-cut");
-        let copied = done_receiver.recv().expect("the copy finishes").expect("the range is copied");
-        assert_eq!(world.read(to, 4 << 20, copied as usize), bytes[..copied as usize]);
+        let copied = done_receiver
+            .recv()
+            .expect("the copy finishes")
+            .expect("the range is copied");
+        assert_eq!(
+            world.read(to, 4 << 20, copied as usize),
+            bytes[..copied as usize]
+        );
     });
 }
 
@@ -223,7 +324,10 @@ fn a_copy_protects_its_source_chunks_from_the_start() {
 fn explicit_times_set_during_a_commit_survive() {
     let world = World::new(Backend::Memory);
     let (id, handle) = world.create("file");
-    world.mount.write(handle, 0, b"bytes").expect("the file is written");
+    world
+        .mount
+        .write(handle, 0, b"bytes")
+        .expect("the file is written");
     thread::scope(|scope| {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.flush(handle));
@@ -231,28 +335,48 @@ fn explicit_times_set_during_a_commit_survive() {
         let (done, done_receiver) = std::sync::mpsc::channel();
         let world = &world;
         scope.spawn(move || {
-            let attrs = Attrs { mtime: Some(Timestamp(7)), ..Attrs::default() };
-            world.mount.set_attrs(&world.actor, id, attrs).expect("the attributes are set");
+            let attrs = Attrs {
+                mtime: Some(Timestamp(7)),
+                ..Attrs::default()
+            };
+            world
+                .mount
+                .set_attrs(&world.actor, id, attrs)
+                .expect("the attributes are set");
             let _ = done.send(());
         });
         // `set_attrs` may block until the commit finishes.
         let _ = done_receiver.recv_timeout(std::time::Duration::from_millis(100));
         world.chunks.open_gate();
-        commit.join().expect("no panic").expect("the change is published");
+        commit
+            .join()
+            .expect("no panic")
+            .expect("the change is published");
     });
-    assert_eq!(world.mount.node(id).expect("node exists").mtime, Timestamp(7));
+    assert_eq!(
+        world.mount.node(id).expect("node exists").mtime,
+        Timestamp(7)
+    );
     world.mount.release(handle).expect("the handle is released");
-    assert_eq!(world.drive.node(id).expect("the node exists").mtime, Timestamp(7));
+    assert_eq!(
+        world.drive.node(id).expect("the node exists").mtime,
+        Timestamp(7)
+    );
 }
 
 #[test]
 fn a_truncation_during_the_last_close_is_published() {
     let world = World::new(Backend::Memory);
-    let id = world.put("file", b"0123456789").expect("the content is stored");
+    let id = world
+        .put("file", b"0123456789")
+        .expect("the content is stored");
     for round in 0..500 {
         let size = 1 + round % 9;
         let handle = world.open(id, RDWR);
-        world.mount.write(handle, 0, b"0123456789").expect("the file is written");
+        world
+            .mount
+            .write(handle, 0, b"0123456789")
+            .expect("the file is written");
         world.mount.flush(handle).expect("the file is published");
         thread::scope(|scope| {
             let world = &world;
@@ -260,19 +384,26 @@ fn a_truncation_during_the_last_close_is_published() {
             let result = world.mount.set_size(&world.actor, id, size, None);
             result.expect("the file is truncated");
         });
-        assert_eq!(world.committed("file").expect("file is committed").len() as u64, size, "round {round}");
+        assert_eq!(
+            world.committed("file").expect("file is committed").len() as u64,
+            size,
+            "round {round}"
+        );
         assert!(!world.drive.files_in_use().is_busy(id));
     }
 }
 
 /// Returns a record that repeats its writer and number throughout.
 fn record(writer: u64, number: u64) -> Vec<u8> {
-    [writer.to_le_bytes(), number.to_le_bytes()].concat().repeat(RECORD_BYTES / 16 + 1)[..RECORD_BYTES]
+    [writer.to_le_bytes(), number.to_le_bytes()]
+        .concat()
+        .repeat(RECORD_BYTES / 16 + 1)[..RECORD_BYTES]
         .to_vec()
 }
 
 fn parse_record(record: &[u8]) -> (u64, u64) {
-    let number = |from: usize| u64::from_le_bytes(record[from..from + 8].try_into().expect("8 bytes"));
+    let number =
+        |from: usize| u64::from_le_bytes(record[from..from + 8].try_into().expect("8 bytes"));
     (number(0), number(8))
 }
 
@@ -292,7 +423,10 @@ fn concurrent_appends_are_atomic() {
                             // Some appends are longer than the unused part of the stream's block.
                             let repeats = if number % 50 == 0 { 900 } else { 1 };
                             let bytes = record(writer, number).repeat(repeats);
-                            world.mount.append(handle, &bytes).expect("the file is written");
+                            world
+                                .mount
+                                .append(handle, &bytes)
+                                .expect("the file is written");
                         }
                         world.mount.release(handle).expect("the handle is released");
                     })
@@ -309,13 +443,17 @@ fn concurrent_appends_are_atomic() {
                     let bytes = world.read_all(handle);
                     let records = bytes.chunks_exact(RECORD_BYTES);
                     assert!(
-                        records.clone().all(|r| r == record(parse_record(r).0, parse_record(r).1)),
+                        records
+                            .clone()
+                            .all(|r| r == record(parse_record(r).0, parse_record(r).1)),
                         "a torn record"
                     );
                     assert!(records.remainder().is_empty(), "half a record");
                 }
             });
-            writers.into_iter().for_each(|writer| writer.join().expect("no panic"));
+            writers
+                .into_iter()
+                .for_each(|writer| writer.join().expect("no panic"));
             done.store(true, Ordering::Release);
             reader.join().expect("no panic");
         });
@@ -356,15 +494,23 @@ fn writers_in_separate_ranges_do_not_interfere() {
                                 .write(handle, at + (i * step) as u64, part)
                                 .expect("the file is written");
                         }
-                        assert!(world.read(handle, at, range_len) == bytes, "writer {writer} round {round}");
+                        assert!(
+                            world.read(handle, at, range_len) == bytes,
+                            "writer {writer} round {round}"
+                        );
                         world.mount.flush(handle).expect("the file is published");
-                        assert!(world.read(handle, at, range_len) == bytes, "writer {writer} round {round}");
+                        assert!(
+                            world.read(handle, at, range_len) == bytes,
+                            "writer {writer} round {round}"
+                        );
                     }
                     world.mount.release(handle).expect("the handle is released");
                 });
             }
         });
-        let expected = [0, 1, 2, 3].map(|writer| noise(writer * 100 + 5, range_len)).concat();
+        let expected = [0, 1, 2, 3]
+            .map(|writer| noise(writer * 100 + 5, range_len))
+            .concat();
         assert!(world.read_all(handle) == expected);
         world.mount.flush(handle).expect("the file is published");
         assert!(world.committed("file").expect("file is committed") == expected);
@@ -374,7 +520,9 @@ fn writers_in_separate_ranges_do_not_interfere() {
 #[test]
 fn files_open_and_close_under_load_from_another_frontend() {
     let world = World::new(Backend::Memory);
-    let id = world.put("file", &noise(0, 100_000)).expect("the content is stored");
+    let id = world
+        .put("file", &noise(0, 100_000))
+        .expect("the content is stored");
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         let readers: Vec<_> = (0..3)
@@ -383,17 +531,24 @@ fn files_open_and_close_under_load_from_another_frontend() {
                     while !done.load(Ordering::Acquire) {
                         let handle = world.open(id, RDONLY);
                         let bytes = world.read_all(handle);
-                        assert!((0..200).any(|version| bytes == noise(version, 100_000)), "a mixed version");
+                        assert!(
+                            (0..200).any(|version| bytes == noise(version, 100_000)),
+                            "a mixed version"
+                        );
                         world.mount.release(handle).expect("the handle is released");
                     }
                 })
             })
             .collect();
         for version in 1..200 {
-            world.put("file", &noise(version, 100_000)).expect("the content is stored");
+            world
+                .put("file", &noise(version, 100_000))
+                .expect("the content is stored");
         }
         done.store(true, Ordering::Release);
-        readers.into_iter().for_each(|reader| reader.join().expect("no panic"));
+        readers
+            .into_iter()
+            .for_each(|reader| reader.join().expect("no panic"));
     });
     let handle = world.open(id, RDONLY);
     assert!(world.read_all(handle) == noise(199, 100_000));

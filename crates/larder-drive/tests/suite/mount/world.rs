@@ -10,8 +10,16 @@ use larder_store::log::{self, LogStore};
 use larder_store::memory::MemoryKv;
 use std::sync::Arc;
 
-pub const RDWR: OpenFlags = OpenFlags { read: true, write: true, truncate: false };
-pub const RDONLY: OpenFlags = OpenFlags { read: true, write: false, truncate: false };
+pub const RDWR: OpenFlags = OpenFlags {
+    read: true,
+    write: true,
+    truncate: false,
+};
+pub const RDONLY: OpenFlags = OpenFlags {
+    read: true,
+    write: false,
+    truncate: false,
+};
 pub const ROOT: NodeId = NodeId::ROOT;
 
 /// The storage backend.
@@ -45,18 +53,43 @@ impl World {
                 let chunks = Arc::new(FaultyChunks::default());
                 let kv = MemoryKv::default();
                 let catalog = KvCatalog::open(kv, clock.now(), (0, 0)).expect("catalog opens");
-                let deps = DriveDeps { chunks: chunks.clone(), catalog: Arc::new(catalog), clock, random };
-                Self { chunks, ..Self::from_deps(deps, settings) }
+                let deps = DriveDeps {
+                    chunks: chunks.clone(),
+                    catalog: Arc::new(catalog),
+                    clock,
+                    random,
+                };
+                Self {
+                    chunks,
+                    ..Self::from_deps(deps, settings)
+                }
             }
             Backend::Log => {
                 let folder = tempfile::tempdir().expect("the temporary folder is created");
-                let deps = log::LogDeps { boot_id: "test".to_owned(), random, key: None, trace: None };
-                let store =
-                    LogStore::open(folder.path(), log::LogSettings::default(), &deps).expect("store opens");
-                let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("catalog opens");
-                let settings = DriveSettings { data_dir: Some(folder.path().to_owned()), ..settings };
-                let deps = DriveDeps { chunks: store, catalog: Arc::new(catalog), clock, random };
-                Self { _folder: Some(folder), ..Self::from_deps(deps, settings) }
+                let deps = log::LogDeps {
+                    boot_id: "test".to_owned(),
+                    random,
+                    key: None,
+                    trace: None,
+                };
+                let store = LogStore::open(folder.path(), log::LogSettings::default(), &deps)
+                    .expect("store opens");
+                let catalog =
+                    KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("catalog opens");
+                let settings = DriveSettings {
+                    data_dir: Some(folder.path().to_owned()),
+                    ..settings
+                };
+                let deps = DriveDeps {
+                    chunks: store,
+                    catalog: Arc::new(catalog),
+                    clock,
+                    random,
+                };
+                Self {
+                    _folder: Some(folder),
+                    ..Self::from_deps(deps, settings)
+                }
             }
         }
     }
@@ -73,9 +106,18 @@ impl World {
     pub fn with_settings(settings: DriveSettings) -> Self {
         let clock = Clock::manual(Timestamp(1_000_000_000));
         let chunks = Arc::new(FaultyChunks::default());
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
-        let deps = DriveDeps { chunks: chunks.clone(), catalog: Arc::new(catalog), clock, random };
-        Self { chunks, ..Self::from_deps(deps, settings) }
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let deps = DriveDeps {
+            chunks: chunks.clone(),
+            catalog: Arc::new(catalog),
+            clock,
+            random,
+        };
+        Self {
+            chunks,
+            ..Self::from_deps(deps, settings)
+        }
     }
 
     /// Creates a drive from `deps` and mounts it.
@@ -99,13 +141,17 @@ impl World {
     }
 
     pub fn create(&self, text: &str) -> (NodeId, Handle) {
-        let (node, handle) =
-            self.mount.create(&self.actor, (ROOT, name(text)), 0o644, RDWR).expect("the file is created");
+        let (node, handle) = self
+            .mount
+            .create(&self.actor, (ROOT, name(text)), 0o644, RDWR)
+            .expect("the file is created");
         (node.id, handle)
     }
 
     pub fn open(&self, id: NodeId, flags: OpenFlags) -> Handle {
-        self.mount.open(&self.actor, id, flags).expect("the file is opened")
+        self.mount
+            .open(&self.actor, id, flags)
+            .expect("the file is opened")
     }
 
     pub fn read_all(&self, handle: Handle) -> Vec<u8> {
@@ -113,7 +159,10 @@ impl World {
     }
 
     pub fn read(&self, handle: Handle, offset: u64, len: usize) -> Vec<u8> {
-        self.mount.read(handle, offset, len).expect("the file is read").concat()
+        self.mount
+            .read(handle, offset, len)
+            .expect("the file is read")
+            .concat()
     }
 
     /// Returns the committed content of a file, which is what other frontends see.
@@ -133,9 +182,16 @@ impl World {
     pub fn put(&self, text: &str, bytes: &[u8]) -> Result<NodeId> {
         let mut upload = self.drive.upload();
         upload.write(bytes)?;
-        let target =
-            WriteTarget { parent: ROOT, name: name(text), expect: Vec::new(), mtime: None, mode: 0o644 };
-        upload.finish(&self.dav, target).map(|published| published.id)
+        let target = WriteTarget {
+            parent: ROOT,
+            name: name(text),
+            expect: Vec::new(),
+            mtime: None,
+            mode: 0o644,
+        };
+        upload
+            .finish(&self.dav, target)
+            .map(|published| published.id)
     }
 }
 

@@ -27,7 +27,9 @@ pub type Tree = BTreeMap<TreePath, Item>;
 
 /// Returns the content and attributes of each item on one side.
 pub fn contents(tree: &Tree) -> BTreeMap<&TreePath, (&ItemContent, &Attributes)> {
-    tree.iter().map(|(path, item)| (path, (&item.content, &item.attributes))).collect()
+    tree.iter()
+        .map(|(path, item)| (path, (&item.content, &item.attributes)))
+        .collect()
 }
 
 impl Disk {
@@ -44,7 +46,9 @@ impl Disk {
     pub fn listed_path(self, path: &[u8]) -> TreePath {
         match self {
             Disk::Exact | Disk::CaseInsensitive => path.to_vec(),
-            Disk::Normalizing => String::from_utf8_lossy(path).replace(DECOMPOSED, COMPOSED).into_bytes(),
+            Disk::Normalizing => String::from_utf8_lossy(path)
+                .replace(DECOMPOSED, COMPOSED)
+                .into_bytes(),
         }
     }
 
@@ -56,7 +60,11 @@ impl Disk {
 
     /// Returns a key that is equal for all paths that resolve to the same item.
     fn key(self, path: &[u8]) -> TreePath {
-        if self == Disk::CaseInsensitive { path.to_ascii_lowercase() } else { self.listed_path(path) }
+        if self == Disk::CaseInsensitive {
+            path.to_ascii_lowercase()
+        } else {
+            self.listed_path(path)
+        }
     }
 }
 
@@ -76,7 +84,9 @@ impl LocalDisk {
             let children = tree.keys().filter(|item| parent(item) == disk_path);
             let names: Vec<Vec<u8>> = children.map(|item| name(item).to_vec()).collect();
             let RealNames { by_alias, freed } = self.aliases.resolve_listing(&folder, &names);
-            freed.into_iter().for_each(|path| self.aliases.set(path, None));
+            freed
+                .into_iter()
+                .for_each(|path| self.aliases.set(path, None));
             for disk_name in names {
                 let item = [
                     join(&folder, by_alias.get(&disk_name).unwrap_or(&disk_name)),
@@ -93,19 +103,28 @@ impl LocalDisk {
     /// Returns the on-disk path for an item with the server path `path`, using an alias if the name collides.
     /// `folder` is the on-disk path of its parent, and `from` is its current on-disk path, or empty if the
     /// item is new.
-    pub fn allocate_path(&mut self, tree: &Tree, path: &[u8], [folder, from]: [&[u8]; 2]) -> TreePath {
+    pub fn allocate_path(
+        &mut self,
+        tree: &Tree,
+        path: &[u8],
+        [folder, from]: [&[u8]; 2],
+    ) -> TreePath {
         let real_name = name(path);
         let disk_name = self.kind.listed_path(real_name);
         let found = self.kind.resolve(tree, &join(folder, real_name));
-        let is_taken = self.aliases.is_taken(path, real_name) || found.is_some_and(|found| found != from);
+        let is_taken =
+            self.aliases.is_taken(path, real_name) || found.is_some_and(|found| found != from);
         if disk_name == real_name && !is_taken {
             self.aliases.set(path.to_vec(), None);
             return join(folder, real_name);
         }
         let is_free = |alias: &Vec<u8>| {
-            !self.aliases.is_taken(path, alias) && self.kind.resolve(tree, &join(folder, alias)).is_none()
+            !self.aliases.is_taken(path, alias)
+                && self.kind.resolve(tree, &join(folder, alias)).is_none()
         };
-        let alias = alias_candidates(real_name, &disk_name).find(is_free).expect("a name is free");
+        let alias = alias_candidates(real_name, &disk_name)
+            .find(is_free)
+            .expect("a name is free");
         self.aliases.set(path.to_vec(), Some(alias.clone()));
         join(folder, &alias)
     }

@@ -9,18 +9,36 @@ use proptest::prelude::*;
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A user writes a file or makes a folder.
-    Create { on: Side, folder: usize, name: usize, is_folder: bool },
+    Create {
+        on: Side,
+        folder: usize,
+        name: usize,
+        is_folder: bool,
+    },
     /// A user renames an item.
-    Rename { on: Side, item: usize, folder: usize, name: usize },
+    Rename {
+        on: Side,
+        item: usize,
+        folder: usize,
+        name: usize,
+    },
     /// A user deletes an item.
     Delete { on: Side, item: usize },
     /// A user sets a folder's mtime.
     SetTime { on: Side, item: usize, time: i64 },
     /// A user changes an attribute of an item.
-    SetAttribute { on: Side, item: usize, attribute: Attribute, value: u16 },
+    SetAttribute {
+        on: Side,
+        item: usize,
+        attribute: Attribute,
+        value: u16,
+    },
     /// A sync run that is interrupted after `steps` steps. Each action pops the last entry of `faults`, if
     /// any.
-    Run { steps: u32, faults: Vec<Option<Fault>> },
+    Run {
+        steps: u32,
+        faults: Vec<Option<Fault>>,
+    },
 }
 
 /// An attribute that users can change. For folders, only the mode applies.
@@ -38,7 +56,9 @@ impl Attribute {
             Attribute::Mode => item.attributes.mode = value,
             _ if item.content.is_folder() => {}
             Attribute::Mtime => item.attributes.mtime = Timestamp(value.into()),
-            Attribute::Xattr => item.attributes.xattrs = vec![(b"user.a".into(), vec![0; value.into()])],
+            Attribute::Xattr => {
+                item.attributes.xattrs = vec![(b"user.a".into(), vec![0; value.into()])]
+            }
         }
     }
 }
@@ -55,9 +75,16 @@ pub enum Fault {
 /// Returns random events.
 pub fn history() -> impl Strategy<Value = Vec<Event>> {
     let side = || prop_oneof![Just(Side::Local), Just(Side::Remote)];
-    let fault = prop_oneof![Just(Fault::Rejected), side().prop_map(Fault::ConcurrentWrite)];
+    let fault = prop_oneof![
+        Just(Fault::Rejected),
+        side().prop_map(Fault::ConcurrentWrite)
+    ];
     let faults = prop::collection::vec(prop::option::weighted(0.2, fault), 0..12);
-    let attribute = prop_oneof![Just(Attribute::Mode), Just(Attribute::Mtime), Just(Attribute::Xattr)];
+    let attribute = prop_oneof![
+        Just(Attribute::Mode),
+        Just(Attribute::Mtime),
+        Just(Attribute::Xattr)
+    ];
     let event = prop_oneof![
         4 => (side(), 0..9usize, 0..3usize, any::<bool>())
             .prop_map(|(on, folder, name, is_folder)| Event::Create { on, folder, name, is_folder }),

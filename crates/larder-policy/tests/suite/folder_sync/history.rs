@@ -15,8 +15,8 @@ use larder_core::Timestamp;
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::folder_sync::path::{is_below, join, parent, remove_subtree, rename};
 use larder_policy::folder_sync::{
-    CommonState, FolderTimes, Item, ItemContent, Row, Rows, SideState, SyncAction, TreePath, detect_renames,
-    plan,
+    CommonState, FolderTimes, Item, ItemContent, Row, Rows, SideState, SyncAction, TreePath,
+    detect_renames, plan,
 };
 use larder_testkit::property_config;
 use proptest::prelude::*;
@@ -57,7 +57,12 @@ struct World {
 impl World {
     fn apply_event(&mut self, event: Event) {
         match event {
-            Event::Create { on, folder, name, is_folder } => {
+            Event::Create {
+                on,
+                folder,
+                name,
+                is_folder,
+            } => {
                 let path = self.pick_path(on, folder, name);
                 let path = self.resolve(on, &path).unwrap_or(path);
                 let old = self.trees[on as usize].get(&path).cloned();
@@ -66,7 +71,11 @@ impl World {
                 }
                 self.remove(on, &path);
                 let number = self.next_number();
-                let content = if is_folder { ItemContent::Folder } else { file_content(number) };
+                let content = if is_folder {
+                    ItemContent::Folder
+                } else {
+                    file_content(number)
+                };
                 if !is_folder {
                     self.live_contents.insert(number);
                 }
@@ -80,9 +89,16 @@ impl World {
                 self.touch(on, &path);
                 self.trees[on as usize].insert(path, new);
             }
-            Event::Rename { on, item, folder, name } => {
+            Event::Rename {
+                on,
+                item,
+                folder,
+                name,
+            } => {
                 let to = self.pick_path(on, folder, name);
-                let Some(from) = self.trees[on as usize].keys().nth(item).cloned() else { return };
+                let Some(from) = self.trees[on as usize].keys().nth(item).cloned() else {
+                    return;
+                };
                 let old = self.resolve(on, &to).unwrap_or_else(|| to.clone());
                 if from != to && !is_below(&to, &from) && !is_below(&from, &old) {
                     if old != from {
@@ -104,7 +120,12 @@ impl World {
                     self.times.insert(item.id.number, Timestamp(time));
                 }
             }
-            Event::SetAttribute { on, item, attribute, value } => {
+            Event::SetAttribute {
+                on,
+                item,
+                attribute,
+                value,
+            } => {
                 if let Some(item) = self.trees[on as usize].values_mut().nth(item) {
                     attribute.set(item, value);
                 }
@@ -123,7 +144,11 @@ impl World {
     }
 
     fn disk_kind(&self, on: Side) -> Disk {
-        if on == Side::Local { self.local.kind } else { Disk::Exact }
+        if on == Side::Local {
+            self.local.kind
+        } else {
+            Disk::Exact
+        }
     }
 
     /// Returns the path of the item that `path` resolves to for a user.
@@ -146,9 +171,15 @@ impl World {
 
     /// Returns the path of the name at index `name` in the folder at index `folder`.
     fn pick_path(&self, on: Side, folder: usize, name: usize) -> TreePath {
-        let folders = self.trees[on as usize].iter().filter(|(_, item)| item.content.is_folder());
-        let folder = folders.map(|(path, _)| &path[..]).nth(folder).unwrap_or_default();
-        self.disk_kind(on).listed_path(&join(folder, self.local.kind.names()[name].as_bytes()))
+        let folders = self.trees[on as usize]
+            .iter()
+            .filter(|(_, item)| item.content.is_folder());
+        let folder = folders
+            .map(|(path, _)| &path[..])
+            .nth(folder)
+            .unwrap_or_default();
+        self.disk_kind(on)
+            .listed_path(&join(folder, self.local.kind.names()[name].as_bytes()))
     }
 
     /// Removes an item on behalf of a user.
@@ -161,8 +192,10 @@ impl World {
     /// Returns true if `path` is unused and its parent is a folder.
     fn is_free(&mut self, on: Side, path: &[u8]) -> bool {
         let folder = parent(path);
-        let has_folder =
-            folder.is_empty() || self.item(on, folder).is_some_and(|item| item.content.is_folder());
+        let has_folder = folder.is_empty()
+            || self
+                .item(on, folder)
+                .is_some_and(|item| item.content.is_folder());
         has_folder && self.actual_path(on, path).is_none()
     }
 
@@ -173,20 +206,28 @@ impl World {
             return path.to_vec();
         }
         let folder = self.actual_path(on, parent(path)).unwrap_or_default();
-        self.local.allocate_path(&self.trees[0], path, [&folder, from])
+        self.local
+            .allocate_path(&self.trees[0], path, [&folder, from])
     }
 
     /// Returns the device's items, keyed by the paths that both sides use.
     fn local(&mut self) -> Tree {
         let disk_paths = self.local.disk_paths(&self.trees[0]);
-        disk_paths.into_iter().map(|(path, disk_path)| (path, self.trees[0][&disk_path].clone())).collect()
+        disk_paths
+            .into_iter()
+            .map(|(path, disk_path)| (path, self.trees[0][&disk_path].clone()))
+            .collect()
     }
 
     /// Returns all paths that differ from the common state.
     fn rows(&mut self) -> Rows {
         let local = self.local();
         let remote = &self.trees[1];
-        let all: BTreeSet<&TreePath> = local.keys().chain(remote.keys()).chain(self.base.keys()).collect();
+        let all: BTreeSet<&TreePath> = local
+            .keys()
+            .chain(remote.keys())
+            .chain(self.base.keys())
+            .collect();
         let row = |path: &TreePath| {
             let base = self.base.get(path);
             let side_state = |current_item: Option<&Item>, is_same: bool| match current_item {
@@ -202,15 +243,27 @@ impl World {
             };
             Row {
                 base: base.cloned(),
-                local: side_state(here, here.zip(base).is_some_and(|(item, base)| is_same(item, base))),
-                remote: side_state(there, there.zip(base).is_some_and(|(item, base)| *item == base.remote)),
+                local: side_state(
+                    here,
+                    here.zip(base)
+                        .is_some_and(|(item, base)| is_same(item, base)),
+                ),
+                remote: side_state(
+                    there,
+                    there
+                        .zip(base)
+                        .is_some_and(|(item, base)| *item == base.remote),
+                ),
                 change_token: here.map(change_token_of).unwrap_or_default(),
             }
         };
         let rows = all.into_iter().map(|path| (path.clone(), row(path)));
-        let mut rows: Rows =
-            rows.filter(|(_, row)| row.local != SideState::Same || row.remote != SideState::Same).collect();
-        let rejected = rows.iter_mut().filter(|(path, _)| self.rejected.contains(*path));
+        let mut rows: Rows = rows
+            .filter(|(_, row)| row.local != SideState::Same || row.remote != SideState::Same)
+            .collect();
+        let rejected = rows
+            .iter_mut()
+            .filter(|(path, _)| self.rejected.contains(*path));
         rejected.for_each(|(_, row)| row.skip());
         rows
     }
@@ -266,14 +319,19 @@ impl World {
                 self.steps_done += 1;
                 return Some(());
             }
-            SyncAction::MakeFolder(on, path) | SyncAction::Copy(on, path) => return self.copy(on, &path),
+            SyncAction::MakeFolder(on, path) | SyncAction::Copy(on, path) => {
+                return self.copy(on, &path);
+            }
             SyncAction::Delete(on, path) => {
                 if let Some(base) = self.base.get_mut(&path) {
                     *base = base.clone().mark_gone(on.other());
                 }
                 self.step()?;
                 if let Some(actual_path) = self.actual_path(on, &path) {
-                    if self.trees[on as usize].keys().any(|other| is_below(other, &actual_path)) {
+                    if self.trees[on as usize]
+                        .keys()
+                        .any(|other| is_below(other, &actual_path))
+                    {
                         return Some(());
                     }
                     self.trees[on as usize].remove(&actual_path);
@@ -293,19 +351,29 @@ impl World {
                 // server next.
                 remove_subtree(&mut self.base, &to);
                 self.step()?;
-                let Some(actual_path) = self.actual_path(Side::Local, &path) else { return Some(()) };
+                let Some(actual_path) = self.actual_path(Side::Local, &path) else {
+                    return Some(());
+                };
                 if self.is_free(Side::Local, &to) {
                     let copy = self.allocate_path(Side::Local, &to, &actual_path);
                     rename(&mut self.trees[0], &actual_path, &copy);
                     self.touch(Side::Local, &copy);
                 } else {
                     let discarded = remove_subtree(&mut self.trees[0], &actual_path);
-                    self.trash.extend(discarded.iter().map(|(_, item)| item.content.size_bytes()));
+                    self.trash
+                        .extend(discarded.iter().map(|(_, item)| item.content.size_bytes()));
                 }
             }
-            SyncAction::Rename { on, base_path, from, to } => {
+            SyncAction::Rename {
+                on,
+                base_path,
+                from,
+                to,
+            } => {
                 if from != to {
-                    let Some(actual_path) = self.actual_path(on, &from) else { return Some(()) };
+                    let Some(actual_path) = self.actual_path(on, &from) else {
+                        return Some(());
+                    };
                     if !self.is_free(on, &to) {
                         return Some(());
                     }
@@ -335,18 +403,35 @@ impl World {
 
 /// Checks the invariants after a history followed by a final run without faults.
 fn check(disk: Disk, history: Vec<Event>) -> Result<(), TestCaseError> {
-    let local = LocalDisk { kind: disk, ..LocalDisk::default() };
-    let mut world = World { local, ..World::default() };
-    history.into_iter().for_each(|event| world.apply_event(event));
+    let local = LocalDisk {
+        kind: disk,
+        ..LocalDisk::default()
+    };
+    let mut world = World {
+        local,
+        ..World::default()
+    };
+    history
+        .into_iter()
+        .for_each(|event| world.apply_event(event));
     world.steps_left = u32::MAX;
     world.faults.clear();
     prop_assert!(world.run().is_some());
     let local = world.local();
     prop_assert_eq!(contents(&local), contents(&world.trees[1]), "{:?}", world);
     prop_assert!(world.has_equal_times(), "{:?}", world);
-    let contents = world.trees.iter().flat_map(BTreeMap::values).map(|item| item.content.size_bytes());
+    let contents = world
+        .trees
+        .iter()
+        .flat_map(BTreeMap::values)
+        .map(|item| item.content.size_bytes());
     let kept: BTreeSet<u64> = contents.chain(world.trash.iter().copied()).collect();
-    prop_assert!(world.live_contents.is_subset(&kept), "{:?} lacks some of {:?}", kept, world.live_contents);
+    prop_assert!(
+        world.live_contents.is_subset(&kept),
+        "{:?} lacks some of {:?}",
+        kept,
+        world.live_contents
+    );
     Ok(())
 }
 

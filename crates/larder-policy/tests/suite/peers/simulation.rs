@@ -15,7 +15,11 @@ const OFFICE_SIZE: usize = 20;
 fn read(nearby: &[(Kind, u64, u64)], server_pace: u64) -> World {
     let mut peers = vec![Peer::new(Kind::Honest, 0, FAST)];
     peers[0].start = Some(0);
-    peers.extend(nearby.iter().map(|(kind, has, pace)| Peer::new(*kind, *has, *pace)));
+    peers.extend(
+        nearby
+            .iter()
+            .map(|(kind, has, pace)| Peer::new(*kind, *has, *pace)),
+    );
     let mut world = World::new(Random::seeded(), peers, nearby.len() + 1);
     world.server_pace = server_pace;
     world.run();
@@ -29,19 +33,33 @@ fn peers_send_in_parallel_without_waiting_for_a_slow_server() {
     let both = read(&[(Kind::Honest, ALL, FAST); 2], 250 * MS).peers[0].done_at;
     assert!(both * 10 < one * 7, "{both} with two, {one} with one");
     for half in [ALL >> 32, 0x5555_5555_5555_5555] {
-        let world = read(&[(Kind::Honest, half, FAST), (Kind::Honest, !half, FAST)], 250 * MS);
+        let world = read(
+            &[(Kind::Honest, half, FAST), (Kind::Honest, !half, FAST)],
+            250 * MS,
+        );
         assert_eq!(world.server_chunks, 0);
-        assert!(world.peers[0].done_at * 7 <= one * 10, "{} with halves", world.peers[0].done_at);
+        assert!(
+            world.peers[0].done_at * 7 <= one * 10,
+            "{} with halves",
+            world.peers[0].done_at
+        );
     }
 }
 
 #[test]
 fn faster_sources_send_more() {
-    let world = read(&[(Kind::Honest, ALL, 20 * MS), (Kind::Honest, ALL, 5 * MS)], 250 * MS);
+    let world = read(
+        &[(Kind::Honest, ALL, 20 * MS), (Kind::Honest, ALL, 5 * MS)],
+        250 * MS,
+    );
     let [slow, fast] = [1, 2].map(|at| world.peers[at].sent_chunks);
     assert!(slow > 0 && fast > 2 * slow, "{slow} and {fast}");
     let world = read(&[(Kind::Honest, ALL, 400 * MS)], FAST);
-    assert!(world.server_chunks > 48, "{} from a fast server", world.server_chunks);
+    assert!(
+        world.server_chunks > 48,
+        "{} from a fast server",
+        world.server_chunks
+    );
 }
 
 #[test]
@@ -69,9 +87,17 @@ fn discovers_a_server_that_is_faster_than_a_peer() {
 
 #[test]
 fn slow_or_lying_peer_loses_its_parts() {
-    for bad in [(Kind::Honest, ALL, 60_000 * MS), (Kind::Silent, 0, FAST), (Kind::Liar, 0, FAST)] {
+    for bad in [
+        (Kind::Honest, ALL, 60_000 * MS),
+        (Kind::Silent, 0, FAST),
+        (Kind::Liar, 0, FAST),
+    ] {
         let world = read(&[bad, (Kind::Honest, ALL, FAST)], 250 * MS);
-        assert!(world.peers[0].done_at < 1500 * MS, "{}", world.peers[0].done_at);
+        assert!(
+            world.peers[0].done_at < 1500 * MS,
+            "{}",
+            world.peers[0].done_at
+        );
         assert!(world.peers[1].sent_chunks <= 2 && world.server_chunks == 0);
     }
 }
@@ -100,7 +126,10 @@ fn arrives_in(time: Duration) -> bool {
 #[test]
 fn only_source_gets_a_timeout_of_minutes() {
     // 1 MiB at 32, 8 and 1 KiB/s.
-    assert_eq!([32, 128, 1024].map(Duration::from_secs).map(arrives_in), [true, true, false]);
+    assert_eq!(
+        [32, 128, 1024].map(Duration::from_secs).map(arrives_in),
+        [true, true, false]
+    );
 }
 
 /// Runs a call for 32 chunks that 60 peers offer. Only the given source responds. Returns the duration of the
@@ -111,9 +140,14 @@ fn call_with_silent_peers(responder: Option<SourceId>) -> (u64, bool) {
     (0..60).for_each(|number| wanted.offer(SourceId(number), &|_| true));
     let mut now = Tick(0);
     while let Some(part) = sources.next_part(now, &mut wanted) {
-        assert!(now.since(Tick(0)) < Duration::from_secs(3600), "the call does not terminate");
+        assert!(
+            now.since(Tick(0)) < Duration::from_secs(3600),
+            "the call does not terminate"
+        );
         let outcome = if Some(part.source) == responder {
-            part.chunks.iter().for_each(|at| sources.record_arrival(now, &mut wanted, &part, *at));
+            part.chunks
+                .iter()
+                .for_each(|at| sources.record_arrival(now, &mut wanted, &part, *at));
             PartOutcome::Complete
         } else if let Some(timeout) = part.timeout {
             now = now.after(timeout);
@@ -123,7 +157,10 @@ fn call_with_silent_peers(responder: Option<SourceId>) -> (u64, bool) {
         };
         sources.record_outcome(now, &mut wanted, &part, outcome);
     }
-    (now.since(Tick(0)).as_secs(), (0..32).all(|at| !wanted.is_missing(at)))
+    (
+        now.since(Tick(0)).as_secs(),
+        (0..32).all(|at| !wanted.is_missing(at)),
+    )
 }
 
 #[test]
@@ -133,9 +170,16 @@ fn call_waits_for_at_most_two_silent_peers() {
 
 #[test]
 fn call_without_server_tries_each_peer_and_terminates() {
-    for (responder, has_chunks) in [(Some(SourceId(5)), true), (Some(SourceId(59)), true), (None, false)] {
+    for (responder, has_chunks) in [
+        (Some(SourceId(5)), true),
+        (Some(SourceId(59)), true),
+        (None, false),
+    ] {
         let ended = call_with_silent_peers(responder);
-        assert!(ended.0 < 300 && ended.1 == has_chunks, "{responder:?}: {ended:?}");
+        assert!(
+            ended.0 < 300 && ended.1 == has_chunks,
+            "{responder:?}: {ended:?}"
+        );
     }
 }
 
@@ -183,14 +227,24 @@ fn simulate(count: usize, flaw: Flaw) -> Vec<&'static str> {
         ("all have the file", left == 0),
         ("at most 1.3 × the needed bytes", factor <= 1.3),
         ("the server sends an office 3 copies at most", copies <= 3.0),
-        ("filters hide no slice for good", world.stuck <= count as u64 / 2000),
+        (
+            "filters hide no slice for good",
+            world.stuck <= count as u64 / 2000,
+        ),
     ];
-    guarantees.into_iter().filter(|(_, holds)| !holds).map(|(guarantee, _)| guarantee).collect()
+    guarantees
+        .into_iter()
+        .filter(|(_, holds)| !holds)
+        .map(|(guarantee, _)| guarantee)
+        .collect()
 }
 
 #[test]
 fn thousands_of_peers_converge() {
-    assert_eq!(simulate(scaled(1000).min(10_000) as usize, Flaw::None), [""; 0]);
+    assert_eq!(
+        simulate(scaled(1000).min(10_000) as usize, Flaw::None),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -199,7 +253,10 @@ fn simulation_detects_each_injected_bug() {
         (Flaw::ConstantSalt, "filters hide no slice for good"),
         (Flaw::LiarsForgiven, "at most 1.3 × the needed bytes"),
         (Flaw::NoTimeout, "all have the file"),
-        (Flaw::NoBloomFilters, "the server sends an office 3 copies at most"),
+        (
+            Flaw::NoBloomFilters,
+            "the server sends an office 3 copies at most",
+        ),
     ] {
         assert!(simulate(1000, flaw).contains(&guarantee), "{guarantee}");
     }

@@ -89,7 +89,8 @@ impl Peer {
     }
 
     fn is_online(&self, now: u64) -> bool {
-        self.phase.is_none_or(|phase| (now + phase) % CHURN_PERIOD < CHURN_PERIOD / 4 * 3)
+        self.phase
+            .is_none_or(|phase| (now + phase) % CHURN_PERIOD < CHURN_PERIOD / 4 * 3)
     }
 }
 
@@ -137,7 +138,10 @@ impl World {
     pub fn new(mut random: Random, peers: Vec<Peer>, office_size: usize) -> Self {
         let uplinks_free_at = vec![0; peers.len().div_ceil(office_size)];
         let mut id = |_| ChunkId::from_body(&random.bytes(8));
-        let files = uplinks_free_at.iter().map(|_| std::array::from_fn(&mut id)).collect();
+        let files = uplinks_free_at
+            .iter()
+            .map(|_| std::array::from_fn(&mut id))
+            .collect();
         let [moved_bytes, server_chunks, stuck, now] = [0; 4];
         Self {
             peers,
@@ -158,11 +162,17 @@ impl World {
     /// Runs until nothing is left to do.
     pub fn run(&mut self) {
         let mut calls: Vec<Option<Call>> = (0..self.peers.len() * CALLS).map(|_| None).collect();
-        let starts = (0..calls.len()).filter_map(|at| Some(Reverse((self.peers[at / CALLS].start?, at))));
+        let starts =
+            (0..calls.len()).filter_map(|at| Some(Reverse((self.peers[at / CALLS].start?, at))));
         let mut events: BinaryHeap<_> = starts.collect();
-        while let Some(Reverse((now, at))) = events.pop().filter(|Reverse((now, _))| *now < TIME_LIMIT) {
+        while let Some(Reverse((now, at))) =
+            events.pop().filter(|Reverse((now, _))| *now < TIME_LIMIT)
+        {
             self.now = now;
-            events.extend(self.step(at / CALLS, &mut calls[at]).map(|next| Reverse((next, at))));
+            events.extend(
+                self.step(at / CALLS, &mut calls[at])
+                    .map(|next| Reverse((next, at))),
+            );
         }
     }
 
@@ -170,10 +180,18 @@ impl World {
     fn step(&mut self, peer_index: usize, slot: &mut Option<Call>) -> Option<u64> {
         let Some(call) = slot else {
             *slot = self.begin_call(peer_index);
-            let wait = if slot.is_some() { 0 } else { 20 * MS + self.now / 100 };
+            let wait = if slot.is_some() {
+                0
+            } else {
+                20 * MS + self.now / 100
+            };
             return (self.peers[peer_index].stored_chunks != u64::MAX).then_some(self.now + wait);
         };
-        let Some(mut request) = call.request.take().or_else(|| self.begin_request(peer_index, call)) else {
+        let Some(mut request) = call
+            .request
+            .take()
+            .or_else(|| self.begin_request(peer_index, call))
+        else {
             self.peers[peer_index].requested &= !bitmask(call.chunks.iter().copied());
             *slot = None;
             return Some(self.now + MS);
@@ -203,9 +221,15 @@ impl World {
         }
         let is_focused = std::mem::take(&mut peer.is_focused);
         let chunks = (0..CHUNKS).filter(|chunk| unrequested >> chunk & 1 == 1);
-        let chunks: Vec<usize> = chunks.take(if is_focused { CHUNKS } else { BATCH }).collect();
+        let chunks: Vec<usize> = chunks
+            .take(if is_focused { CHUNKS } else { BATCH })
+            .collect();
         peer.requested |= bitmask(chunks.iter().copied());
-        let mut wanted = if is_focused { WantedChunks::focused } else { WantedChunks::new }(chunks.len());
+        let mut wanted = if is_focused {
+            WantedChunks::focused
+        } else {
+            WantedChunks::new
+        }(chunks.len());
         let first = peer_index - peer_index % self.office_size;
         for other in (peer_index + 1..first + self.office_size).chain(first..peer_index) {
             if self.peers[other].is_online(self.now) {
@@ -224,18 +248,27 @@ impl World {
 
     /// Returns the chunks that a peer's Bloom filter claims.
     fn claimed(&mut self, peer_index: usize) -> u64 {
-        let Peer { kind, stored_chunks, filter, .. } = self.peers[peer_index];
+        let Peer {
+            kind,
+            stored_chunks,
+            filter,
+            ..
+        } = self.peers[peer_index];
         match filter {
             _ if self.flaw == Flaw::NoBloomFilters => 0,
             _ if kind != Kind::Honest => u64::MAX,
-            Some((claimed, had, at)) if had == stored_chunks || self.now < at + MAX_FILTER_AGE => claimed,
+            Some((claimed, had, at)) if had == stored_chunks || self.now < at + MAX_FILTER_AGE => {
+                claimed
+            }
             _ => {
                 let bytes =
-                    BloomFilter::from_ids(&self.ids_in(peer_index, stored_chunks), self.salt()).to_bytes();
+                    BloomFilter::from_ids(&self.ids_in(peer_index, stored_chunks), self.salt())
+                        .to_bytes();
                 self.moved_bytes += REQUEST_BYTES + bytes.len() as u64;
                 let filter = BloomFilter::from_bytes(&bytes).expect("the summary is valid");
                 let file = &self.files[peer_index / self.office_size];
-                let claimed = bitmask((0..CHUNKS).filter(|chunk| filter.may_contain(&file[*chunk])));
+                let claimed =
+                    bitmask((0..CHUNKS).filter(|chunk| filter.may_contain(&file[*chunk])));
                 self.peers[peer_index].filter = Some((claimed, stored_chunks, self.now));
                 claimed
             }
@@ -246,7 +279,9 @@ impl World {
         if call.rounds_left == Some(0) {
             return None;
         }
-        let part = self.peers[peer_index].sources.next_part(Tick(self.now), &mut call.wanted)?;
+        let part = self.peers[peer_index]
+            .sources
+            .next_part(Tick(self.now), &mut call.wanted)?;
         let mut remaining = part.chunks.clone();
         let mut outcome = PartOutcome::Complete;
         self.moved_bytes += REQUEST_BYTES + 36 * remaining.len() as u64;
@@ -257,17 +292,29 @@ impl World {
             let missing = self.ids_in(peer_index, !self.peers[peer_index].stored_chunks);
             let round = FocusRound::new(&file, &missing, &mut || self.salt());
             self.moved_bytes += round.filter.to_bytes().len() as u64;
-            remaining = (0..ids.len()).filter(|at| !round.filter.may_contain(&ids[*at])).collect();
+            remaining = (0..ids.len())
+                .filter(|at| !round.filter.may_contain(&ids[*at]))
+                .collect();
             outcome = round.outcome(&part, &ids);
             self.stuck += u64::from(*rounds == 0 && round.visible_missing == 0);
         }
-        if let Some(peer) = self.peers.get(part.source.0 as usize).filter(|peer| peer.kind == Kind::Honest) {
+        if let Some(peer) = self
+            .peers
+            .get(part.source.0 as usize)
+            .filter(|peer| peer.kind == Kind::Honest)
+        {
             remaining.retain(|at| peer.stored_chunks >> call.chunks[*at] & 1 == 1);
         }
         remaining.reverse();
         let limit = part.timeout.filter(|_| self.flaw != Flaw::NoTimeout);
         let deadline = limit.map_or(TIME_LIMIT, |limit| Tick(self.now).after(limit).0);
-        Some(Request { part, deadline, remaining, outcome, arrives_at: None })
+        Some(Request {
+            part,
+            deadline,
+            remaining,
+            outcome,
+            arrives_at: None,
+        })
     }
 
     /// Receives the chunk that is due and starts sending the next one. Returns the time of the next event, or
@@ -280,7 +327,10 @@ impl World {
     ) -> Result<u64, PartOutcome> {
         let now = self.now;
         let from = request.part.source.0 as usize;
-        let source = self.peers.get(from).map(|peer| (peer.kind, peer.is_online(now)));
+        let source = self
+            .peers
+            .get(from)
+            .map(|peer| (peer.kind, peer.is_online(now)));
         let (kind, is_there) = source.unwrap_or((Kind::Honest, true));
         if !self.peers[peer_index].is_online(now) || !is_there {
             return Err(PartOutcome::Failed);
@@ -303,12 +353,17 @@ impl World {
             let peer = &mut self.peers[peer_index];
             peer.stored_chunks |= 1 << call.chunks[at];
             peer.done_at = now;
-            peer.sources.record_arrival(Tick(now), &mut call.wanted, &request.part, at);
+            peer.sources
+                .record_arrival(Tick(now), &mut call.wanted, &request.part, at);
         }
         if request.remaining.is_empty() {
             return Err(request.outcome);
         }
-        let arrives_at = if kind == Kind::Silent { u64::MAX } else { self.send(peer_index, from) };
+        let arrives_at = if kind == Kind::Silent {
+            u64::MAX
+        } else {
+            self.send(peer_index, from)
+        };
         request.arrives_at = Some(arrives_at);
         Ok(arrives_at.min(request.deadline))
     }
@@ -317,9 +372,11 @@ impl World {
     fn send(&mut self, to: usize, from: usize) -> u64 {
         let (free_at, pace, sent) = match self.peers.get_mut(from) {
             Some(peer) => (&mut peer.free_at, peer.pace, &mut peer.sent_chunks),
-            None => {
-                (&mut self.uplinks_free_at[to / self.office_size], self.server_pace, &mut self.server_chunks)
-            }
+            None => (
+                &mut self.uplinks_free_at[to / self.office_size],
+                self.server_pace,
+                &mut self.server_chunks,
+            ),
         };
         *sent += 1;
         self.moved_bytes += CHUNK_BYTES;
@@ -329,11 +386,18 @@ impl World {
 
     fn ids_in(&self, peer: usize, set: u64) -> Vec<ChunkId> {
         let file = &self.files[peer / self.office_size];
-        (0..CHUNKS).filter(|chunk| set >> chunk & 1 == 1).map(|chunk| file[chunk]).collect()
+        (0..CHUNKS)
+            .filter(|chunk| set >> chunk & 1 == 1)
+            .map(|chunk| file[chunk])
+            .collect()
     }
 
     fn salt(&mut self) -> [u8; 16] {
-        let number = if self.flaw == Flaw::ConstantSalt { 0 } else { self.random.next() };
+        let number = if self.flaw == Flaw::ConstantSalt {
+            0
+        } else {
+            self.random.next()
+        };
         u128::from(number).to_le_bytes()
     }
 }

@@ -3,8 +3,8 @@
 use super::world::{World, requested};
 use larder_core::ErrorKind;
 use larder_policy::plan::{
-    JobId, JobOutcome, MAX_HASH_MISMATCHES, PlannerAction, PlannerEvent, PlannerSettings, RequestFailure,
-    RequestId, Urgency,
+    JobId, JobOutcome, MAX_HASH_MISMATCHES, PlannerAction, PlannerEvent, PlannerSettings,
+    RequestFailure, RequestId, Urgency,
 };
 use larder_policy::retry;
 use std::time::Duration;
@@ -18,8 +18,14 @@ fn failed_chunk_is_retried_before_later_chunks() {
     world.transfer(1, requested(5), 0..9);
     assert_eq!(world.started_chunks(), [0, 1, 2]);
     world.fail(RequestId(1), SERVER_DOWN, u32::MAX);
-    assert!(world.started_chunks().is_empty(), "no request during the back-off");
-    assert_eq!(world.planner.wake_at(), Some(world.now.after(retry::BASE_DELAY)));
+    assert!(
+        world.started_chunks().is_empty(),
+        "no request during the back-off"
+    );
+    assert_eq!(
+        world.planner.wake_at(),
+        Some(world.now.after(retry::BASE_DELAY))
+    );
     world.pass(retry::BASE_DELAY);
     assert!(world.started_chunks().is_empty(), "the window is halved");
     world.handle(PlannerEvent::Arrived(RequestId(2)));
@@ -36,7 +42,9 @@ fn simultaneous_failures_count_as_one() {
         let started = world.started();
         assert_eq!(started.len(), if round == 0 { 3 } else { 1 });
         let start = world.now;
-        started.iter().for_each(|request| world.fail(request.id, SERVER_DOWN, u32::MAX));
+        started
+            .iter()
+            .for_each(|request| world.fail(request.id, SERVER_DOWN, u32::MAX));
         assert_eq!(world.started(), []);
         world.now = world.planner.wake_at().expect("a retry is scheduled");
         // The planner also wakes when a chunk's own backoff expires, but the chunk must still wait for the
@@ -64,10 +72,19 @@ fn readers_honor_retry_after_but_back_off_at_most_2_s() {
         }
     }
     world.transfer(100, Urgency::Reader, [100]);
-    assert_eq!(world.planner.wake_at(), Some(world.now.after(retry::MAX_URGENT_DELAY)));
+    assert_eq!(
+        world.planner.wake_at(),
+        Some(world.now.after(retry::MAX_URGENT_DELAY))
+    );
     world.pass(retry::MAX_URGENT_DELAY);
     let request = world.started()[0];
-    world.fail(request.id, RequestFailure::Unavailable { retry_after: Some(20 * SECOND) }, 0);
+    world.fail(
+        request.id,
+        RequestFailure::Unavailable {
+            retry_after: Some(20 * SECOND),
+        },
+        0,
+    );
     world.pass(19 * SECOND);
     assert_eq!(world.started(), []);
     world.pass(SECOND);
@@ -89,7 +106,8 @@ fn reader_shortens_its_chunks_backoff() {
     world.transfer(2, Urgency::Reader, [1]);
     assert_eq!(world.started(), []);
     assert!(
-        world.planner.wake_at().expect("a retry is scheduled") <= world.now.after(retry::MAX_URGENT_DELAY)
+        world.planner.wake_at().expect("a retry is scheduled")
+            <= world.now.after(retry::MAX_URGENT_DELAY)
     );
 }
 
@@ -131,7 +149,10 @@ fn repeated_hash_mismatches_fail_the_job() {
         request = world.started()[0].id;
     }
     world.fail(request, RequestFailure::HashMismatch, 0);
-    assert_eq!(world.finished_jobs(), [(1, JobOutcome::Corrupt), (2, JobOutcome::Corrupt)]);
+    assert_eq!(
+        world.finished_jobs(),
+        [(1, JobOutcome::Corrupt), (2, JobOutcome::Corrupt)]
+    );
     assert_eq!(world.planner.stats().chunks, 0);
 }
 
@@ -164,7 +185,10 @@ fn full_disk_fails_requested_jobs_but_not_reads() {
     let started = world.started();
     assert_eq!(started.len(), 2);
     world.handle(PlannerEvent::NotStored(started[0].id, ErrorKind::NoSpace));
-    assert_eq!(world.finished_jobs(), [(2, JobOutcome::Rejected(ErrorKind::NoSpace))]);
+    assert_eq!(
+        world.finished_jobs(),
+        [(2, JobOutcome::Rejected(ErrorKind::NoSpace))]
+    );
     world.handle(PlannerEvent::NotStored(started[1].id, ErrorKind::NoSpace));
     assert_eq!(world.finished_jobs(), [(1, JobOutcome::Done)]);
     assert_eq!(world.planner.stats(), Default::default());
@@ -172,7 +196,10 @@ fn full_disk_fails_requested_jobs_but_not_reads() {
 
 #[test]
 fn retried_chunk_does_not_join_a_call_already_sent() {
-    let mut world = World::with_settings(PlannerSettings { batch_size: 3, ..PlannerSettings::default() });
+    let mut world = World::with_settings(PlannerSettings {
+        batch_size: 3,
+        ..PlannerSettings::default()
+    });
     world.transfer(1, requested(5), [1]);
     let first = world.started()[0].id;
     world.fail(first, RequestFailure::HashMismatch, u32::MAX);
@@ -185,12 +212,25 @@ fn retried_chunk_does_not_join_a_call_already_sent() {
 
 #[test]
 fn chunks_of_a_corrupt_call_are_retried_individually() {
-    let mut world = World::with_settings(PlannerSettings { batch_size: 3, ..PlannerSettings::default() });
+    let mut world = World::with_settings(PlannerSettings {
+        batch_size: 3,
+        ..PlannerSettings::default()
+    });
     world.transfer(1, requested(5), [1, 2, 3]);
     let started = world.started();
-    assert!(started.iter().all(|request| request.call_id == started[0].id), "{started:?}");
-    started.iter().for_each(|request| world.fail(request.id, RequestFailure::HashMismatch, u32::MAX));
+    assert!(
+        started
+            .iter()
+            .all(|request| request.call_id == started[0].id),
+        "{started:?}"
+    );
+    started
+        .iter()
+        .for_each(|request| world.fail(request.id, RequestFailure::HashMismatch, u32::MAX));
     world.pass(retry::BASE_DELAY);
     let retried = world.started();
-    assert!(retried.len() > 1 && retried.iter().all(|request| request.call_id == request.id), "{retried:?}");
+    assert!(
+        retried.len() > 1 && retried.iter().all(|request| request.call_id == request.id),
+        "{retried:?}"
+    );
 }

@@ -3,8 +3,8 @@
 use super::world::{chunk, number, requested, transfer};
 use larder_core::{ErrorKind, NodeId};
 use larder_policy::plan::{
-    JobId, JobOutcome, MAX_IN_FLIGHT, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestFailure,
-    RequestId, TransferRequest, Urgency,
+    JobId, JobOutcome, MAX_IN_FLIGHT, Planner, PlannerAction, PlannerEvent, PlannerSettings,
+    RequestFailure, RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{Tick, TransferScope, retry};
 use larder_testkit::property_config;
@@ -14,7 +14,13 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Submit { job: u64, urgency: u8, chunks: u16, wait_ms: Option<u64>, ttl_ms: Option<u64> },
+    Submit {
+        job: u64,
+        urgency: u8,
+        chunks: u16,
+        wait_ms: Option<u64>,
+        ttl_ms: Option<u64>,
+    },
     Reprioritize(u64, u8),
     Pause(u8, bool),
     Cancel(u64),
@@ -98,7 +104,11 @@ impl Machine {
     /// paused.
     fn rank(&self, chunk: u32) -> Option<u8> {
         let wants = |job: &&Job| job.missing.contains(&chunk);
-        self.jobs.values().filter(wants).filter_map(|job| self.effective_rank(job)).min()
+        self.jobs
+            .values()
+            .filter(wants)
+            .filter_map(|job| self.effective_rank(job))
+            .min()
     }
 
     fn admits(&self, rank: u8) -> bool {
@@ -106,7 +116,10 @@ impl Machine {
     }
 
     fn wanted(&self) -> BTreeSet<u32> {
-        self.jobs.values().flat_map(|job| job.missing.iter().copied()).collect()
+        self.jobs
+            .values()
+            .flat_map(|job| job.missing.iter().copied())
+            .collect()
     }
 
     fn is_in_flight(&self, chunk: u32) -> bool {
@@ -122,19 +135,28 @@ impl Machine {
                     let rank = self.rank(chunk).expect("an active job wants the chunk");
                     assert_eq!(request.urgency, urgency_for_rank(rank));
                     assert!(self.admits(rank), "{request:?} may not start now");
-                    assert!(!self.is_in_flight(chunk), "{request:?} is already in flight");
+                    assert!(
+                        !self.is_in_flight(chunk),
+                        "{request:?} is already in flight"
+                    );
                     for other in self.wanted() {
                         let is_higher = self.rank(other).is_some_and(|other| other < rank);
-                        let may_wait = self.retrying_until.get(&other).is_some_and(|until| *until > self.now);
+                        let may_wait = self
+                            .retrying_until
+                            .get(&other)
+                            .is_some_and(|until| *until > self.now);
                         assert!(
                             !is_higher || may_wait || self.is_in_flight(other),
                             "{request:?} before chunk {other}"
                         );
                     }
-                    self.in_flight.insert(request.id, (chunk, rank, request.call_id));
+                    self.in_flight
+                        .insert(request.id, (chunk, rank, request.call_id));
                     self.check_calls();
                 }
-                PlannerAction::Abandon(request) => _ = self.in_flight.remove(&request).expect("in flight"),
+                PlannerAction::Abandon(request) => {
+                    _ = self.in_flight.remove(&request).expect("in flight")
+                }
                 PlannerAction::Reprioritize(request, urgency) => {
                     let (chunk, _, call_id) = self.in_flight[&request];
                     let rank = self.rank(chunk).expect("an active job wants the chunk");
@@ -143,10 +165,18 @@ impl Machine {
                 }
                 PlannerAction::Finished(id, outcome) => {
                     let job = self.jobs.remove(&id.0).expect("the job exists");
-                    let expired = job.ttl.is_some_and(|ttl| job.last_progress_at.after(ttl) <= self.now);
+                    let expired = job
+                        .ttl
+                        .is_some_and(|ttl| job.last_progress_at.after(ttl) <= self.now);
                     let timed_out = job.deadline.is_some_and(|deadline| deadline <= self.now);
-                    let expected = job.expected_outcome.or(timed_out.then_some(JobOutcome::TimedOut));
-                    assert_eq!(Some(outcome), expected.or(expired.then_some(JobOutcome::Expired)), "{id:?}");
+                    let expected = job
+                        .expected_outcome
+                        .or(timed_out.then_some(JobOutcome::TimedOut));
+                    assert_eq!(
+                        Some(outcome),
+                        expected.or(expired.then_some(JobOutcome::Expired)),
+                        "{id:?}"
+                    );
                 }
             }
         }
@@ -167,25 +197,47 @@ impl Machine {
     fn check_calls(&self) {
         let calls = self.calls();
         assert!(calls.len() <= MAX_IN_FLIGHT);
-        assert!(calls.values().all(|ranks| ranks.len() <= self.settings.batch_size));
-        let bulk = calls.values().filter(|ranks| ranks.iter().any(|rank| *rank > 0)).count();
+        assert!(
+            calls
+                .values()
+                .all(|ranks| ranks.len() <= self.settings.batch_size)
+        );
+        let bulk = calls
+            .values()
+            .filter(|ranks| ranks.iter().any(|rank| *rank > 0))
+            .count();
         assert!(bulk < MAX_IN_FLIGHT, "no call is reserved for readers");
     }
 
     fn check(&self) {
         for (chunk, rank, _) in self.in_flight.values() {
-            assert_eq!(self.rank(*chunk), Some(*rank), "chunk {chunk} in flight as {rank}");
-            assert!(self.admits(*rank), "chunk {chunk} is in flight but may not run now");
+            assert_eq!(
+                self.rank(*chunk),
+                Some(*rank),
+                "chunk {chunk} in flight as {rank}"
+            );
+            assert!(
+                self.admits(*rank),
+                "chunk {chunk} is in flight but may not run now"
+            );
         }
         for (id, job) in &self.jobs {
             let is_over = job.deadline.is_some_and(|deadline| deadline <= self.now)
-                || job.ttl.is_some_and(|ttl| job.last_progress_at.after(ttl) <= self.now);
+                || job
+                    .ttl
+                    .is_some_and(|ttl| job.last_progress_at.after(ttl) <= self.now);
             assert!(
                 job.expected_outcome.is_none() && !is_over && !job.missing.is_empty(),
                 "job {id} did not end"
             );
-            let progress = self.planner.progress(JobId(*id), self.now).expect("the job exists");
-            assert_eq!(progress.total.chunks - progress.done.chunks, job.missing.len() as u64);
+            let progress = self
+                .planner
+                .progress(JobId(*id), self.now)
+                .expect("the job exists");
+            assert_eq!(
+                progress.total.chunks - progress.done.chunks,
+                job.missing.len() as u64
+            );
         }
         let stats = self.planner.stats();
         assert_eq!(
@@ -193,17 +245,27 @@ impl Machine {
             (self.jobs.len(), self.wanted().len(), self.calls().len())
         );
         let wake_at = self.planner.wake_at();
-        assert!(wake_at.is_none_or(|at| at > self.now), "a busy loop: {wake_at:?} at {:?}", self.now);
+        assert!(
+            wake_at.is_none_or(|at| at > self.now),
+            "a busy loop: {wake_at:?} at {:?}",
+            self.now
+        );
         for chunk in self.wanted() {
             let may_start = self.rank(chunk).is_some_and(|rank| self.admits(rank));
             let is_idle = self.in_flight.is_empty();
-            assert!(!may_start || !is_idle || wake_at.is_some(), "chunk {chunk} waits without a wake-up");
+            assert!(
+                !may_start || !is_idle || wake_at.is_some(),
+                "chunk {chunk} waits without a wake-up"
+            );
         }
     }
 
     fn fail_jobs_wanting(&mut self, chunk: u32, outcome: JobOutcome) {
         let wants = |job: &&mut Job| job.missing.contains(&chunk);
-        self.jobs.values_mut().filter(wants).for_each(|job| job.expected_outcome = Some(outcome));
+        self.jobs
+            .values_mut()
+            .filter(wants)
+            .for_each(|job| job.expected_outcome = Some(outcome));
     }
 
     fn transfer(&mut self, job: u64, rank: u8, chunks: u16, wait: [Option<u64>; 2]) {
@@ -217,7 +279,9 @@ impl Machine {
             ttl,
             ..transfer(job, urgency_for_rank(rank), missing.iter().copied())
         };
-        let accepted = self.planner.handle(self.now, PlannerEvent::TransferRequest(transfer));
+        let accepted = self
+            .planner
+            .handle(self.now, PlannerEvent::TransferRequest(transfer));
         assert_eq!(accepted.is_err(), self.jobs.contains_key(&job));
         if accepted.is_ok() {
             let expected_outcome = missing.is_empty().then_some(JobOutcome::Done);
@@ -238,7 +302,10 @@ impl Machine {
 
     fn pick_request(&self, index: u8) -> Option<(RequestId, u32)> {
         let count = self.in_flight.len().max(1);
-        self.in_flight.iter().nth(usize::from(index) % count).map(|(id, (chunk, ..))| (*id, *chunk))
+        self.in_flight
+            .iter()
+            .nth(usize::from(index) % count)
+            .map(|(id, (chunk, ..))| (*id, *chunk))
     }
 
     fn arrive(&mut self, chunk: u32) {
@@ -260,7 +327,8 @@ impl Machine {
             }
             Step::Fail(_, failure_kind, jitter) => {
                 self.in_flight.remove(&request);
-                self.retrying_until.insert(chunk, self.now.after(retry::MAX_DELAY));
+                self.retrying_until
+                    .insert(chunk, self.now.after(retry::MAX_DELAY));
                 let retry_after = (failure_kind == 1).then_some(Duration::from_secs(7));
                 let failure = match failure_kind {
                     0..=4 => RequestFailure::Unavailable { retry_after },
@@ -278,7 +346,13 @@ impl Machine {
 
     fn apply(&mut self, step: &Step) {
         let event = match *step {
-            Step::Submit { job, urgency, chunks, wait_ms, ttl_ms } => {
+            Step::Submit {
+                job,
+                urgency,
+                chunks,
+                wait_ms,
+                ttl_ms,
+            } => {
                 return self.transfer(job, urgency, chunks, [wait_ms, ttl_ms]);
             }
             Step::Reprioritize(id, rank) => {
@@ -301,7 +375,11 @@ impl Machine {
                     }
                     _ => self.is_paused = is_paused,
                 }
-                if is_paused { PlannerEvent::Pause(scope) } else { PlannerEvent::Resume(scope) }
+                if is_paused {
+                    PlannerEvent::Pause(scope)
+                } else {
+                    PlannerEvent::Resume(scope)
+                }
             }
             Step::Cancel(id) => {
                 if let Some(job) = self.jobs.get_mut(&id) {
@@ -310,13 +388,17 @@ impl Machine {
                 PlannerEvent::Cancel(JobId(id))
             }
             Step::Arrive(index) | Step::Fail(index, ..) => {
-                let Some((request, chunk)) = self.pick_request(index) else { return };
+                let Some((request, chunk)) = self.pick_request(index) else {
+                    return;
+                };
                 self.respond(step, request, chunk)
             }
             Step::Store(index) => {
                 let wanted = self.wanted();
                 let stored = wanted.iter().nth(usize::from(index) % wanted.len().max(1));
-                let Some(stored) = stored.copied() else { return };
+                let Some(stored) = stored.copied() else {
+                    return;
+                };
                 self.arrive(stored);
                 self.retrying_until.remove(&stored);
                 PlannerEvent::Stored(chunk(stored))
@@ -326,7 +408,11 @@ impl Machine {
                 if is_online {
                     self.retrying_until.clear();
                 }
-                if is_online { PlannerEvent::Online } else { PlannerEvent::Offline }
+                if is_online {
+                    PlannerEvent::Online
+                } else {
+                    PlannerEvent::Offline
+                }
             }
             Step::BlockReaders(blocks_readers) => {
                 self.settings.pause_blocks_readers = blocks_readers;
@@ -335,7 +421,9 @@ impl Machine {
             Step::Advance(ms) => return self.now = self.now.after(Duration::from_millis(ms)),
             Step::AdvanceToWake => return self.now = self.planner.wake_at().unwrap_or(self.now),
         };
-        self.planner.handle(self.now, event).expect("only new jobs can be rejected");
+        self.planner
+            .handle(self.now, event)
+            .expect("only new jobs can be rejected");
     }
 
     /// Resumes everything and completes all requests. Every job must finish.
@@ -353,14 +441,21 @@ impl Machine {
                 self.apply(&Step::AdvanceToWake);
             }
         }
-        assert_eq!(self.planner.stats().chunks + self.planner.stats().jobs, 0, "a job did not end");
+        assert_eq!(
+            self.planner.stats().chunks + self.planner.stats().jobs,
+            0,
+            "a job did not end"
+        );
         assert_eq!(self.planner.stats().waiting, 0);
         assert_eq!(self.planner.wake_at(), None);
     }
 }
 
 fn run_history(batch_size: usize, steps: &[Step]) {
-    let settings = PlannerSettings { batch_size, ..PlannerSettings::default() };
+    let settings = PlannerSettings {
+        batch_size,
+        ..PlannerSettings::default()
+    };
     let mut machine = Machine {
         planner: Planner::new(settings),
         now: Tick(1),

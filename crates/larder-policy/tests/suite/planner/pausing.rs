@@ -3,7 +3,8 @@
 use super::world::{World, chunk, number, requested, transfer};
 use larder_core::ErrorKind;
 use larder_policy::plan::{
-    JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest, Urgency,
+    JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest,
+    Urgency,
 };
 use larder_policy::{TransferScope, TransferState};
 use std::time::Duration;
@@ -11,7 +12,11 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn state(world: &World, job: u64) -> TransferState {
-    world.planner.progress(JobId(job), world.now).expect("the job exists").state
+    world
+        .planner
+        .progress(JobId(job), world.now)
+        .expect("the job exists")
+        .state
 }
 
 #[test]
@@ -30,10 +35,20 @@ fn paused_job_stops_and_resumes_where_it_was() {
             _ => None,
         })
         .collect();
-    assert_eq!(actions[..2], [PlannerAction::Abandon(started[1].id), PlannerAction::Abandon(started[2].id)]);
+    assert_eq!(
+        actions[..2],
+        [
+            PlannerAction::Abandon(started[1].id),
+            PlannerAction::Abandon(started[2].id)
+        ]
+    );
     assert_eq!(
         (starts, state(&world, 1), state(&world, 2)),
-        (vec![10, 11], TransferState::Paused, TransferState::InProgress)
+        (
+            vec![10, 11],
+            TransferState::Paused,
+            TransferState::InProgress
+        )
     );
     (4..6).for_each(|request| world.handle(PlannerEvent::Arrived(RequestId(request))));
     assert_eq!(world.finished_jobs(), [(2, JobOutcome::Done)]);
@@ -48,14 +63,23 @@ fn chunks_that_arrive_after_a_pause_are_not_requested_again() {
     world.transfer(1, requested(5), 0..2);
     assert_eq!(world.started().len(), 2);
     world.handle(PlannerEvent::Pause(TransferScope::All));
-    assert_eq!(world.actions(), [PlannerAction::Abandon(RequestId(2)), PlannerAction::Abandon(RequestId(1))]);
+    assert_eq!(
+        world.actions(),
+        [
+            PlannerAction::Abandon(RequestId(2)),
+            PlannerAction::Abandon(RequestId(1))
+        ]
+    );
     world.handle(PlannerEvent::Stored(chunk(0)));
     world.handle(PlannerEvent::Resume(TransferScope::All));
     assert_eq!(world.started_chunks(), [1]);
     world.handle(PlannerEvent::Stored(chunk(1)));
     assert_eq!(
         world.actions(),
-        [PlannerAction::Abandon(RequestId(3)), PlannerAction::Finished(JobId(1), JobOutcome::Done)]
+        [
+            PlannerAction::Abandon(RequestId(3)),
+            PlannerAction::Finished(JobId(1), JobOutcome::Done)
+        ]
     );
 }
 
@@ -66,7 +90,15 @@ fn paused_jobs_chunk_is_fetched_if_another_job_wants_it() {
     world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
     world.transfer(2, Urgency::Pin, [2, 3]);
     assert_eq!(world.run_to_completion(), [2, 3]);
-    assert_eq!(world.planner.progress(JobId(1), world.now).expect("job 1 exists").done.chunks, 1);
+    assert_eq!(
+        world
+            .planner
+            .progress(JobId(1), world.now)
+            .expect("job 1 exists")
+            .done
+            .chunks,
+        1
+    );
 }
 
 #[test]
@@ -79,10 +111,17 @@ fn pausing_everything_spares_readers_unless_configured() {
         world.transfer(1, Urgency::Readahead, [1]);
         world.handle(PlannerEvent::Pause(TransferScope::All));
         world.transfer(2, Urgency::Reader, [2]);
-        assert_eq!(world.started_chunks(), if blocks_readers { vec![] } else { vec![2] });
+        assert_eq!(
+            world.started_chunks(),
+            if blocks_readers { vec![] } else { vec![2] }
+        );
         assert_eq!(
             state(&world, 2),
-            if blocks_readers { TransferState::Paused } else { TransferState::InProgress }
+            if blocks_readers {
+                TransferState::Paused
+            } else {
+                TransferState::InProgress
+            }
         );
         world.handle(PlannerEvent::SetSettings(PlannerSettings {
             pause_blocks_readers: !blocks_readers,
@@ -101,8 +140,10 @@ fn pausing_everything_spares_readers_unless_configured() {
 
 #[test]
 fn paused_reader_continues_unless_configured() {
-    let mut world =
-        World::with_settings(PlannerSettings { pause_blocks_readers: true, ..PlannerSettings::default() });
+    let mut world = World::with_settings(PlannerSettings {
+        pause_blocks_readers: true,
+        ..PlannerSettings::default()
+    });
     world.transfer(1, Urgency::Reader, [1]);
     world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
     assert!(world.started_chunks().is_empty());
@@ -131,11 +172,20 @@ fn offline_starts_nothing_and_readers_time_out() {
     world.transfer(2, Urgency::Pin, [2]);
     assert_eq!(world.started().len(), 2);
     world.handle(PlannerEvent::Offline);
-    assert_eq!(world.actions(), [PlannerAction::Abandon(RequestId(2)), PlannerAction::Abandon(RequestId(1))]);
+    assert_eq!(
+        world.actions(),
+        [
+            PlannerAction::Abandon(RequestId(2)),
+            PlannerAction::Abandon(RequestId(1))
+        ]
+    );
     assert_eq!(world.planner.wake_at(), Some(world.now.after(30 * SECOND)));
     world.pass(30 * SECOND);
     assert_eq!(world.finished_jobs(), [(1, JobOutcome::TimedOut)]);
-    assert_eq!(JobOutcome::TimedOut.error_kind(), Some(ErrorKind::Unavailable));
+    assert_eq!(
+        JobOutcome::TimedOut.error_kind(),
+        Some(ErrorKind::Unavailable)
+    );
     assert_eq!(world.planner.wake_at(), None);
     world.handle(PlannerEvent::Online);
     assert_eq!(world.started_chunks(), [2]);

@@ -3,7 +3,8 @@
 use super::world::{SIZE_BYTES, World, chunk, number, requested, transfer};
 use larder_core::NodeId;
 use larder_policy::plan::{
-    ChunkRequest, JobId, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest, Urgency,
+    ChunkRequest, JobId, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest,
+    Urgency,
 };
 use larder_testkit::property_config;
 use proptest::prelude::*;
@@ -52,13 +53,22 @@ impl Connection {
 
     /// Requests chunks of a file whose node id is the job number.
     fn transfer(&mut self, job: u64, urgency: Urgency, numbers: Range<u32>) {
-        let chunks = numbers.map(|number| (chunk(number), (self.size_bytes)(number))).collect();
-        let request = TransferRequest { file: NodeId(job), chunks, ..transfer(job, urgency, []) };
+        let chunks = numbers
+            .map(|number| (chunk(number), (self.size_bytes)(number)))
+            .collect();
+        let request = TransferRequest {
+            file: NodeId(job),
+            chunks,
+            ..transfer(job, urgency, [])
+        };
         self.world.handle(PlannerEvent::TransferRequest(request));
     }
 
     fn is_finished(&self, job: u64) -> bool {
-        self.world.planner.progress(JobId(job), self.world.now).is_none()
+        self.world
+            .planner
+            .progress(JobId(job), self.world.now)
+            .is_none()
     }
 
     /// Sends until the job finishes. Returns the elapsed time.
@@ -79,12 +89,19 @@ impl Connection {
                 PlannerAction::Reprioritize(..) | PlannerAction::Finished(..) => {}
             }
         }
-        let (call_id, mut parts) =
-            self.responses.pop_front().expect("there is work, but nothing is requested");
+        let (call_id, mut parts) = self
+            .responses
+            .pop_front()
+            .expect("there is work, but nothing is requested");
         self.world.pass(self.block_time);
         parts[0].remaining_bytes = parts[0].remaining_bytes.saturating_sub(BLOCK_BYTES);
         if parts[0].remaining_bytes == 0
-            && let Some(Part { request, number, is_wanted, .. }) = parts.pop_front()
+            && let Some(Part {
+                request,
+                number,
+                is_wanted,
+                ..
+            }) = parts.pop_front()
         {
             self.world.handle(if is_wanted {
                 PlannerEvent::Arrived(request)
@@ -100,28 +117,47 @@ impl Connection {
         let number = number(request.chunk);
         *self.request_counts.entry(number).or_default() += 1;
         let remaining_bytes = (self.size_bytes)(number);
-        let part = Part { request: request.id, number, remaining_bytes, is_wanted: true };
-        match self.responses.iter_mut().find(|(call_id, _)| *call_id == request.call_id) {
+        let part = Part {
+            request: request.id,
+            number,
+            remaining_bytes,
+            is_wanted: true,
+        };
+        match self
+            .responses
+            .iter_mut()
+            .find(|(call_id, _)| *call_id == request.call_id)
+        {
             Some((_, parts)) => parts.push_back(part),
-            None => self.responses.push_back((request.call_id, VecDeque::from([part]))),
+            None => self
+                .responses
+                .push_back((request.call_id, VecDeque::from([part]))),
         }
     }
 
     fn abandon(&mut self, request: RequestId) {
         let mut parts = self.responses.iter_mut().flat_map(|(_, parts)| parts);
-        parts.find(|part| part.request == request).expect("the request is in flight").is_wanted = false;
+        parts
+            .find(|part| part.request == request)
+            .expect("the request is in flight")
+            .is_wanted = false;
         self.close_unwanted();
     }
 
     /// Closes the responses that have no wanted chunks left.
     fn close_unwanted(&mut self) {
-        self.responses.retain(|(_, parts)| parts.iter().any(|part| part.is_wanted));
+        self.responses
+            .retain(|(_, parts)| parts.iter().any(|part| part.is_wanted));
     }
 }
 
 #[test]
 fn an_urgent_file_waits_for_one_less_urgent_chunk() {
-    for (urgency, count) in [(Urgency::Reader, 1), (Urgency::Reader, 4), (requested(9), 6)] {
+    for (urgency, count) in [
+        (Urgency::Reader, 1),
+        (Urgency::Reader, 4),
+        (requested(9), 6),
+    ] {
         // Start the urgent job at different points in a chunk's transfer.
         for blocks in (640..704).step_by(5) {
             let mut connection = Connection::new(1, |_| SIZE_BYTES);
@@ -130,9 +166,17 @@ fn an_urgent_file_waits_for_one_less_urgent_chunk() {
             connection.transfer(2, urgency, 1000..1000 + count);
             let took = connection.finish(2);
             let at_most = Duration::from_millis(250) * (count + 1);
-            assert!(took <= at_most, "{took:?} for {count} chunks as {urgency:?}, after {blocks} pieces");
+            assert!(
+                took <= at_most,
+                "{took:?} for {count} chunks as {urgency:?}, after {blocks} pieces"
+            );
             connection.finish(1);
-            assert!(connection.request_counts.values().all(|requests| *requests <= 2));
+            assert!(
+                connection
+                    .request_counts
+                    .values()
+                    .all(|requests| *requests <= 2)
+            );
         }
     }
 }
@@ -145,23 +189,45 @@ fn read_during_a_fetch(mib_per_s: u32, size_bytes: fn(u32) -> u32) -> (u32, u32)
     (0..160).for_each(|_| connection.send());
     let mut reads = 0;
     while !connection.is_finished(1) {
-        connection.transfer(2 + u64::from(reads), Urgency::Reader, 1000 + reads..1001 + reads);
+        connection.transfer(
+            2 + u64::from(reads),
+            Urgency::Reader,
+            1000 + reads..1001 + reads,
+        );
         connection.finish(2 + u64::from(reads));
         reads += 1;
     }
-    (reads, connection.request_counts.values().map(|requests| requests - 1).sum())
+    (
+        reads,
+        connection
+            .request_counts
+            .values()
+            .map(|requests| requests - 1)
+            .sum(),
+    )
 }
 
 #[test]
 fn fetch_progresses_despite_constant_reads() {
     let (reads, repeated) = read_during_a_fetch(1, |_| SIZE_BYTES);
-    assert!(reads < 160 && repeated < 8, "{reads} reads, {repeated} chunks were requested again");
+    assert!(
+        reads < 160 && repeated < 8,
+        "{reads} reads, {repeated} chunks were requested again"
+    );
 }
 
 #[test]
 fn small_reads_and_fast_connections_abandon_nothing() {
     assert_eq!(read_during_a_fetch(16, |_| SIZE_BYTES).1, 0);
-    assert_eq!(read_during_a_fetch(1, |number| if number < 1000 { SIZE_BYTES } else { BLOCK_BYTES }).1, 0);
+    assert_eq!(
+        read_during_a_fetch(1, |number| if number < 1000 {
+            SIZE_BYTES
+        } else {
+            BLOCK_BYTES
+        })
+        .1,
+        0
+    );
 }
 
 fn urgency() -> impl Strategy<Value = Urgency> {

@@ -2,8 +2,8 @@
 
 use larder_core::{ChunkId, NodeId};
 use larder_policy::plan::{
-    ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, Priority,
-    RequestFailure, RequestId, TransferRequest, Urgency,
+    ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings,
+    Priority, RequestFailure, RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{Amount, Tick};
 use std::time::Duration;
@@ -26,13 +26,20 @@ pub fn requested(priority: u8) -> Urgency {
     Urgency::Requested(Priority::new(priority).expect("the priority is valid"))
 }
 
-pub fn transfer(job: u64, urgency: Urgency, chunks: impl IntoIterator<Item = u32>) -> TransferRequest {
+pub fn transfer(
+    job: u64,
+    urgency: Urgency,
+    chunks: impl IntoIterator<Item = u32>,
+) -> TransferRequest {
     TransferRequest {
         job: JobId(job),
         urgency,
         file: NodeId(1),
         may_share_call: false,
-        chunks: chunks.into_iter().map(|number| (chunk(number), SIZE_BYTES)).collect(),
+        chunks: chunks
+            .into_iter()
+            .map(|number| (chunk(number), SIZE_BYTES))
+            .collect(),
         already_local: Amount::default(),
         deadline: None,
         ttl: None,
@@ -50,15 +57,22 @@ impl World {
     }
 
     pub fn with_settings(settings: PlannerSettings) -> Self {
-        Self { planner: Planner::new(settings), now: Tick(1_000_000_000) }
+        Self {
+            planner: Planner::new(settings),
+            now: Tick(1_000_000_000),
+        }
     }
 
     pub fn handle(&mut self, event: PlannerEvent) {
-        self.planner.handle(self.now, event).expect("the event is accepted");
+        self.planner
+            .handle(self.now, event)
+            .expect("the event is accepted");
     }
 
     pub fn transfer(&mut self, job: u64, urgency: Urgency, chunks: impl IntoIterator<Item = u32>) {
-        self.handle(PlannerEvent::TransferRequest(transfer(job, urgency, chunks)));
+        self.handle(PlannerEvent::TransferRequest(transfer(
+            job, urgency, chunks,
+        )));
     }
 
     pub fn pass(&mut self, time: Duration) {
@@ -67,8 +81,13 @@ impl World {
 
     /// Returns all actions that are due now.
     pub fn actions(&mut self) -> Vec<PlannerAction> {
-        let actions: Vec<PlannerAction> = std::iter::from_fn(|| self.planner.poll(self.now)).collect();
-        assert!(self.planner.wake_at().is_none_or(|at| at > self.now), "a busy loop at {:?}", self.now);
+        let actions: Vec<PlannerAction> =
+            std::iter::from_fn(|| self.planner.poll(self.now)).collect();
+        assert!(
+            self.planner.wake_at().is_none_or(|at| at > self.now),
+            "a busy loop at {:?}",
+            self.now
+        );
         actions
     }
 
@@ -83,7 +102,10 @@ impl World {
 
     /// Returns the numbers of the chunks that start now.
     pub fn started_chunks(&mut self) -> Vec<u32> {
-        self.started().iter().map(|request| number(request.chunk)).collect()
+        self.started()
+            .iter()
+            .map(|request| number(request.chunk))
+            .collect()
     }
 
     /// Returns the jobs that finish now, with their outcomes.
@@ -92,7 +114,10 @@ impl World {
             PlannerAction::Finished(job, outcome) => Some((job.0, outcome)),
             _ => None,
         };
-        self.actions().into_iter().filter_map(finished_jobs).collect()
+        self.actions()
+            .into_iter()
+            .filter_map(finished_jobs)
+            .collect()
     }
 
     pub fn fail(&mut self, request: RequestId, failure: RequestFailure, jitter: u32) {
@@ -110,7 +135,9 @@ impl World {
                     in_flight.push_back(request.id);
                 }
             }
-            let Some(request) = in_flight.pop_front() else { return order };
+            let Some(request) = in_flight.pop_front() else {
+                return order;
+            };
             self.pass(Duration::from_millis(1));
             self.handle(PlannerEvent::Arrived(request));
         }

@@ -33,7 +33,8 @@ use tracing::Instrument;
 const TUS_RESUMABLE: &str = "tus-resumable";
 const TUS_VERSION: &str = "tus-version";
 const VERSION: &str = "1.0.0";
-const EXTENSIONS: &str = "creation,creation-with-upload,checksum,expiration,termination,concatenation";
+const EXTENSIONS: &str =
+    "creation,creation-with-upload,checksum,expiration,termination,concatenation";
 /// The media type of appended data.
 const OFFSET_MEDIA_TYPE: &str = "application/offset+octet-stream";
 /// A body without a checksum is stored in parts of at most this size, so a server that is killed loses at
@@ -73,7 +74,10 @@ pub(crate) fn describe(_: StreamedCall) -> PendingResponse {
         headers.insert(TUS_VERSION, header_value(VERSION));
         headers.insert("tus-extension", header_value(EXTENSIONS));
         headers.insert("tus-max-size", MAX_FILE_BYTES.into());
-        headers.insert("tus-checksum-algorithm", header_value(&request::hash_function_names()));
+        headers.insert(
+            "tus-checksum-algorithm",
+            header_value(&request::hash_function_names()),
+        );
         Ok(response)
     })
 }
@@ -103,31 +107,51 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     let CreationRequest { spec, partial_ids } =
         CreationRequest::from_request(&streamed.headers, &streamed.call.query()?)?;
     let checksum = Checksum::from_headers(&streamed.headers)?;
-    let StreamedCall { call, headers, body, queue, append_locks, .. } = streamed;
+    let StreamedCall {
+        call,
+        headers,
+        body,
+        queue,
+        append_locks,
+        ..
+    } = streamed;
     if !partial_ids.is_empty() {
         let id = start(&queue, &call, spec, partial_ids).await?;
-        let finished =
-            run_blocking(&queue, &call, move |services, caller| services.uploads().finish(caller, &id));
+        let finished = run_blocking(&queue, &call, move |services, caller| {
+            services.uploads().finish(caller, &id)
+        });
         return Ok(created_response(&call, &finished.await?));
     }
     let body = if body.is_end_stream() {
         None
     } else {
-        Some(BodyReader::new(&headers, body, OFFSET_MEDIA_TYPE, to_usize(spec.size_bytes))?)
+        Some(BodyReader::new(
+            &headers,
+            body,
+            OFFSET_MEDIA_TYPE,
+            to_usize(spec.size_bytes),
+        )?)
     };
     let id = start(&queue, &call, spec, partial_ids).await?;
     let append_lock = append_locks.acquire(&id).await?;
     let upload_id = id.clone();
     // Try to publish right away, because an empty file is already complete.
-    let status =
-        run_blocking(&queue, &call, move |services, caller| services.uploads().finish(caller, &upload_id))
-            .await;
+    let status = run_blocking(&queue, &call, move |services, caller| {
+        services.uploads().finish(caller, &upload_id)
+    })
+    .await;
     let stored = match (status, body) {
         (Ok(status), Some(body)) if status.received_bytes == 0 && status.published().is_none() => {
             let id = id.clone();
             let frame = Bytes::new();
-            let request =
-                AppendRequest { call: call.clone(), queue: queue.clone(), id, body, frame, append_lock };
+            let request = AppendRequest {
+                call: call.clone(),
+                queue: queue.clone(),
+                id,
+                body,
+                frame,
+                append_lock,
+            };
             request.store(0, checksum).await
         }
         // An earlier request with the same Idempotency-Key has already sent data. The client resumes after
@@ -137,8 +161,10 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
     if stored.is_err() && call.idempotent.is_none() {
         // Cancel the upload, because the client does not know its URL and cannot resume it. If canceling
         // fails, the upload expires eventually.
-        let _ =
-            run_blocking(&queue, &call, move |services, caller| services.uploads().cancel(caller, &id)).await;
+        let _ = run_blocking(&queue, &call, move |services, caller| {
+            services.uploads().cancel(caller, &id)
+        })
+        .await;
     }
     Ok(created_response(&call, &stored?))
 }
@@ -155,13 +181,20 @@ async fn start(
     let started = queue.call_checked(move || {
         let caller = call.require_caller()?;
         if caller.link().is_none() {
-            call.services.access().check(caller, &spec.project, ProjectAction::Write)?;
+            call.services
+                .access()
+                .check(caller, &spec.project, ProjectAction::Write)?;
         }
         let prepare = || match &partial_ids[..] {
             [] => call.services.uploads().start(caller, spec.clone()),
-            partial_ids => call.services.uploads().concatenate(caller, spec.clone(), partial_ids),
+            partial_ids => call
+                .services
+                .uploads()
+                .concatenate(caller, spec.clone(), partial_ids),
         };
-        create::create(&call, prepare, |upload| Reply::json(StatusCode::CREATED, &upload.id()))
+        create::create(&call, prepare, |upload| {
+            Reply::json(StatusCode::CREATED, &upload.id())
+        })
     });
     let id = started.await?.value()?;
     Ok(id.as_str().unwrap_or_default().into())
@@ -172,29 +205,53 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
     let offset = number(&streamed.headers, UPLOAD_OFFSET)?;
     let offset = offset.ok_or_else(|| Failure::invalid(UPLOAD_OFFSET, "missing"))?;
     let checksum = Checksum::from_headers(&streamed.headers)?;
-    let StreamedCall { call, headers, body, queue, append_locks, .. } = streamed;
+    let StreamedCall {
+        call,
+        headers,
+        body,
+        queue,
+        append_locks,
+        ..
+    } = streamed;
     let id: Arc<str> = call.param("id").into();
     let append_lock = lock_upload(&queue, &call, &append_locks).await?;
     let upload_id = id.clone();
-    let status =
-        run_blocking(&queue, &call, move |services, caller| services.uploads().status(caller, &upload_id))
-            .await?;
+    let status = run_blocking(&queue, &call, move |services, caller| {
+        services.uploads().status(caller, &upload_id)
+    })
+    .await?;
     // Skip this check for a concatenated upload. It accepts no data at all, so the request is rejected later
     // with a more specific error.
     if status.received_bytes != offset && status.upload.partial_ids.is_empty() {
         let message = format!("{UPLOAD_OFFSET}: expected {}", status.received_bytes);
-        return Err(Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, message));
+        return Err(Failure::new(
+            StatusCode::CONFLICT,
+            ErrorKind::Conflict,
+            message,
+        ));
     }
     let remaining_bytes = status.upload.size_bytes.saturating_sub(offset);
     let body = BodyReader::new(&headers, body, OFFSET_MEDIA_TYPE, to_usize(remaining_bytes))?;
-    let request = AppendRequest { call, queue, id, body, frame: Bytes::new(), append_lock };
+    let request = AppendRequest {
+        call,
+        queue,
+        id,
+        body,
+        frame: Bytes::new(),
+        append_lock,
+    };
     let status = request.store(offset, checksum).await?;
     Ok(offset_response(StatusCode::NO_CONTENT, &status))
 }
 
 async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> {
     check_version(&streamed.headers)?;
-    let StreamedCall { call, queue, append_locks, .. } = streamed;
+    let StreamedCall {
+        call,
+        queue,
+        append_locks,
+        ..
+    } = streamed;
     let _lock = lock_upload(&queue, &call, &append_locks).await?;
     // Publish the file first if it is complete, because a client that sees the final offset assumes that the
     // file is stored.
@@ -214,15 +271,27 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
     if upload.is_partial {
         headers.insert(UPLOAD_CONCAT, HeaderValue::from_static("partial"));
     } else if !upload.partial_ids.is_empty() {
-        let partial_paths: Vec<String> = upload.partial_ids.iter().map(|id| upload_path(&call, id)).collect();
-        headers.insert(UPLOAD_CONCAT, header_value(&format!("final;{}", partial_paths.join(" "))));
+        let partial_paths: Vec<String> = upload
+            .partial_ids
+            .iter()
+            .map(|id| upload_path(&call, id))
+            .collect();
+        headers.insert(
+            UPLOAD_CONCAT,
+            header_value(&format!("final;{}", partial_paths.join(" "))),
+        );
     }
     Ok(response)
 }
 
 async fn cancel_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure> {
     check_version(&streamed.headers)?;
-    let StreamedCall { call, queue, append_locks, .. } = streamed;
+    let StreamedCall {
+        call,
+        queue,
+        append_locks,
+        ..
+    } = streamed;
     let _lock = lock_upload(&queue, &call, &append_locks).await?;
     let shared_call = call.clone();
     run_blocking(&queue, &call, move |services, caller| {
@@ -238,9 +307,17 @@ impl AppendRequest {
     /// # Errors
     /// 460 if the body does not match `checksum`, and 400 if the connection breaks. Also errors from
     /// [`BodyWriter::push`] and [`larder_services::Uploads::finish`].
-    async fn store(mut self, mut offset: u64, checksum: Option<Checksum>) -> Result<UploadStatus, Failure> {
+    async fn store(
+        mut self,
+        mut offset: u64,
+        checksum: Option<Checksum>,
+    ) -> Result<UploadStatus, Failure> {
         // A checksum covers the whole body, so do not split the body into parts in that case.
-        let max_length = if checksum.is_some() { u64::MAX } else { MAX_PART_BYTES };
+        let max_length = if checksum.is_some() {
+            u64::MAX
+        } else {
+            MAX_PART_BYTES
+        };
         let function = checksum.as_ref().map(|checksum| checksum.function);
         loop {
             let id = self.id.clone();
@@ -257,7 +334,9 @@ impl AppendRequest {
             let hash = checksum.as_ref().map(|checksum| checksum.hash.clone());
             let id = self.id.clone();
             let stored = run_blocking(&self.queue, &self.call, move |services, caller| {
-                let Some(part) = received.into_sink()?.verify(hash.as_deref()) else { return Ok(None) };
+                let Some(part) = received.into_sink()?.verify(hash.as_deref()) else {
+                    return Ok(None);
+                };
                 part.store()?;
                 services.uploads().finish(caller, &id).map(Some)
             });
@@ -310,7 +389,11 @@ async fn lock_upload(
     .await?;
     if status.upload.part_bytes > 0 || status.upload.is_numbered {
         let message = "this upload has numbered chunks, which tus does not support";
-        return Err(Failure::new(StatusCode::NOT_FOUND, ErrorKind::NotFound, message));
+        return Err(Failure::new(
+            StatusCode::NOT_FOUND,
+            ErrorKind::NotFound,
+            message,
+        ));
     }
     Ok(append_locks.acquire(call.param("id")).await?)
 }
@@ -321,7 +404,9 @@ where
     W: Future<Output = Result<Response<Body>, Failure>> + Send + 'static,
 {
     let result = tokio::spawn(work.in_current_span()).await;
-    result.unwrap_or_else(|_| Err(Error::internal("the task that handled this request panicked").into()))
+    result.unwrap_or_else(|_| {
+        Err(Error::internal("the task that handled this request panicked").into())
+    })
 }
 
 /// Adds the `Tus-Resumable` header to a response.
@@ -330,26 +415,41 @@ async fn with_version(
 ) -> Result<Response<Body>, Failure> {
     match handler.await {
         Ok(mut response) => {
-            response.headers_mut().insert(TUS_RESUMABLE, header_value(VERSION));
+            response
+                .headers_mut()
+                .insert(TUS_RESUMABLE, header_value(VERSION));
             Ok(response)
         }
-        Err(failure) => Err(failure.header(HeaderName::from_static(TUS_RESUMABLE), header_value(VERSION))),
+        Err(failure) => Err(failure.header(
+            HeaderName::from_static(TUS_RESUMABLE),
+            header_value(VERSION),
+        )),
     }
 }
 
 fn check_version(headers: &HeaderMap) -> Result<(), Failure> {
-    if headers.get(TUS_RESUMABLE).is_some_and(|version| version == VERSION) {
+    if headers
+        .get(TUS_RESUMABLE)
+        .is_some_and(|version| version == VERSION)
+    {
         return Ok(());
     }
     let message = format!("Tus-Resumable: expected {VERSION}");
-    let failure = Failure::new(StatusCode::PRECONDITION_FAILED, ErrorKind::Unsupported, message);
+    let failure = Failure::new(
+        StatusCode::PRECONDITION_FAILED,
+        ErrorKind::Unsupported,
+        message,
+    );
     Err(failure.header(HeaderName::from_static(TUS_VERSION), header_value(VERSION)))
 }
 
 /// Returns the response to a creation request.
 fn created_response(call: &ApiCall, status: &UploadStatus) -> Response<Body> {
     let mut response = offset_response(StatusCode::CREATED, status);
-    response.headers_mut().insert(header::LOCATION, header_value(&upload_path(call, &status.upload.id())));
+    response.headers_mut().insert(
+        header::LOCATION,
+        header_value(&upload_path(call, &status.upload.id())),
+    );
     response
 }
 
@@ -366,7 +466,10 @@ fn offset_response(code: StatusCode, status: &UploadStatus) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(UPLOAD_OFFSET, status.received_bytes.into());
     if status.published().is_none() {
-        headers.insert("upload-expires", header_value(&time::rfc9110(status.upload.expires_at)));
+        headers.insert(
+            "upload-expires",
+            header_value(&time::rfc9110(status.upload.expires_at)),
+        );
     }
     response
 }
@@ -378,8 +481,12 @@ fn preempted() -> Failure {
 
 fn checksum_mismatch_error() -> Failure {
     let status = StatusCode::from_u16(CHECKSUM_MISMATCH).expect("a status has three digits");
-    Failure::new(status, ErrorKind::Invalid, "the data does not match its checksum")
-        .hint("send the data again")
+    Failure::new(
+        status,
+        ErrorKind::Invalid,
+        "the data does not match its checksum",
+    )
+    .hint("send the data again")
 }
 
 /// Converts `text` to a header value. The text is always ASCII, because it came from a header or consists of

@@ -17,8 +17,11 @@ pub(super) const UPLOAD_CONCAT: &str = "upload-concat";
 const UPLOAD_CHECKSUM: &str = "upload-checksum";
 
 /// Names of hash functions in the Upload-Checksum header.
-const FUNCTIONS: [(&str, HashFunction); 3] =
-    [("sha1", HashFunction::Sha1), ("sha256", HashFunction::Sha256), ("blake3", HashFunction::Blake3)];
+const FUNCTIONS: [(&str, HashFunction); 3] = [
+    ("sha1", HashFunction::Sha1),
+    ("sha256", HashFunction::Sha256),
+    ("blake3", HashFunction::Blake3),
+];
 
 /// The expected hash of a body.
 pub(super) struct Checksum {
@@ -39,14 +42,23 @@ impl Checksum {
     /// # Errors
     /// 400 if the hash function is unsupported or the hash is not base64.
     pub(super) fn from_headers(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
-        let Some(value) = text(headers, UPLOAD_CHECKSUM)? else { return Ok(None) };
+        let Some(value) = text(headers, UPLOAD_CHECKSUM)? else {
+            return Ok(None);
+        };
         let parsed = value.split_once(' ').and_then(|(name, hash)| {
-            let (_, function) = FUNCTIONS.iter().find(|(known, _)| name.eq_ignore_ascii_case(known))?;
-            Some(Self { function: *function, hash: STANDARD.decode(hash.trim()).ok()? })
+            let (_, function) = FUNCTIONS
+                .iter()
+                .find(|(known, _)| name.eq_ignore_ascii_case(known))?;
+            Some(Self {
+                function: *function,
+                hash: STANDARD.decode(hash.trim()).ok()?,
+            })
         });
         let invalid = || {
-            let reason =
-                format!("expected one of {}, a space, and the hash in base64", hash_function_names());
+            let reason = format!(
+                "expected one of {}, a space, and the hash in base64",
+                hash_function_names()
+            );
             Failure::invalid(UPLOAD_CHECKSUM, reason)
         };
         parsed.map(Some).ok_or_else(invalid)
@@ -73,15 +85,26 @@ impl CreationRequest {
         };
         let concat = text(headers, UPLOAD_CONCAT)?;
         let is_partial = concat == Some("partial");
-        let partial_ids: Vec<String> = match concat.and_then(|concat| concat.strip_prefix("final;")) {
+        let partial_ids: Vec<String> = match concat.and_then(|concat| concat.strip_prefix("final;"))
+        {
             Some(urls) => urls.split_whitespace().map(id_from_url).collect(),
             None if concat.is_none() || is_partial => Vec::new(),
-            None => return Err(Failure::invalid(UPLOAD_CONCAT, "expected partial, or final and its parts")),
+            None => {
+                return Err(Failure::invalid(
+                    UPLOAD_CONCAT,
+                    "expected partial, or final and its parts",
+                ));
+            }
         };
         let size_bytes = match number(headers, UPLOAD_LENGTH)? {
             Some(bytes) => bytes,
             None if !partial_ids.is_empty() => 0,
-            None => return Err(Failure::invalid(UPLOAD_LENGTH, "expected the size of the file")),
+            None => {
+                return Err(Failure::invalid(
+                    UPLOAD_LENGTH,
+                    "expected the size of the file",
+                ));
+            }
         };
         check_size(size_bytes)?;
         let path = match field("filename").filter(|name| !name.is_empty()) {
@@ -90,19 +113,25 @@ impl CreationRequest {
                 // Uppy, a browser upload library, sets `relativePath` to the file's path within a dropped
                 // folder, or to the text `null` for other files.
                 let relative_path = field("relativePath").unwrap_or_default();
-                let subfolder = relative_path.rsplit_once('/').map_or("", |(subfolder, _)| subfolder);
+                let subfolder = relative_path
+                    .rsplit_once('/')
+                    .map_or("", |(subfolder, _)| subfolder);
                 format!("{folder}/{subfolder}/{name}")
             }
             None if is_partial => String::new(),
             None => return Err(Failure::invalid(UPLOAD_METADATA, "expected a filename")),
         };
         let spec = UploadSpec {
-            project: field("project").or(query.text("project")?).unwrap_or_else(|| HOME.to_owned()),
+            project: field("project")
+                .or(query.text("project")?)
+                .unwrap_or_else(|| HOME.to_owned()),
             path,
             size_bytes,
             layout: PartLayout::Sequential,
             hash: field("hash"),
-            if_version: field("if_version").map(|text| parse_digits("if_version", &text)).transpose()?,
+            if_version: field("if_version")
+                .map(|text| parse_digits("if_version", &text))
+                .transpose()?,
             mtime: field("mtime").map(|text| parse_mtime(&text)).transpose()?,
             device: None,
             metadata: metadata.map(str::to_owned),
@@ -118,9 +147,13 @@ impl CreationRequest {
 /// 400 if the header is repeated or is not ASCII.
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Failure> {
     let mut values = headers.get_all(name).iter();
-    let Some(value) = values.next() else { return Ok(None) };
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
     let value = value.to_str().ok().filter(|_| values.next().is_none());
-    value.map(Some).ok_or_else(|| Failure::invalid(name, "expected a single ASCII value"))
+    value
+        .map(Some)
+        .ok_or_else(|| Failure::invalid(name, "expected a single ASCII value"))
 }
 
 /// Parses a header as a number.
@@ -128,7 +161,9 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Failu
 /// # Errors
 /// 400 if it is not a number.
 pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Failure> {
-    text(headers, name)?.map(|text| parse_digits(name, text)).transpose()
+    text(headers, name)?
+        .map(|text| parse_digits(name, text))
+        .transpose()
 }
 
 fn parse_digits(name: &str, text: &str) -> Result<u64, Failure> {
@@ -140,13 +175,28 @@ fn parse_digits(name: &str, text: &str) -> Result<u64, Failure> {
 /// Returns the keys and values of the Upload-Metadata header. Values are base64, and may be missing.
 fn parse_metadata(metadata: &str) -> Result<Vec<(&str, String)>, Failure> {
     let mut pairs: Vec<(&str, String)> = Vec::new();
-    for pair in metadata.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+    for pair in metadata
+        .split(',')
+        .map(str::trim)
+        .filter(|pair| !pair.is_empty())
+    {
         let (key, value) = pair.split_once(' ').unwrap_or((pair, ""));
         if pairs.iter().any(|(known, _)| *known == key) {
-            return Err(Failure::invalid(UPLOAD_METADATA, format_args!("{key} occurs twice")));
+            return Err(Failure::invalid(
+                UPLOAD_METADATA,
+                format_args!("{key} occurs twice"),
+            ));
         }
-        let value = STANDARD.decode(value.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        let invalid = || Failure::invalid(UPLOAD_METADATA, format_args!("{key} is not base64-encoded UTF-8"));
+        let value = STANDARD
+            .decode(value.trim())
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok());
+        let invalid = || {
+            Failure::invalid(
+                UPLOAD_METADATA,
+                format_args!("{key} is not base64-encoded UTF-8"),
+            )
+        };
         pairs.push((key, value.ok_or_else(invalid)?));
     }
     Ok(pairs)
@@ -163,7 +213,11 @@ fn parse_mtime(text: &str) -> Result<Timestamp, Failure> {
     // Pad or truncate the fraction to nine digits to get nanoseconds.
     let nanos = format!("{fraction:0<9.9}").parse().ok();
     let invalid = || Failure::invalid(UPLOAD_METADATA, "expected mtime in seconds since 1970");
-    let time = seconds.parse().ok().zip(nanos).map(|(seconds, nanos)| Timestamp::new(seconds, nanos));
+    let time = seconds
+        .parse()
+        .ok()
+        .zip(nanos)
+        .map(|(seconds, nanos)| Timestamp::new(seconds, nanos));
     time.ok_or_else(invalid)
 }
 
@@ -173,12 +227,17 @@ mod tests {
     use http::HeaderValue;
     use larder_testkit::fuzz;
 
-    fn creation(header_pairs: &[(&'static str, &'static str)], query: &str) -> Result<CreationRequest, u16> {
+    fn creation(
+        header_pairs: &[(&'static str, &'static str)],
+        query: &str,
+    ) -> Result<CreationRequest, u16> {
         let mut headers = HeaderMap::new();
         for (name, value) in header_pairs {
             headers.insert(*name, HeaderValue::from_static(value));
         }
-        let uri: http::Uri = format!("/api/tus?{query}").parse().expect("the URL is valid");
+        let uri: http::Uri = format!("/api/tus?{query}")
+            .parse()
+            .expect("the URL is valid");
         let query = Query::from_uri(&uri).expect("the query is short");
         CreationRequest::from_request(&headers, &query)
             .map_err(|failure| failure.into_response().status().as_u16())
@@ -191,25 +250,55 @@ mod tests {
         let header_pairs = [("upload-length", "5"), ("upload-metadata", metadata)];
         let CreationRequest { spec, partial_ids } =
             creation(&header_pairs, "project=other&path=2026").expect("the request is valid");
-        assert_eq!((spec.project.as_str(), spec.path.as_str()), ("photos", "2026//ä.txt"));
-        assert_eq!((spec.size_bytes, spec.mtime), (5, Some(Timestamp::new(1_700_000_000, 500_000_000))));
-        assert_eq!((spec.metadata.as_deref(), partial_ids.len()), (Some(metadata), 0));
+        assert_eq!(
+            (spec.project.as_str(), spec.path.as_str()),
+            ("photos", "2026//ä.txt")
+        );
+        assert_eq!(
+            (spec.size_bytes, spec.mtime),
+            (5, Some(Timestamp::new(1_700_000_000, 500_000_000)))
+        );
+        assert_eq!(
+            (spec.metadata.as_deref(), partial_ids.len()),
+            (Some(metadata), 0)
+        );
 
         // relativePath "trip/a/1.jpg" and "null", as Uppy sends them.
         for (metadata, path) in [
-            ("filename MS5qcGc=,relativePath dHJpcC9hLzEuanBn", "2026/trip/a/1.jpg"),
+            (
+                "filename MS5qcGc=,relativePath dHJpcC9hLzEuanBn",
+                "2026/trip/a/1.jpg",
+            ),
             ("filename MS5qcGc=,relativePath bnVsbA==", "2026//1.jpg"),
         ] {
             let header_pairs = [("upload-length", "5"), ("upload-metadata", metadata)];
-            assert_eq!(creation(&header_pairs, "path=2026").expect("the request is valid").spec.path, path);
+            assert_eq!(
+                creation(&header_pairs, "path=2026")
+                    .expect("the request is valid")
+                    .spec
+                    .path,
+                path
+            );
         }
 
-        let part = creation(&[("upload-length", "5"), ("upload-concat", "partial")], "project=other");
+        let part = creation(
+            &[("upload-length", "5"), ("upload-concat", "partial")],
+            "project=other",
+        );
         let spec = part.expect("a partial upload needs no name").spec;
         assert!(spec.is_partial && spec.path.is_empty() && spec.project == "other");
         let urls = "final;/api/tus/aa https://host/api/tus/bb";
-        let whole = creation(&[("upload-concat", urls), ("upload-metadata", "filename w6QudHh0")], "");
-        assert_eq!(whole.expect("the upload is valid").partial_ids, ["aa", "bb"]);
+        let whole = creation(
+            &[
+                ("upload-concat", urls),
+                ("upload-metadata", "filename w6QudHh0"),
+            ],
+            "",
+        );
+        assert_eq!(
+            whole.expect("the upload is valid").partial_ids,
+            ["aa", "bb"]
+        );
     }
 
     #[test]
@@ -225,11 +314,21 @@ mod tests {
             (&[name, ("upload-length", "9999999999999999999")], 413),
             (&[length, ("upload-metadata", "filename !")], 400),
             (&[length, ("upload-metadata", "filename /w==")], 400),
-            (&[length, ("upload-metadata", "filename YQ==,filename YQ==")], 400),
-            (&[length, ("upload-metadata", "filename YQ==,mtime YQ==")], 400),
+            (
+                &[length, ("upload-metadata", "filename YQ==,filename YQ==")],
+                400,
+            ),
+            (
+                &[length, ("upload-metadata", "filename YQ==,mtime YQ==")],
+                400,
+            ),
             (&[length, name, ("upload-concat", "whole")], 400),
         ] {
-            assert_eq!(creation(header_pairs, "").map(|_| ()).err(), Some(status), "{header_pairs:?}");
+            assert_eq!(
+                creation(header_pairs, "").map(|_| ()).err(),
+                Some(status),
+                "{header_pairs:?}"
+            );
         }
     }
 
@@ -237,19 +336,35 @@ mod tests {
     fn fuzzed_headers_never_panic() {
         let uri = http::Uri::from_static("/api/tus?path=a%20b");
         let metadata = "filename w6QudHh0,project cGhvdG9z, mtime MTcwMDAwMDAwMC41,x";
-        fuzz(&[metadata, "final;/api/tus/aa https://h/bb", "partial", "sha1 AA==", "5"], |value| {
-            let Ok(value) = HeaderValue::from_bytes(value) else { return };
-            for name in [UPLOAD_METADATA, UPLOAD_CONCAT, UPLOAD_LENGTH, UPLOAD_CHECKSUM] {
-                let mut headers = HeaderMap::new();
-                headers.insert(UPLOAD_METADATA, HeaderValue::from_static("filename YQ=="));
-                headers.insert(UPLOAD_LENGTH, HeaderValue::from_static("5"));
-                headers.insert(name, value.clone());
-                drop(CreationRequest::from_request(
-                    &headers,
-                    &Query::from_uri(&uri).expect("the query is short"),
-                ));
-                drop(Checksum::from_headers(&headers));
-            }
-        });
+        fuzz(
+            &[
+                metadata,
+                "final;/api/tus/aa https://h/bb",
+                "partial",
+                "sha1 AA==",
+                "5",
+            ],
+            |value| {
+                let Ok(value) = HeaderValue::from_bytes(value) else {
+                    return;
+                };
+                for name in [
+                    UPLOAD_METADATA,
+                    UPLOAD_CONCAT,
+                    UPLOAD_LENGTH,
+                    UPLOAD_CHECKSUM,
+                ] {
+                    let mut headers = HeaderMap::new();
+                    headers.insert(UPLOAD_METADATA, HeaderValue::from_static("filename YQ=="));
+                    headers.insert(UPLOAD_LENGTH, HeaderValue::from_static("5"));
+                    headers.insert(name, value.clone());
+                    drop(CreationRequest::from_request(
+                        &headers,
+                        &Query::from_uri(&uri).expect("the query is short"),
+                    ));
+                    drop(Checksum::from_headers(&headers));
+                }
+            },
+        );
     }
 }

@@ -82,11 +82,18 @@ pub struct Renewal {
 pub fn load(data_dir: &Path, domains: Vec<String>) -> Result<Tls> {
     let file = data_dir.join(CERTIFICATE_FILE);
     let origin = || "--tls-acme".to_owned();
-    let files = TlsFiles { cert: file.clone(), key: file, cert_setting: origin(), key_setting: origin() };
+    let files = TlsFiles {
+        cert: file.clone(),
+        key: file,
+        cert_setting: origin(),
+        key_setting: origin(),
+    };
     Tls::load(files.clone()).or_else(|_| {
         let generated = self_signed::generate(domains)?;
-        Disk::new(data_dir.to_owned(), None)
-            .replace(CERTIFICATE_FILE, (generated.key + &generated.cert).as_bytes())?;
+        Disk::new(data_dir.to_owned(), None).replace(
+            CERTIFICATE_FILE,
+            (generated.key + &generated.cert).as_bytes(),
+        )?;
         Tls::load(files)
     })
 }
@@ -119,13 +126,17 @@ impl Renewal {
         let bytes = run_blocking(move || Ok(std::fs::read(file).unwrap_or_default())).await?;
         // Without a valid record, the server registers again.
         let record = serde_json::from_slice::<Record>(&bytes).ok();
-        if let Some(remaining) = record.as_ref().and_then(|record| self.time_until_due(record)) {
+        if let Some(remaining) = record
+            .as_ref()
+            .and_then(|record| self.time_until_due(record))
+        {
             return Ok(remaining);
         }
         let record = self.renew(record).await?;
         tracing::info!(domains = ?record.domains, "certificate renewed");
         let already_expired = || Error::unavailable("the new certificate has already expired");
-        self.time_until_due(&record).ok_or_else(|| already_expired().with_hint("check this machine's clock"))
+        self.time_until_due(&record)
+            .ok_or_else(|| already_expired().with_hint("check this machine's clock"))
     }
 
     /// Returns the time until renewal is due, capped at [`CHECK_INTERVAL`], or `None` if it is due now.
@@ -134,13 +145,17 @@ impl Renewal {
             && record.directory == self.settings.directory
             && record.domains == self.settings.domains;
         let validity = self.tls.validity().filter(|_| is_current)?;
-        validity.time_until_due(Clock::system().now()).map(|remaining| remaining.min(CHECK_INTERVAL))
+        validity
+            .time_until_due(Clock::system().now())
+            .map(|remaining| remaining.min(CHECK_INTERVAL))
     }
 
     /// Obtains a certificate and starts using it. Registers a new account unless `record` has one for this
     /// CA.
     async fn renew(&self, record: Option<Record>) -> Result<Record> {
-        let AcmeSettings { domains, directory, .. } = &self.settings;
+        let AcmeSettings {
+            domains, directory, ..
+        } = &self.settings;
         let settings = self.settings.clone();
         let client = move || HttpClient::confined(&settings.directory, settings.trust_anchors);
         let client = run_blocking(client).await?;
@@ -150,18 +165,40 @@ impl Renewal {
                 let account = order::register(client.clone(), &self.settings).await;
                 let account = account.map_err(|error| self.order_error(error))?;
                 let directory = directory.clone();
-                let record = Record { directory, account, domains: Vec::new(), fingerprint: String::new() };
+                let record = Record {
+                    directory,
+                    account,
+                    domains: Vec::new(),
+                    fingerprint: String::new(),
+                };
                 self.save(None, record).await?
             }
         };
-        let ordered = order::order(client, record.account.clone(), domains, &self.tls.challenges).await;
+        let ordered = order::order(
+            client,
+            record.account.clone(),
+            domains,
+            &self.tls.challenges,
+        )
+        .await;
         self.tls.challenges.lock().clear();
         if ordered.as_ref().is_err_and(is_unknown_account) {
             // A private CA may have lost its data, so make the next attempt register again.
-            self.save(None, Record { directory: String::new(), ..record.clone() }).await?;
+            self.save(
+                None,
+                Record {
+                    directory: String::new(),
+                    ..record.clone()
+                },
+            )
+            .await?;
         }
         record.domains.clone_from(domains);
-        self.save(Some(ordered.map_err(|error| self.order_error(error))?), record).await
+        self.save(
+            Some(ordered.map_err(|error| self.order_error(error))?),
+            record,
+        )
+        .await
     }
 
     /// If there is a new certificate, saves it and starts using it. Then saves the record.
@@ -184,7 +221,9 @@ impl Renewal {
     }
 
     fn order_error(&self, error: instant_acme::Error) -> Error {
-        let AcmeSettings { domains, directory, .. } = &self.settings;
+        let AcmeSettings {
+            domains, directory, ..
+        } = &self.settings;
         let order_error = Error::unavailable(format!("no certificate from {directory}")).with_hint(format!(
             "port 443 of {} must reach this server, and this server must be able to reach the CA",
             domains.join(" and ")
@@ -204,11 +243,18 @@ fn is_unknown_account(error: &instant_acme::Error) -> bool {
 /// Returns the delay after `failures` consecutive failures. `jitter` picks a value within a range, as in
 /// [`retry::delay`].
 fn retry_delay(failures: u32, jitter: u32) -> Duration {
-    MIN_RETRY_DELAY + retry::delay(failures.saturating_add(SKIPPED_DOUBLINGS), MAX_BACKOFF, jitter)
+    MIN_RETRY_DELAY
+        + retry::delay(
+            failures.saturating_add(SKIPPED_DOUBLINGS),
+            MAX_BACKOFF,
+            jitter,
+        )
 }
 
 /// Runs blocking `work` on a separate thread.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|_| Err(Error::internal("saving a certificate failed")))
 }

@@ -7,8 +7,8 @@ use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, Identifier, NewAccount,
-    NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, Identifier,
+    NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use larder_http::client::HttpClient;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
@@ -36,16 +36,26 @@ impl instant_acme::HttpClient for AcmeHttpClient {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
-            let response = client.fetch(Request::from_parts(head, body.to_bytes()), REQUEST_TIMEOUT).await;
-            let (parts, body) = response.map_err(|error| Error::Other(error.into()))?.into_parts();
-            Ok(BytesResponse { parts, body: Box::new(body) })
+            let response = client
+                .fetch(Request::from_parts(head, body.to_bytes()), REQUEST_TIMEOUT)
+                .await;
+            let (parts, body) = response
+                .map_err(|error| Error::Other(error.into()))?
+                .into_parts();
+            Ok(BytesResponse {
+                parts,
+                body: Box::new(body),
+            })
         })
     }
 }
 
 /// Registers an account with the CA and returns its credentials.
 pub(crate) async fn register(client: HttpClient, settings: &AcmeSettings) -> Result<Value, Error> {
-    let contact = settings.email.as_ref().map(|address| format!("mailto:{address}"));
+    let contact = settings
+        .email
+        .as_ref()
+        .map(|address| format!("mailto:{address}"));
     let contact: Vec<&str> = contact.as_deref().into_iter().collect();
     let account = NewAccount {
         contact: &contact,
@@ -54,7 +64,9 @@ pub(crate) async fn register(client: HttpClient, settings: &AcmeSettings) -> Res
         only_return_existing: false,
     };
     let builder = Account::builder_with_http(Box::new(AcmeHttpClient(client)));
-    let (_, credentials) = builder.create(&account, settings.directory.clone(), None).await?;
+    let (_, credentials) = builder
+        .create(&account, settings.directory.clone(), None)
+        .await?;
     Ok(serde_json::to_value(&credentials)?)
 }
 
@@ -66,7 +78,9 @@ pub(crate) async fn order(
     challenges: &Challenges,
 ) -> Result<String, Error> {
     let builder = Account::builder_with_http(Box::new(AcmeHttpClient(client)));
-    let account = builder.from_credentials(serde_json::from_value(credentials)?).await?;
+    let account = builder
+        .from_credentials(serde_json::from_value(credentials)?)
+        .await?;
     let names: Vec<Identifier> = domains.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&names)).await?;
     prepare_challenges(&mut order, challenges).await?;
@@ -90,7 +104,8 @@ async fn prepare_challenges(order: &mut Order, challenges: &Challenges) -> Resul
         let challenge = authorization.challenge(ChallengeType::TlsAlpn01);
         let mut challenge = challenge.ok_or(Error::Unsupported("the tls-alpn-01 challenge"))?;
         let name = challenge.identifier().to_string();
-        let certificate = challenge_certificate(&name, challenge.key_authorization().digest().as_ref())?;
+        let certificate =
+            challenge_certificate(&name, challenge.key_authorization().digest().as_ref())?;
         challenges.lock().insert(name, Arc::new(certificate));
         challenge.set_ready().await?;
     }
@@ -115,7 +130,10 @@ async fn rejection_reason(order: &mut Order) -> Error {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         if let Ok(state) = authorization.refresh().await
-            && let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.clone())
+            && let Some(problem) = state
+                .challenges
+                .iter()
+                .find_map(|challenge| challenge.error.clone())
         {
             return problem.into();
         }

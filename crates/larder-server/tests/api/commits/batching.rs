@@ -18,14 +18,25 @@ fn creation(number: u64, parent: NodeId) -> OutboxEntry {
     let node = Box::new(NodeWithXattrs::new(folder, Vec::new()));
     entry(
         u128::from(number) + 1,
-        vec![OutboxStep::Create { at: location(parent, &folder_name(number)), node }],
+        vec![OutboxStep::Create {
+            at: location(parent, &folder_name(number)),
+            node,
+        }],
     )
 }
 
 /// Returns entries that create a folder, and `count` folders in it.
 fn creations(count: u64) -> Vec<OutboxEntry> {
-    let parent = |number| if number == 0 { NodeId::ROOT } else { NodeId(FIRST_ID) };
-    (0..=count).map(|number| creation(number, parent(number))).collect()
+    let parent = |number| {
+        if number == 0 {
+            NodeId::ROOT
+        } else {
+            NodeId(FIRST_ID)
+        }
+    };
+    (0..=count)
+        .map(|number| creation(number, parent(number)))
+        .collect()
 }
 
 fn folder_name(number: u64) -> String {
@@ -34,7 +45,11 @@ fn folder_name(number: u64) -> String {
 
 /// Returns how many of the folders exist.
 fn existing_count(world: &World) -> usize {
-    world.drive.tree().list(NodeId(FIRST_ID), None, usize::MAX).map_or(0, |entries| entries.len())
+    world
+        .drive
+        .tree()
+        .list(NodeId(FIRST_ID), None, usize::MAX)
+        .map_or(0, |entries| entries.len())
 }
 
 #[test]
@@ -48,7 +63,10 @@ fn many_new_nodes_share_few_commits() {
     let _subscription = world.drive.subscribers().subscribe(Box::new(count), None);
     let entries = creations(150);
     push_ok(&world, &ed, &entries);
-    assert_eq!((existing_count(&world), commits.load(Ordering::Relaxed)), (150, 1));
+    assert_eq!(
+        (existing_count(&world), commits.load(Ordering::Relaxed)),
+        (150, 1)
+    );
 
     let end = world.feed_end();
     push_ok(&world, &ed, &entries);
@@ -86,8 +104,17 @@ fn no_node_is_lost_to_a_concurrent_earlier_request() {
         let apply_first = move || {
             let op_id = Some(first.op_id);
             let ops = entries_to_ops(&[first]);
-            let commit = Commit { at, op_id, preconditions: vec![], ops, durability: Durability::Process };
-            drive.catalog().commit(commit).expect("the entry is applied");
+            let commit = Commit {
+                at,
+                op_id,
+                preconditions: vec![],
+                ops,
+                durability: Durability::Process,
+            };
+            drive
+                .catalog()
+                .commit(commit)
+                .expect("the entry is applied");
         };
         before_commit(&world.faults, commits_to_skip, Box::new(apply_first));
         push_ok(&world, &ed, &entries);
@@ -108,23 +135,41 @@ fn new_nodes_before_a_rejected_one_are_applied() {
         "{response}"
     );
     assert_eq!(existing_count(&world), 37);
-    assert!(world.drive.lookup(NodeId(FIRST_ID), &name(folder_name(38))).is_err());
+    assert!(
+        world
+            .drive
+            .lookup(NodeId(FIRST_ID), &name(folder_name(38)))
+            .is_err()
+    );
 }
 
 #[test]
 fn batch_stops_early_if_parent_folders_are_large() {
     let (world, ed) = world();
-    let folders: Vec<NodeId> = (0..8).map(|i| world.folder(NodeId::ROOT, &format!("{i}")).id).collect();
+    let folders: Vec<NodeId> = (0..8)
+        .map(|i| world.folder(NodeId::ROOT, &format!("{i}")).id)
+        .collect();
     for folder in &folders {
         let set = |at: u8| {
             let value = Some(vec![at; 60_000]);
-            Op::SetXattr { node: *folder, name: vec![b'u', at], value, mode: XattrMode::Any }
+            Op::SetXattr {
+                node: *folder,
+                name: vec![b'u', at],
+                value,
+                mode: XattrMode::Any,
+            }
         };
         world.commit((1..17).map(set).collect());
     }
-    let entries: Vec<OutboxEntry> = (0..).zip(folders).map(|(i, folder)| creation(i, folder)).collect();
+    let entries: Vec<OutboxEntry> = (0..)
+        .zip(folders)
+        .map(|(i, folder)| creation(i, folder))
+        .collect();
     let response = push(&world, &ed, &entries);
     let applied = response["done"].as_u64().expect("the value is a number");
-    assert!((1..6).contains(&applied) && response.to_string().len() < 8 << 20, "{applied}");
+    assert!(
+        (1..6).contains(&applied) && response.to_string().len() < 8 << 20,
+        "{applied}"
+    );
     assert_eq!(response["refused"]["kind"], "unavailable");
 }

@@ -19,7 +19,10 @@ const MASKED_AND_LONG: u8 = 0xff;
 
 /// Returns a server that sends no heartbeats and never times out a silent device.
 fn world_without_timeouts() -> World {
-    World::with(|settings| ApiSettings { heartbeat_interval: Duration::from_secs(3600), ..settings })
+    World::with(|settings| ApiSettings {
+        heartbeat_interval: Duration::from_secs(3600),
+        ..settings
+    })
 }
 
 /// A device connection that sends whatever bytes the test provides.
@@ -27,18 +30,31 @@ struct RawDevice(TcpStream);
 
 impl RawDevice {
     fn connect(world: &World, host: &HostDevice) -> Self {
-        let listener = world.runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port is free");
+        let listener = world
+            .runtime
+            .block_on(TcpListener::bind("127.0.0.1:0"))
+            .expect("a port is free");
         let address = listener.local_addr().expect("the address is known");
         let mut device = Self(TcpStream::connect(address).expect("the client connects"));
-        device.0.set_read_timeout(Some(TIMEOUT)).expect("timeout was set");
-        let (served, _) = world.runtime.block_on(listener.accept()).expect("the client connects");
+        device
+            .0
+            .set_read_timeout(Some(TIMEOUT))
+            .expect("timeout was set");
+        let (served, _) = world
+            .runtime
+            .block_on(listener.accept())
+            .expect("the client connects");
         world.serve(served, &host.caller);
         device.send(handshake("/api/v1/projects/home/holder").as_bytes());
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             head.extend(device.read_bytes(1));
         }
-        assert!(head.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&head));
+        assert!(
+            head.starts_with(b"HTTP/1.1 101 "),
+            "{}",
+            String::from_utf8_lossy(&head)
+        );
         device
     }
 
@@ -75,12 +91,23 @@ impl RawDevice {
 
 /// Returns the frame header for a message of `length` bytes. The mask is zero, so the payload is unchanged.
 fn frame_header(length: u64) -> Vec<u8> {
-    [&[BINARY, MASKED_AND_LONG][..], &length.to_be_bytes(), &[0; 4]].concat()
+    [
+        &[BINARY, MASKED_AND_LONG][..],
+        &length.to_be_bytes(),
+        &[0; 4],
+    ]
+    .concat()
 }
 
 /// Returns a message that responds to request `number` with a chunk.
 fn reply(number: u32, body: &[u8]) -> Vec<u8> {
-    let reply = ChunkReply { number, index: 0, is_compressed: false, body: body.to_vec().into() }.encode();
+    let reply = ChunkReply {
+        number,
+        index: 0,
+        is_compressed: false,
+        body: body.to_vec().into(),
+    }
+    .encode();
     [frame_header(reply.len() as u64), reply].concat()
 }
 
@@ -139,12 +166,30 @@ fn content_that_contradicts_its_manifest_is_corrupt() {
     let length = host.body.len() as u64;
     // The chunk is shorter or longer than declared, or is not the manifest page that it is declared to be.
     for (len_bytes, depth) in [(length + 1, 0), (length - 1, 0), (length, 1)] {
-        let extents = vec![Extent { id: ChunkId::from_body(&host.body), len_bytes }];
-        let root = ManifestRoot { size_bytes: len_bytes, allocated_bytes: len_bytes, depth, extents };
+        let extents = vec![Extent {
+            id: ChunkId::from_body(&host.body),
+            len_bytes,
+        }];
+        let root = ManifestRoot {
+            size_bytes: len_bytes,
+            allocated_bytes: len_bytes,
+            depth,
+            extents,
+        };
         let id = world.drive.catalog().new_id().expect("an id is reserved");
-        assert_eq!(announce(&world, &host.device, id, &root, KeepHosted::Never).status, 204);
+        assert_eq!(
+            announce(&world, &host.device, id, &root, KeepHosted::Never).status,
+            204
+        );
         let file = create(&world, &format!("{len_bytes} {depth}"), id, root);
-        let read = world.drive.reader(&file).and_then(|reader| reader.read(0, usize::MAX));
-        assert_eq!(read.expect_err("no bytes").kind(), ErrorKind::Corrupt, "{len_bytes} {depth}");
+        let read = world
+            .drive
+            .reader(&file)
+            .and_then(|reader| reader.read(0, usize::MAX));
+        assert_eq!(
+            read.expect_err("no bytes").kind(),
+            ErrorKind::Corrupt,
+            "{len_bytes} {depth}"
+        );
     }
 }

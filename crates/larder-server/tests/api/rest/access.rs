@@ -100,7 +100,10 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/projects/{project}/members", DESCRIBE),
     ("POST /api/projects/{project}/members", MANAGE),
     ("PATCH /api/projects/{project}/members", MANAGE),
-    ("DELETE /api/projects/{project}/members?user=stranger", MANAGE),
+    (
+        "DELETE /api/projects/{project}/members?user=stranger",
+        MANAGE,
+    ),
     ("PATCH /api/projects/{project}/members/{user}", MANAGE),
     ("DELETE /api/projects/{project}/members/{user}", MANAGE),
     ("GET /api/projects/{project}/files/{path}", READ_FILES),
@@ -112,7 +115,10 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/projects/{project}/transfers", READ_FILES),
     ("GET /api/projects/{project}/transfers/{id}", READ_FILES),
     ("PATCH /api/projects/{project}/transfers/{id}", READ_FILES),
-    ("GET /api/projects/{project}/transfers/{id}/events", READ_FILES),
+    (
+        "GET /api/projects/{project}/transfers/{id}/events",
+        READ_FILES,
+    ),
     ("GET /api/projects/{project}/entries", READ_FILES),
     ("POST /api/projects/{project}/archives", READ_FILES),
     ("GET /api/projects/{project}/archives/{id}", READ_FILES),
@@ -126,12 +132,18 @@ const EXPECTED: &[(&str, Row)] = &[
     ("DELETE /api/projects/{project}/stars/{id}", STAR),
     ("PUT /api/projects/{project}/locks/{path}", WRITE_FILES),
     ("DELETE /api/projects/{project}/locks/{path}", WRITE_FILES),
-    ("DELETE /api/projects/{project}/locks", [401, 403, 403, 403, 403, 0, 404, 404, 404, 403, 404, 404]),
+    (
+        "DELETE /api/projects/{project}/locks",
+        [401, 403, 403, 403, 403, 0, 404, 404, 404, 403, 404, 404],
+    ),
     ("GET /api/projects/{project}/trash", READ_FILES),
     ("POST /api/projects/{project}/trash/restore", WRITE_FILES),
     ("POST /api/projects/{project}/undo", WRITE_FILES),
     ("DELETE /api/projects/{project}/undo", WRITE_FILES),
-    ("POST /api/projects/{project}/trash/{id}/restore", WRITE_FILES),
+    (
+        "POST /api/projects/{project}/trash/{id}/restore",
+        WRITE_FILES,
+    ),
     ("DELETE /api/projects/{project}/trash/{id}", MANAGE),
     ("GET /api/projects/{project}/versions", READ_FILES),
     ("DELETE /api/projects/{project}/versions", MANAGE),
@@ -150,7 +162,10 @@ const EXPECTED: &[(&str, Row)] = &[
     ("DELETE /api/projects/{project}/invites/{id}", MANAGE),
     ("GET /api/projects/{project}/shares", SHARE),
     ("POST /api/projects/{project}/shares", SHARE),
-    ("GET /api/shares", [401, 403, 403, 0, 0, 0, 0, 0, 0, 403, 0, 0]),
+    (
+        "GET /api/shares",
+        [401, 403, 403, 0, 0, 0, 0, 0, 0, 403, 0, 0],
+    ),
     ("PATCH /api/projects/{project}/shares/{id}", SHARE),
     ("DELETE /api/projects/{project}/shares/{id}", SHARE),
     ("GET /api/guest/{token}", GUEST),
@@ -159,7 +174,10 @@ const EXPECTED: &[(&str, Row)] = &[
     ("HEAD /api/guest/{token}/tus/{id}", GUEST),
     ("PATCH /api/guest/{token}/tus/{id}", GUEST),
     ("GET /api/invites/{token}", OPEN),
-    ("POST /api/invites/{token}/accept", [0, 403, 403, 0, 0, 0, 0, 0, 0, 0, 0, 0]),
+    (
+        "POST /api/invites/{token}/accept",
+        [0, 403, 403, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+    ),
     ("POST /api/rooms", READ),
     ("POST /api/rooms/{room_id}/join", OPEN),
     ("GET /api/devices", READ),
@@ -205,7 +223,10 @@ const EXPECTED: &[(&str, Row)] = &[
     ("POST /api/sync/schedule/create", CHANGE),
     ("GET /api/sync/schedule/list", READ),
     ("POST /api/sync/schedule/{id}/disable", CHANGE),
-    ("DELETE /api/projects/{project}/members/{caller}", [401, 403, 403, 0, 0, 0, 0, 404, 403, 403, 0, 0]),
+    (
+        "DELETE /api/projects/{project}/members/{caller}",
+        [401, 403, 403, 0, 0, 0, 0, 404, 403, 403, 0, 0],
+    ),
 ];
 
 /// Like `Row`, for the endpoints below `/api/rooms/{room_id}`. The callers are the room's creator, the sender
@@ -238,14 +259,23 @@ const EXPECTED_IN_ROOMS: &[(&str, RoomRow)] = &[
 
 /// Returns the status if access was denied, or 0 if the request is allowed.
 fn rejection(response: &TestResponse) -> u16 {
-    let is_hidden = response.status == 404 && response.json()["detail"] == "the project does not exist";
-    if is_hidden || matches!(response.status, 401 | 403) { response.status } else { 0 }
+    let is_hidden =
+        response.status == 404 && response.json()["detail"] == "the project does not exist";
+    if is_hidden || matches!(response.status, 401 | 403) {
+        response.status
+    } else {
+        0
+    }
 }
 
 /// Returns callers for an admin's app password and device, neither of which sends the password. See [`Row`].
 fn admin_tokens(world: &World, admin: &Caller) -> [Caller; 2] {
     let token = |new: NewToken| {
-        let created = world.services.tokens().create(admin, new).and_then(|created| created.commit());
+        let created = world
+            .services
+            .tokens()
+            .create(admin, new)
+            .and_then(|created| created.commit());
         let (_, secret) = created.expect("the token is created");
         world
             .services
@@ -254,14 +284,26 @@ fn admin_tokens(world: &World, admin: &Caller) -> [Caller; 2] {
             .expect("the record is readable")
             .expect("the token is known")
     };
-    let app = NewToken { kind: TokenKind::App, scopes: Scopes::Admin, ..NewToken::device("backup") };
+    let app = NewToken {
+        kind: TokenKind::App,
+        scopes: Scopes::Admin,
+        ..NewToken::device("backup")
+    };
     [app, NewToken::device("laptop")].map(token)
 }
 
 /// Starts a session for an admin and advances the clock until the session is `age_ns` old.
 fn aged_session(world: &World, admin: &Caller, age_ns: i64) -> Caller {
-    let (_, secret) = world.services.logins().begin_session(admin).expect("the session begins");
-    let session = world.services.logins().session_caller(&secret).expect("the record is readable");
+    let (_, secret) = world
+        .services
+        .logins()
+        .begin_session(admin)
+        .expect("the session begins");
+    let session = world
+        .services
+        .logins()
+        .session_caller(&secret)
+        .expect("the record is readable");
     world.clock.advance(age_ns);
     session.expect("the session is valid")
 }
@@ -269,58 +311,108 @@ fn aged_session(world: &World, admin: &Caller, age_ns: i64) -> Caller {
 #[test]
 fn every_endpoint_matches_the_access_table() {
     let world = World::new();
-    let People { project, viewer, editor, owner, admin, other_owner, tokens } = People::new(&world);
-    let [reader, writer, expired, removed] =
-        tokens.each_ref().map(|caller| caller.as_ref().map_err(|rejection| *rejection));
-    let new = NewInvite { role: Some(Role::Viewer), expires: None, uses: Some(1) };
-    let created =
-        world.services.invites().create(&owner, &project, &new).and_then(|created| created.commit());
+    let People {
+        project,
+        viewer,
+        editor,
+        owner,
+        admin,
+        other_owner,
+        tokens,
+    } = People::new(&world);
+    let [reader, writer, expired, removed] = tokens
+        .each_ref()
+        .map(|caller| caller.as_ref().map_err(|rejection| *rejection));
+    let new = NewInvite {
+        role: Some(Role::Viewer),
+        expires: None,
+        uses: Some(1),
+    };
+    let created = world
+        .services
+        .invites()
+        .create(&owner, &project, &new)
+        .and_then(|created| created.commit());
     let (_, invite) = created.expect("the invitation is created");
     let anonymous = Err(AuthError::Unknown);
     let admins = admin_tokens(&world, &admin);
-    let users = [&viewer, &editor, &owner, &admin, &other_owner].into_iter().chain(&admins).map(Ok);
-    let callers: Vec<_> = [anonymous, reader, writer].into_iter().chain(users).collect();
+    let users = [&viewer, &editor, &owner, &admin, &other_owner]
+        .into_iter()
+        .chain(&admins)
+        .map(Ok);
+    let callers: Vec<_> = [anonymous, reader, writer]
+        .into_iter()
+        .chain(users)
+        .collect();
     // No endpoint accepts this body, but authorization is checked before the body is parsed.
     let body = json!({ "wrong": USER_PASSWORD });
     for &(line, expected) in EXPECTED {
         let status_for = |caller: Result<&Caller, AuthError>| {
             let user = caller.map_or("stranger", |caller| &caller.user);
-            let line = line.replace("{project}", &project).replace("{caller}", user);
+            let line = line
+                .replace("{project}", &project)
+                .replace("{caller}", user);
             let line = line.replace("{token}", &invite);
             let parts = ["{name}", "{id}", "{user}", "{path}"];
-            let line = parts.iter().fold(line, |line, part| line.replace(part, "stranger"));
+            let line = parts
+                .iter()
+                .fold(line, |line, part| line.replace(part, "stranger"));
             let response = send(&world, caller, &line, &[], &body);
             assert_ne!(response.status, 500, "{user}: {line}: {}", response.text());
             let status = rejection(&response);
             if status == 404 {
-                let nothing = send(&world, caller, &line.replace(&project, "nothing"), &[], &body);
-                let parts =
-                    |response: &TestResponse| (response.status, response.headers.clone(), response.text());
+                let nothing = send(
+                    &world,
+                    caller,
+                    &line.replace(&project, "nothing"),
+                    &[],
+                    &body,
+                );
+                let parts = |response: &TestResponse| {
+                    (response.status, response.headers.clone(), response.text())
+                };
                 assert_eq!(
                     parts(&response),
                     parts(&nothing),
                     "{user} can tell that the project exists: {line}"
                 );
             }
-            let restored = world.services.projects().restore(&Caller::operator(""), &project);
+            let restored = world
+                .services
+                .projects()
+                .restore(&Caller::operator(""), &project);
             restored.expect("a deleted project is restored");
             status
         };
         let mut statuses: Vec<u16> = callers.iter().copied().map(status_for).collect();
         // Start new sessions for each row, because one of the endpoints revokes all sessions.
-        statuses.extend([HOUR_NS, 0].map(|age_ns| status_for(Ok(&aged_session(&world, &admin, age_ns)))));
+        statuses.extend(
+            [HOUR_NS, 0].map(|age_ns| status_for(Ok(&aged_session(&world, &admin, age_ns)))),
+        );
         assert_eq!(statuses, expected, "{line}");
-        assert_eq!([expired, removed].map(status_for), [expected[0]; 2], "{line}");
+        assert_eq!(
+            [expired, removed].map(status_for),
+            [expected[0]; 2],
+            "{line}"
+        );
     }
 
     let document = ok(&world, &owner, "GET /api/openapi.json", Value::Null);
-    for (path, operations) in document["paths"].as_object().expect("the document has paths") {
+    for (path, operations) in document["paths"]
+        .as_object()
+        .expect("the document has paths")
+    {
         for method in operations.as_object().expect("the path has methods").keys() {
             let line = format!("{} {path}", method.to_uppercase());
             let is_listed = |(listed, _): &(&str, Row)| listed.split('?').next() == Some(&line[..]);
             let in_room = line.replace("/api/rooms/{room_id}", "");
-            let is_room_endpoint = EXPECTED_IN_ROOMS.iter().any(|(listed, _)| *listed == in_room);
-            assert!(is_room_endpoint || EXPECTED.iter().any(is_listed), "{line} is not listed");
+            let is_room_endpoint = EXPECTED_IN_ROOMS
+                .iter()
+                .any(|(listed, _)| *listed == in_room);
+            assert!(
+                is_room_endpoint || EXPECTED.iter().any(is_listed),
+                "{line} is not listed"
+            );
         }
     }
 }
@@ -328,31 +420,78 @@ fn every_endpoint_matches_the_access_table() {
 #[test]
 fn every_room_endpoint_matches_the_access_table() {
     let world = World::new();
-    let People { viewer, owner, admin, tokens: [reader, ..], .. } = People::new(&world);
+    let People {
+        viewer,
+        owner,
+        admin,
+        tokens: [reader, ..],
+        ..
+    } = People::new(&world);
     let reader = reader.expect("the token is valid");
     let proof = "the proof of the room";
     let join = |room: &str, user: Option<&Caller>| {
         let line = format!("POST /api/rooms/{room}/join");
-        send(&world, user.ok_or(AuthError::Unknown), &line, &[], &json!({ "proof": proof })).json()
+        send(
+            &world,
+            user.ok_or(AuthError::Unknown),
+            &line,
+            &[],
+            &json!({ "proof": proof }),
+        )
+        .json()
     };
     for &(line, expected) in EXPECTED_IN_ROOMS {
         let statuses = std::array::from_fn(|caller_index| {
             for room in ["1", "2"] {
-                ok(&world, &viewer, "POST /api/rooms", json!({ "room_id": room, "proof": proof }));
+                ok(
+                    &world,
+                    &viewer,
+                    "POST /api/rooms",
+                    json!({ "room_id": room, "proof": proof }),
+                );
             }
-            let users = [("1", Some(&viewer)), ("1", Some(&owner)), ("1", None), ("1", None), ("2", None)];
+            let users = [
+                ("1", Some(&viewer)),
+                ("1", Some(&owner)),
+                ("1", None),
+                ("1", None),
+                ("2", None),
+            ];
             let joined = users.map(|(room, user)| join(room, user));
             let offer = json!({ "filename": "secret", "receiver_id": joined[2]["participant_id"] });
-            let offer = ok(&world, &owner, "POST /api/rooms/1/file-transfer/offer", offer);
-            let line = line.replace("{transfer_id}", offer["transfer_id"].as_str().expect("it has an id"));
+            let offer = ok(
+                &world,
+                &owner,
+                "POST /api/rooms/1/file-transfer/offer",
+                offer,
+            );
+            let line = line.replace(
+                "{transfer_id}",
+                offer["transfer_id"].as_str().expect("it has an id"),
+            );
             let line = line.replace("{first}", "0");
-            let token = joined.get(caller_index).and_then(|joined| joined["token"].as_str());
+            let token = joined
+                .get(caller_index)
+                .and_then(|joined| joined["token"].as_str());
             let headers = Vec::from_iter(token.map(|token| ("Larder-Room", token)));
-            let caller =
-                [&admin, &reader].get(caller_index.wrapping_sub(5)).copied().ok_or(AuthError::Unknown);
-            let [response, closed] = [" /api/rooms/1", " /api/rooms/3"]
-                .map(|room| send(&world, caller, &line.replace(' ', room), &headers, &json!({})));
-            assert!(response.status < 500, "{caller_index}: {line}: {}", response.text());
+            let caller = [&admin, &reader]
+                .get(caller_index.wrapping_sub(5))
+                .copied()
+                .ok_or(AuthError::Unknown);
+            let [response, closed] = [" /api/rooms/1", " /api/rooms/3"].map(|room| {
+                send(
+                    &world,
+                    caller,
+                    &line.replace(' ', room),
+                    &headers,
+                    &json!({}),
+                )
+            });
+            assert!(
+                response.status < 500,
+                "{caller_index}: {line}: {}",
+                response.text()
+            );
             assert!(
                 [1, 2].contains(&caller_index) || !response.text().contains("secret"),
                 "{caller_index}: {line}"
@@ -362,9 +501,19 @@ fn every_room_endpoint_matches_the_access_table() {
                 "{caller_index} can tell that the room is open: {line}"
             );
             for room in ["1", "2"] {
-                send(&world, Ok(&viewer), &format!("DELETE /api/rooms/{room}"), &[], &Value::Null);
+                send(
+                    &world,
+                    Ok(&viewer),
+                    &format!("DELETE /api/rooms/{room}"),
+                    &[],
+                    &Value::Null,
+                );
             }
-            if matches!(response.status, 401 | 403 | 404) { response.status } else { 0 }
+            if matches!(response.status, 401 | 403 | 404) {
+                response.status
+            } else {
+                0
+            }
         });
         assert_eq!(statuses, expected, "{line}");
     }
@@ -373,11 +522,28 @@ fn every_room_endpoint_matches_the_access_table() {
 #[test]
 fn api_docs_load_no_external_resources() {
     let world = World::new();
-    let docs = send(&world, Err(AuthError::Unknown), "GET /api/docs", &[], &Value::Null);
-    assert_eq!((docs.status, docs.header("content-type")), (200, Some("text/html; charset=utf-8")));
-    let policy = docs.header("content-security-policy").expect("there is a policy");
+    let docs = send(
+        &world,
+        Err(AuthError::Unknown),
+        "GET /api/docs",
+        &[],
+        &Value::Null,
+    );
+    assert_eq!(
+        (docs.status, docs.header("content-type")),
+        (200, Some("text/html; charset=utf-8"))
+    );
+    let policy = docs
+        .header("content-security-policy")
+        .expect("there is a policy");
     assert!(policy.starts_with("default-src 'none'; "), "{policy}");
-    let wrong = send(&world, Err(AuthError::Unknown), "PUT /api/users", &[], &Value::Null);
+    let wrong = send(
+        &world,
+        Err(AuthError::Unknown),
+        "PUT /api/users",
+        &[],
+        &Value::Null,
+    );
     wrong.assert_problem(405, "unsupported");
     assert_eq!(wrong.header("allow"), Some("GET, POST"));
 }

@@ -33,15 +33,28 @@ fn batch_changes_succeed_or_fail_independently() {
         { "op": "delete", "path": "a" },
     ]);
     let response = update(&world, &ann, &[], &deltas);
-    assert_eq!(statuses(&response), [201, 201, 409, 412, 200, 200, 409, 404, 404, 400, 400, 204]);
+    assert_eq!(
+        statuses(&response),
+        [201, 201, 409, 412, 200, 200, 409, 404, 404, 400, 400, 204]
+    );
     let results = &response.json()["results"];
-    assert_eq!((&results[1]["version"], &results[2]["problem"]["kind"]), (&json!(1), &json!("exists")));
+    assert_eq!(
+        (&results[1]["version"], &results[2]["problem"]["kind"]),
+        (&json!(1), &json!("exists"))
+    );
     let remaining = read(&world, &ann, "files-paginated");
-    assert_eq!((names(&remaining), &remaining["items"][0]["size"]), (vec!["y"], &json!(5)));
+    assert_eq!(
+        (names(&remaining), &remaining["items"][0]["size"]),
+        (vec!["y"], &json!(5))
+    );
     assert_eq!(remaining["items"][0]["version"], results[5]["version"]);
 
     let many = vec![json!({ "op": "delete", "path": "x" }); 1001];
-    for wrong in [json!([]), json!(many), json!([{ "op": "destroy", "path": "x" }])] {
+    for wrong in [
+        json!([]),
+        json!(many),
+        json!([{ "op": "destroy", "path": "x" }]),
+    ] {
         update(&world, &ann, &[], &wrong).assert_problem(400, "invalid");
     }
 }
@@ -56,9 +69,15 @@ fn change_can_set_the_modification_time() {
         { "op": "add", "path": "y", "content": "", "modified_at": "yesterday" },
         { "op": "mkdir", "path": "z", "modified_at": at },
     ]);
-    assert_eq!(statuses(&update(&world, &ann, &[], &deltas)), [201, 400, 400]);
+    assert_eq!(
+        statuses(&update(&world, &ann, &[], &deltas)),
+        [201, 400, 400]
+    );
     let remaining = read(&world, &ann, "entries");
-    assert_eq!((names(&remaining), &remaining["items"][0]["modified_at"]), (vec!["x"], &json!(at)));
+    assert_eq!(
+        (names(&remaining), &remaining["items"][0]["modified_at"]),
+        (vec!["x"], &json!(at))
+    );
 }
 
 #[test]
@@ -82,10 +101,17 @@ fn on_conflict_fails_replaces_or_keeps_both() {
         { "op": "rename", "path": "a/b/plan.txt", "to": "a", "on_conflict": "replace" },
     ]);
     let response = update(&world, &ann, &[], &deltas);
-    assert_eq!(statuses(&response), [409, 201, 201, 200, 200, 200, 200, 200, 201, 409, 400, 400]);
+    assert_eq!(
+        statuses(&response),
+        [409, 201, 201, 200, 200, 200, 200, 200, 201, 409, 400, 400]
+    );
     let response = response.json();
-    let paths: Vec<&Value> =
-        response["results"].as_array().into_iter().flatten().map(|one| &one["path"]).collect();
+    let paths: Vec<&Value> = response["results"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|one| &one["path"])
+        .collect();
     let expected = json!([
         null,
         "plan (2).txt",
@@ -102,8 +128,14 @@ fn on_conflict_fails_replaces_or_keeps_both() {
     ]);
     assert_eq!(json!(paths), expected);
     let listing = read(&world, &ann, "entries");
-    assert_eq!((names(&listing), &listing["items"][2]["size"]), (vec!["a", "folder", "plan.txt"], &json!(2)));
-    assert_eq!((&listing["items"][1]["type"], &listing["items"][0]["items"]), (&json!("file"), &json!(2)));
+    assert_eq!(
+        (names(&listing), &listing["items"][2]["size"]),
+        (vec!["a", "folder", "plan.txt"], &json!(2))
+    );
+    assert_eq!(
+        (&listing["items"][1]["type"], &listing["items"][0]["items"]),
+        (&json!("file"), &json!(2))
+    );
     assert_eq!(listing["items"][2]["id"], response["results"][3]["id"]);
 }
 
@@ -111,18 +143,38 @@ fn on_conflict_fails_replaces_or_keeps_both() {
 fn files_can_be_copied_and_moved_to_other_projects() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
-    ok(&world, &ann, "POST /api/projects", json!({ "name": "photos" }));
+    ok(
+        &world,
+        &ann,
+        "POST /api/projects",
+        json!({ "name": "photos" }),
+    );
     let folder = world.folder(ROOT, "trip");
     world.put(folder.id, "a", b"123");
-    let to = |op: &str, to: &str| json!({ "op": op, "path": "trip", "to": to, "to_project": "photos" });
-    let deltas = json!([to("copy", "copy"), to("rename", "copy"), to("rename", "moved")]);
-    assert_eq!(statuses(&update(&world, &ed, &[], &deltas)), [404, 404, 404], "only members see a project");
+    let to =
+        |op: &str, to: &str| json!({ "op": op, "path": "trip", "to": to, "to_project": "photos" });
+    let deltas = json!([
+        to("copy", "copy"),
+        to("rename", "copy"),
+        to("rename", "moved")
+    ]);
+    assert_eq!(
+        statuses(&update(&world, &ed, &[], &deltas)),
+        [404, 404, 404],
+        "only members see a project"
+    );
     let first = update(&world, &ann, &[KEY], &deltas);
     assert_eq!(statuses(&first), [201, 409, 200]);
     assert_eq!(update(&world, &ann, &[KEY], &deltas).body, first.body);
     assert!(names(&read(&world, &ann, "entries")).is_empty());
-    let get_in_photos =
-        |path: &str| ok(&world, &ann, &format!("GET /api/projects/photos/{path}"), Value::Null);
+    let get_in_photos = |path: &str| {
+        ok(
+            &world,
+            &ann,
+            &format!("GET /api/projects/photos/{path}"),
+            Value::Null,
+        )
+    };
     assert_eq!(names(&get_in_photos("entries")), ["copy", "moved"]);
     assert_eq!(get_in_photos("files/moved/a?meta")["size"], 3);
 }
@@ -133,10 +185,22 @@ fn deletion_returns_an_id_for_restoring() {
     let ann = caller(&world, "ann");
     for text in ["old", "newer"] {
         world.put(ROOT, "file", text.as_bytes());
-        let response = update(&world, &ann, &[], &json!([{ "op": "delete", "path": "file" }])).json();
-        let id = response["results"][0]["deleted_id"].as_str().expect("there is an id").to_owned();
+        let response = update(
+            &world,
+            &ann,
+            &[],
+            &json!([{ "op": "delete", "path": "file" }]),
+        )
+        .json();
+        let id = response["results"][0]["deleted_id"]
+            .as_str()
+            .expect("there is an id")
+            .to_owned();
         let line = format!("POST /api/projects/home/trash/{id}/restore?to={text}");
-        assert_eq!(ok(&world, &ann, &line, Value::Null)["file"]["size"], text.len());
+        assert_eq!(
+            ok(&world, &ann, &line, Value::Null)["file"]["size"],
+            text.len()
+        );
     }
 }
 
@@ -145,17 +209,32 @@ fn batch_respects_locks() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
     let file = world.put(ROOT, "file", b"1");
-    let request =
-        LockRequest { root: file.id, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    world.drive.locks().acquire(&actor(), request).expect("the file is locked");
+    let request = LockRequest {
+        root: file.id,
+        deep: false,
+        shared: false,
+        owner_xml: String::new(),
+        timeout_s: 60,
+    };
+    world
+        .drive
+        .locks()
+        .acquire(&actor(), request)
+        .expect("the file is locked");
     let deltas = json!([
         { "op": "update", "path": "file", "content": "" },
         { "op": "delete", "path": "file" },
         { "op": "add", "path": "other", "content": "" },
     ]);
-    assert_eq!(statuses(&update(&world, &ed, &[], &deltas)), [423, 423, 201]);
+    assert_eq!(
+        statuses(&update(&world, &ed, &[], &deltas)),
+        [423, 423, 201]
+    );
     // Another client of the same user does not have the lock token either.
-    assert_eq!(statuses(&update(&world, &ann, &[], &deltas)), [423, 423, 409]);
+    assert_eq!(
+        statuses(&update(&world, &ann, &[], &deltas)),
+        [423, 423, 409]
+    );
 }
 
 #[test]
@@ -163,12 +242,17 @@ fn retried_batch_gets_the_first_response() {
     let world = World::new();
     let ann = caller(&world, "ann");
     world.put(ROOT, "x", b"1");
-    let deltas = json!([{ "op": "delete", "path": "x" }, { "op": "add", "path": "y", "content": "" }]);
+    let deltas =
+        json!([{ "op": "delete", "path": "x" }, { "op": "add", "path": "y", "content": "" }]);
     let first = update(&world, &ann, &[KEY], &deltas);
     assert_eq!(statuses(&first), [204, 201]);
     world.put(ROOT, "x", b"of another user");
     assert_eq!(update(&world, &ann, &[KEY], &deltas).body, first.body);
-    assert_eq!(names(&read(&world, &ann, "files-paginated")), ["x", "y"], "nothing was done twice");
+    assert_eq!(
+        names(&read(&world, &ann, "files-paginated")),
+        ["x", "y"],
+        "nothing was done twice"
+    );
     let other = json!([{ "op": "delete", "path": "y" }]);
     update(&world, &ann, &[KEY], &other).assert_problem(422, "invalid");
 }
@@ -186,20 +270,48 @@ fn interrupted_batch_resumes_where_it_stopped() {
     ]);
     // Simulates a server that was killed after it rejected the first change and applied the second.
     let body = json!({ "deltas": deltas }).to_string();
-    let request = RequestIdentity { user: "ann", method: "POST", path: UPDATE, key: KEY.1 };
+    let request = RequestIdentity {
+        user: "ann",
+        method: "POST",
+        path: UPDATE,
+        key: KEY.1,
+    };
     let request = IdempotentRequest::new(request, body.as_bytes());
-    let begun = world.services.idempotency().begin_steps(&request).expect("the request begins");
-    let MultiStepRequest::InProgress(ids) = begun else { panic!("this is the first attempt") };
-    let killed = Actor { op_id: Some(ids.id(1)), ..actor() };
-    let ops = vec![Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File }];
-    world.drive.commit(&killed, Vec::new(), ops, Durability::Power).expect("the file is deleted");
+    let begun = world
+        .services
+        .idempotency()
+        .begin_steps(&request)
+        .expect("the request begins");
+    let MultiStepRequest::InProgress(ids) = begun else {
+        panic!("this is the first attempt")
+    };
+    let killed = Actor {
+        op_id: Some(ids.id(1)),
+        ..actor()
+    };
+    let ops = vec![Op::Unlink {
+        parent: ROOT,
+        name: name("x"),
+        mode: Unlink::File,
+    }];
+    world
+        .drive
+        .commit(&killed, Vec::new(), ops, Durability::Power)
+        .expect("the file is deleted");
 
     // In the meantime, other users have recreated `x` and freed the name `taken`, so both changes would
     // succeed if they were applied again.
     world.put(ROOT, "x", b"of another user");
-    let ops = vec![Op::Unlink { parent: ROOT, name: name("taken"), mode: Unlink::File }];
+    let ops = vec![Op::Unlink {
+        parent: ROOT,
+        name: name("taken"),
+        mode: Unlink::File,
+    }];
     world.commit(ops);
-    assert_eq!(statuses(&update(&world, &ann, &[KEY], &deltas)), [412, 204, 201]);
+    assert_eq!(
+        statuses(&update(&world, &ann, &[KEY], &deltas)),
+        [412, 204, 201]
+    );
     assert_eq!(names(&read(&world, &ann, "files-paginated")), ["x", "y"]);
 }
 
@@ -218,24 +330,56 @@ fn atomic_batch_is_all_or_nothing() {
     let send_atomic = |deltas: &[Value]| {
         let body = json!({ "atomic": true, "deltas": deltas });
         let key = deltas.last().map(Value::to_string).unwrap_or_default();
-        send(&world, Ok(&ann), &format!("POST {UPDATE}"), &[(KEY.0, &key)], &body)
+        send(
+            &world,
+            Ok(&ann),
+            &format!("POST {UPDATE}"),
+            &[(KEY.0, &key)],
+            &body,
+        )
     };
     for (last, status, kind) in [
-        (json!({ "op": "delete", "path": "missing" }), 404, "not-found"),
-        (json!({ "op": "delete", "path": "f999", "if_version": 99 }), 412, "conflict"),
+        (
+            json!({ "op": "delete", "path": "missing" }),
+            404,
+            "not-found",
+        ),
+        (
+            json!({ "op": "delete", "path": "f999", "if_version": 99 }),
+            412,
+            "conflict",
+        ),
         (json!({ "op": "delete", "path": "folder" }), 400, "invalid"),
-        (json!({ "op": "rename", "path": "f999", "to": "folder/f1" }), 400, "invalid"),
+        (
+            json!({ "op": "rename", "path": "f999", "to": "folder/f1" }),
+            400,
+            "invalid",
+        ),
         (json!({ "op": "mkdir", "path": "new" }), 400, "invalid"),
     ] {
         send_atomic(&[&deltas[..999], &[last]].concat()).assert_problem(status, kind);
     }
-    let moved_count = || world.drive.tree().list(folder.id, None, 2000).expect("the folder is listed").len();
+    let moved_count = || {
+        world
+            .drive
+            .tree()
+            .list(folder.id, None, 2000)
+            .expect("the folder is listed")
+            .len()
+    };
     assert_eq!(moved_count(), 0);
 
     let response = send_atomic(&deltas);
-    assert_eq!((&statuses(&response)[..2], moved_count()), (&[204, 200][..], 999));
+    assert_eq!(
+        (&statuses(&response)[..2], moved_count()),
+        (&[204, 200][..], 999)
+    );
     assert!(response.json()["results"][0]["deleted_id"].is_string());
-    assert_eq!(statuses(&send_atomic(&deltas)), statuses(&response), "a repeated request");
+    assert_eq!(
+        statuses(&send_atomic(&deltas)),
+        statuses(&response),
+        "a repeated request"
+    );
 }
 
 #[test]
@@ -247,6 +391,16 @@ fn folder_size_includes_all_descendants() {
     world.put(folder.id, "one", b"22");
     world.put(world.folder(folder.id, "b").id, "two", b"4444");
     let size = |path: &str| read(&world, &ann, &format!("files/{path}?meta"))["total_size"].clone();
-    assert_eq!(json!(["", "a", "a/b", "a/one"].map(size)), json!([7, 6, 4, null]));
-    assert_eq!(world.drive.tree().total_bytes(folder.id, 2).expect("the folder is read"), None);
+    assert_eq!(
+        json!(["", "a", "a/b", "a/one"].map(size)),
+        json!([7, 6, 4, null])
+    );
+    assert_eq!(
+        world
+            .drive
+            .tree()
+            .total_bytes(folder.id, 2)
+            .expect("the folder is read"),
+        None
+    );
 }

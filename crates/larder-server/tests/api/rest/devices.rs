@@ -25,28 +25,50 @@ struct Laptop {
 impl Laptop {
     fn new(world: &World) -> Self {
         let authorization = world.device("ed");
-        let caller = world.services.callers().token_caller(authorization.trim_start_matches("Bearer "));
-        let caller = caller.expect("the record is readable").expect("the token is known");
-        let path = format!("/api/devices/{}", caller.token().expect("the caller is a device").id);
-        Self { authorization, caller, path }
+        let caller = world
+            .services
+            .callers()
+            .token_caller(authorization.trim_start_matches("Bearer "));
+        let caller = caller
+            .expect("the record is readable")
+            .expect("the token is known");
+        let path = format!(
+            "/api/devices/{}",
+            caller.token().expect("the caller is a device").id
+        );
+        Self {
+            authorization,
+            caller,
+            path,
+        }
     }
 
     fn go_online(&self, world: &World) -> Body {
-        let path = format!("/api/v1/projects/home/news?after={}", world.cursor(&self.authorization));
-        world.send_streaming("GET", &path, &[("Authorization", &self.authorization)], b"").into_body()
+        let path = format!(
+            "/api/v1/projects/home/news?after={}",
+            world.cursor(&self.authorization)
+        );
+        world
+            .send_streaming("GET", &path, &[("Authorization", &self.authorization)], b"")
+            .into_body()
     }
 }
 
 /// Returns a world with heartbeats effectively disabled, so that the next frame is always an event.
 fn quiet_world() -> World {
-    World::with(|settings| ApiSettings { heartbeat_interval: Duration::from_secs(3600), ..settings })
+    World::with(|settings| ApiSettings {
+        heartbeat_interval: Duration::from_secs(3600),
+        ..settings
+    })
 }
 
 /// Waits until the server requests a status report on the stream, and returns a report to send in response.
 fn requested_report(world: &World, stream: &mut Body) -> Value {
     let event = world.next_frame(stream).expect("the stream is open");
     let event = String::from_utf8_lossy(&event);
-    let number = event.strip_prefix("event: report\ndata: ").expect("the server asks for a report");
+    let number = event
+        .strip_prefix("event: report\ndata: ")
+        .expect("the server asks for a report");
     json!({
         "number": number.trim().parse::<u64>().expect("the value is a number"),
         "system": "Debian", "kept_bytes": 5, "free_bytes": 7, "unsent": 2, "paused": false,
@@ -68,21 +90,43 @@ fn a_device_reports_to_its_user_while_it_is_online() {
     assert_eq!(state(&ed), (false, Value::Null));
     let mut streams = [(); 2].map(|()| laptop.go_online(&world));
     assert_eq!(state(&ed), (true, Value::Null));
-    let reports = streams.each_mut().map(|stream| requested_report(&world, stream));
+    let reports = streams
+        .each_mut()
+        .map(|stream| requested_report(&world, stream));
     for report in &reports {
-        assert_eq!(ok(&world, &laptop.caller, REPORT, report.clone()), json!({ "commands": [] }));
+        assert_eq!(
+            ok(&world, &laptop.caller, REPORT, report.clone()),
+            json!({ "commands": [] })
+        );
     }
     let (_, combined_state) = state(&ed);
     assert_eq!(
         ["kept_bytes", "free_bytes", "unsent", "conflicts"].map(|name| &combined_state[name]),
         [10, 7, 4, 2]
     );
-    assert_eq!(combined_state["projects"][0]["conflicts"], reports[0]["conflict_files"]);
-    assert_eq!(ok(&world, &ed, "GET /api/devices", Value::Null)["items"][0]["state"], combined_state);
+    assert_eq!(
+        combined_state["projects"][0]["conflicts"],
+        reports[0]["conflict_files"]
+    );
+    assert_eq!(
+        ok(&world, &ed, "GET /api/devices", Value::Null)["items"][0]["state"],
+        combined_state
+    );
 
-    assert_eq!(state(&admin), (true, Value::Null), "admins might not be in the device's projects");
+    assert_eq!(
+        state(&admin),
+        (true, Value::Null),
+        "admins might not be in the device's projects"
+    );
     send(&world, Ok(&vic), &line, &[], &Value::Null).assert_problem(404, "not-found");
-    send(&world, Ok(&vic), "GET /api/devices?user=ed", &[], &Value::Null).assert_problem(403, "denied");
+    send(
+        &world,
+        Ok(&vic),
+        "GET /api/devices?user=ed",
+        &[],
+        &Value::Null,
+    )
+    .assert_problem(403, "denied");
     let other = Laptop::new(&world);
     send(&world, Ok(&other.caller), REPORT, &[], &reports[0]).assert_problem(404, "not-found");
     let mut long = reports[0].clone();
@@ -98,7 +142,8 @@ fn commands_reach_a_device_exactly_once() {
     let laptop = Laptop::new(&world);
     let [ed, admin] = ["ed", "ann"].map(|user| caller(&world, user));
     let line = format!("POST {}/commands", laptop.path);
-    let send_command = |requester: &Caller, body: Value| send(&world, Ok(requester), &line, &[], &body);
+    let send_command =
+        |requester: &Caller, body: Value| send(&world, Ok(requester), &line, &[], &body);
     let pause = || json!({ "action": "pause" });
     send_command(&ed, pause()).assert_problem(409, "conflict");
     let mut stream = laptop.go_online(&world);
@@ -106,13 +151,26 @@ fn commands_reach_a_device_exactly_once() {
     send_command(&ed, json!({ "action": "keep_local" })).assert_problem(400, "invalid");
     send_command(&ed, json!({ "action": "cancel", "file": "9" })).assert_problem(400, "invalid");
     ok(&world, &ed, &line, pause());
-    ok(&world, &ed, &line, json!({ "action": "cancel", "project": "home", "file": "9" }));
+    ok(
+        &world,
+        &ed,
+        &line,
+        json!({ "action": "cancel", "project": "home", "file": "9" }),
+    );
     let report = requested_report(&world, &mut stream);
     let commands = || ok(&world, &laptop.caller, REPORT, report.clone())["commands"].clone();
-    assert_eq!(commands(), json!([{ "action": "pause", "file": null }, { "action": "cancel", "file": 9 }]));
+    assert_eq!(
+        commands(),
+        json!([{ "action": "pause", "file": null }, { "action": "cancel", "file": 9 }])
+    );
     assert_eq!(commands(), json!([]));
-    let accepted = (0..20).filter(|_| send_command(&ed, pause()).status == 204).count();
-    assert_eq!(accepted, 16, "the command queue of an unresponsive device is bounded");
+    let accepted = (0..20)
+        .filter(|_| send_command(&ed, pause()).status == 204)
+        .count();
+    assert_eq!(
+        accepted, 16,
+        "the command queue of an unresponsive device is bounded"
+    );
 }
 
 #[test]
@@ -135,18 +193,43 @@ fn selective_sync_rules_show_in_folders_and_entries() {
         { "text": "pin /Photos", "path": "Photos", "placement": "pinned" },
         { "text": "exclude /Photos/raw", "path": "Photos/raw", "placement": "excluded" },
     ]);
-    assert_eq!((&set["placement"], &set["rules"]), (&json!("on-demand"), &rules));
-    assert_eq!(ok(&world, &ed, &format!("GET {}/rules", laptop.path), Value::Null), set);
+    assert_eq!(
+        (&set["placement"], &set["rules"]),
+        (&json!("on-demand"), &rules)
+    );
+    assert_eq!(
+        ok(
+            &world,
+            &ed,
+            &format!("GET {}/rules", laptop.path),
+            Value::Null
+        ),
+        set
+    );
 
     let column = |requester: &Caller, line: &str, field: &str| -> Value {
         let page = ok(&world, requester, line, Value::Null);
-        page["items"].as_array().expect("there is a list").iter().map(|item| item[field].clone()).collect()
+        page["items"]
+            .as_array()
+            .expect("there is a list")
+            .iter()
+            .map(|item| item[field].clone())
+            .collect()
     };
     let folders = format!("GET {}/folders", laptop.path);
-    assert_eq!(column(&ed, &folders, "placement"), json!(["on-demand", "pinned"]));
+    assert_eq!(
+        column(&ed, &folders, "placement"),
+        json!(["on-demand", "pinned"])
+    );
     assert_eq!(column(&ed, &folders, "total_size"), json!([0, 8]));
-    assert_eq!(column(&ed, &folders, "total_size_known"), json!([true, true]));
-    assert_eq!(column(&ed, &format!("{folders}?path=Photos"), "placement"), json!(["excluded"]));
+    assert_eq!(
+        column(&ed, &folders, "total_size_known"),
+        json!([true, true])
+    );
+    assert_eq!(
+        column(&ed, &format!("{folders}?path=Photos"), "placement"),
+        json!(["excluded"])
+    );
     assert_eq!(
         column(&laptop.caller, &folders, "total_size"),
         json!([0, 3]),
@@ -154,17 +237,29 @@ fn selective_sync_rules_show_in_folders_and_entries() {
     );
 
     let entries = "GET /api/projects/home/entries?path=Photos";
-    assert_eq!(column(&ed, entries, "on_devices"), json!([null, [{ "id": set["id"], "name": "test" }]]));
-    assert_eq!(column(&vic, entries, "on_devices"), json!([null, null]), "only the caller's devices count");
+    assert_eq!(
+        column(&ed, entries, "on_devices"),
+        json!([null, [{ "id": set["id"], "name": "test" }]])
+    );
+    assert_eq!(
+        column(&vic, entries, "on_devices"),
+        json!([null, null]),
+        "only the caller's devices count"
+    );
 }
 
 #[test]
 fn users_and_devices_have_weekly_bandwidth_schedules() {
     let stored_limits = Mutex::new(HashMap::new());
     let limit = move |_: &Caller, device: Option<&str>, new: Option<UserLimits>| {
-        let unlimited = || UserLimits { up: Timetable::always(None), down: Timetable::always(None) };
+        let unlimited = || UserLimits {
+            up: Timetable::always(None),
+            down: Timetable::always(None),
+        };
         let mut stored_limits = stored_limits.lock();
-        let limits = stored_limits.entry(device.map(str::to_owned)).or_insert_with(unlimited);
+        let limits = stored_limits
+            .entry(device.map(str::to_owned))
+            .or_insert_with(unlimited);
         *limits = new.unwrap_or_else(|| limits.clone());
         Ok(limits.clone())
     };
@@ -178,9 +273,18 @@ fn users_and_devices_have_weekly_bandwidth_schedules() {
         { "window": "sat 10:00-12:00", "up": 5000, "down": 2_000_000 },
     ] });
     let put = format!("PUT {path}");
-    assert_eq!(ok(&world, &ed, &put, week.clone())["windows"], week["windows"]);
-    assert_eq!(ok(&world, &ed, &format!("GET {path}"), Value::Null)["windows"], week["windows"]);
-    assert_eq!(ok(&world, &ed, "GET /api/me/limits", Value::Null), json!({ "id": "ed", "windows": [] }));
+    assert_eq!(
+        ok(&world, &ed, &put, week.clone())["windows"],
+        week["windows"]
+    );
+    assert_eq!(
+        ok(&world, &ed, &format!("GET {path}"), Value::Null)["windows"],
+        week["windows"]
+    );
+    assert_eq!(
+        ok(&world, &ed, "GET /api/me/limits", Value::Null),
+        json!({ "id": "ed", "windows": [] })
+    );
     send(&world, Ok(&vic), &put, &[], &week).assert_problem(404, "not-found");
     let always = json!({ "window": "00:00-24:00", "up": 2048 });
     for wrong in [
@@ -188,7 +292,8 @@ fn users_and_devices_have_weekly_bandwidth_schedules() {
         json!([{ "window": "00:00-24:00", "up": 0 }]),
         json!(vec![always; 169]),
     ] {
-        send(&world, Ok(&ed), &put, &[], &json!({ "windows": wrong })).assert_problem(400, "invalid");
+        send(&world, Ok(&ed), &put, &[], &json!({ "windows": wrong }))
+            .assert_problem(400, "invalid");
     }
 }
 
@@ -198,20 +303,43 @@ fn uploads_and_schedules_are_addressed_by_id() {
     let laptop = Laptop::new(&world).caller;
     let create = |list: &str, new: Value| {
         let created = ok(&world, &laptop, &format!("POST {list}"), new);
-        assert_eq!(ok(&world, &laptop, &format!("GET {list}"), Value::Null)["items"][0]["id"], created["id"]);
+        assert_eq!(
+            ok(&world, &laptop, &format!("GET {list}"), Value::Null)["items"][0]["id"],
+            created["id"]
+        );
         format!("{list}/{}", created["id"].as_str().expect("there is an id"))
     };
-    let upload = create("/api/uploads", json!({ "file_name": "new", "total_size": 3 }));
-    assert_eq!(ok(&world, &laptop, &format!("PATCH {upload}"), Value::Null)["resume_from_chunk"], 0);
+    let upload = create(
+        "/api/uploads",
+        json!({ "file_name": "new", "total_size": 3 }),
+    );
+    assert_eq!(
+        ok(&world, &laptop, &format!("PATCH {upload}"), Value::Null)["resume_from_chunk"],
+        0
+    );
     let bytes = [("Content-Type", "application/octet-stream")];
-    send_bytes(&world, Ok(&laptop), &format!("POST {upload}/chunks/0"), &bytes, "abc");
+    send_bytes(
+        &world,
+        Ok(&laptop),
+        &format!("POST {upload}/chunks/0"),
+        &bytes,
+        "abc",
+    );
     let done = ok(&world, &laptop, &format!("GET {upload}"), Value::Null);
     assert!(upload.ends_with(done["id"].as_str().expect("there is an id")));
     assert_eq!(done["file"]["path"], "new");
 
-    let schedule = create("/api/schedules", json!({ "device_id": "current", "schedule_type": "on_change" }));
+    let schedule = create(
+        "/api/schedules",
+        json!({ "device_id": "current", "schedule_type": "on_change" }),
+    );
     for enabled in [false, true] {
-        let changed = ok(&world, &laptop, &format!("PATCH {schedule}"), json!({ "enabled": enabled }));
+        let changed = ok(
+            &world,
+            &laptop,
+            &format!("PATCH {schedule}"),
+            json!({ "enabled": enabled }),
+        );
         assert_eq!(changed["enabled"], enabled);
     }
 }

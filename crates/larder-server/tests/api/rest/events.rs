@@ -14,14 +14,28 @@ const ROOT: NodeId = NodeId::ROOT;
 fn events(world: &World, requester: &Caller, cursor: &str, limit: usize) -> (Vec<Value>, String) {
     let line = format!("GET /api/projects/home/events?since={cursor}&limit={limit}");
     let page = ok(world, requester, &line, Value::Null);
-    let next = page["cursor"].as_str().expect("there is a cursor").to_owned();
-    (page["events"].as_array().expect("there is a list").clone(), next)
+    let next = page["cursor"]
+        .as_str()
+        .expect("there is a cursor")
+        .to_owned();
+    (
+        page["events"].as_array().expect("there is a list").clone(),
+        next,
+    )
 }
 
 fn current_cursor(world: &World, requester: &Caller) -> String {
-    let page = ok(world, requester, "GET /api/projects/home/events", Value::Null);
+    let page = ok(
+        world,
+        requester,
+        "GET /api/projects/home/events",
+        Value::Null,
+    );
     assert_eq!(page["events"], json!([]));
-    page["cursor"].as_str().expect("there is a cursor").to_owned()
+    page["cursor"]
+        .as_str()
+        .expect("there is a cursor")
+        .to_owned()
 }
 
 #[test]
@@ -34,8 +48,16 @@ fn events_are_reported_in_order() {
     world.put(folder.id, "a", b"2");
     world.draft(ROOT, "unfinished");
     let from = (folder.id, name("a"));
-    world.commit(vec![Op::Rename { from, to: (ROOT, name("b")), replace: Replace::Nothing }]);
-    world.commit(vec![Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree }]);
+    world.commit(vec![Op::Rename {
+        from,
+        to: (ROOT, name("b")),
+        replace: Replace::Nothing,
+    }]);
+    world.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("folder"),
+        mode: Unlink::Tree,
+    }]);
 
     let expected = [
         ("file_added", "folder"),
@@ -64,8 +86,19 @@ fn events_are_reported_in_order() {
             .collect();
         assert_eq!(found, expected, "{limit}");
         assert_eq!(seen[3]["old_path"], "folder/a");
-        assert_eq!((&seen[0]["is_folder"], &seen[3]["is_folder"]), (&json!(true), &json!(false)));
-        assert_eq!(seen[3]["entry"], ok(&world, &ann, "GET /api/projects/home/files/b?meta", Value::Null));
+        assert_eq!(
+            (&seen[0]["is_folder"], &seen[3]["is_folder"]),
+            (&json!(true), &json!(false))
+        );
+        assert_eq!(
+            seen[3]["entry"],
+            ok(
+                &world,
+                &ann,
+                "GET /api/projects/home/files/b?meta",
+                Value::Null
+            )
+        );
     }
 }
 
@@ -81,7 +114,10 @@ fn membership_changes_are_reported() {
         events.last().expect("there is an event").clone()
     };
     let set = |role| {
-        let member = NewMember { user: "vic".to_owned(), role };
+        let member = NewMember {
+            user: "vic".to_owned(),
+            role,
+        };
         world
             .services
             .members()
@@ -100,7 +136,11 @@ fn membership_changes_are_reported() {
         event
     };
     assert_eq!(last_event(), event("role_changed", Some("editor")));
-    world.services.members().remove(&operator, "home", "vic").expect("the member is removed");
+    world
+        .services
+        .members()
+        .remove(&operator, "home", "vic")
+        .expect("the member is removed");
     assert_eq!(last_event(), event("member_left", None));
     set(Role::Viewer);
     assert_eq!(last_event(), event("member_joined", Some("viewer")));
@@ -113,14 +153,25 @@ fn a_finished_upload_is_reported_after_its_file() {
     let start = current_cursor(&world, &ann);
     let new = json!({ "file_name": "a.bin", "total_size": 3 });
     let upload = ok(&world, &ann, "POST /api/sync/upload/start", new);
-    let line =
-        format!("POST /api/sync/upload/{}/chunk/0", upload["upload_id"].as_str().expect("there is an id"));
-    let stored = send_bytes(&world, Ok(&ann), &line, &[("Content-Type", "application/octet-stream")], "abc");
+    let line = format!(
+        "POST /api/sync/upload/{}/chunk/0",
+        upload["upload_id"].as_str().expect("there is an id")
+    );
+    let stored = send_bytes(
+        &world,
+        Ok(&ann),
+        &line,
+        &[("Content-Type", "application/octet-stream")],
+        "abc",
+    );
     assert_eq!(stored.status, 200, "{}", stored.text());
     let (found, _) = events(&world, &ann, &start, 100);
     let types: Vec<&Value> = found.iter().map(|event| &event["type"]).collect();
     assert_eq!(types, ["file_added", "upload_completed"]);
-    assert_eq!((&found[1]["path"], &found[1]["version"]), (&json!("a.bin"), &found[0]["version"]));
+    assert_eq!(
+        (&found[1]["path"], &found[1]["version"]),
+        (&json!("a.bin"), &found[0]["version"])
+    );
 }
 
 #[test]
@@ -134,9 +185,15 @@ fn every_upload_method_reports_completion_once() {
     let start = current_cursor(&world, &ann);
     let new = json!({ "file_name": "a", "total_size": 3, "publish": false });
     let upload = ok(&world, &ann, "POST /api/sync/upload/start", new)["upload_id"].clone();
-    let line = format!("POST /api/sync/upload/{}/chunk/0", upload.as_str().expect("there is an id"));
+    let line = format!(
+        "POST /api/sync/upload/{}/chunk/0",
+        upload.as_str().expect("there is an id")
+    );
     let bytes = [("Content-Type", "application/octet-stream")];
-    assert_eq!(send_bytes(&world, Ok(&ann), &line, &bytes, "abc").status, 200);
+    assert_eq!(
+        send_bytes(&world, Ok(&ann), &line, &bytes, "abc").status,
+        200
+    );
     let batch = json!({ "deltas": [{ "op": "add", "path": "b", "upload_id": upload }] });
     ok(&world, &ann, "POST /api/projects/home/files/update", batch);
     assert_eq!(types(&start), ["file_added", "upload_completed"]);
@@ -145,13 +202,28 @@ fn every_upload_method_reports_completion_once() {
     let version = ("Tus-Resumable", "1.0.0");
     let bytes = ("Content-Type", "application/offset+octet-stream");
     let part = || {
-        let headers = [version, bytes, ("Upload-Concat", "partial"), ("Upload-Length", "3")];
+        let headers = [
+            version,
+            bytes,
+            ("Upload-Concat", "partial"),
+            ("Upload-Length", "3"),
+        ];
         let created = send_bytes(&world, Ok(&ann), "POST /api/tus", &headers, "abc");
-        created.header("location").expect("the response has a Location").to_owned()
+        created
+            .header("location")
+            .expect("the response has a Location")
+            .to_owned()
     };
     let parts = format!("final;{} {}", part(), part());
-    let headers = [version, ("Upload-Concat", parts.as_str()), ("Upload-Metadata", "filename Yw==")];
-    assert_eq!(send_bytes(&world, Ok(&ann), "POST /api/tus", &headers, "").status, 201);
+    let headers = [
+        version,
+        ("Upload-Concat", parts.as_str()),
+        ("Upload-Metadata", "filename Yw=="),
+    ];
+    assert_eq!(
+        send_bytes(&world, Ok(&ann), "POST /api/tus", &headers, "").status,
+        201
+    );
     assert_eq!(types(&start), ["file_added", "upload_completed"]);
 }
 
@@ -159,13 +231,25 @@ fn every_upload_method_reports_completion_once() {
 fn event_cursors_are_bound_to_user_and_project() {
     let world = World::new();
     let [ann, vic] = ["ann", "vic"].map(|user| caller(&world, user));
-    ok(&world, &ann, "POST /api/projects", json!({ "name": "photos" }));
+    ok(
+        &world,
+        &ann,
+        "POST /api/projects",
+        json!({ "name": "photos" }),
+    );
     let cursor = current_cursor(&world, &ann);
     for (requester, project) in [(&vic, "home"), (&ann, "photos")] {
         let line = format!("GET /api/projects/{project}/events?since={cursor}");
         send(&world, Ok(requester), &line, &[], &Value::Null).assert_problem(400, "invalid");
     }
-    send(&world, Ok(&ann), "GET /api/projects/home/ws", &[], &Value::Null).assert_problem(426, "unsupported");
+    send(
+        &world,
+        Ok(&ann),
+        "GET /api/projects/home/ws",
+        &[],
+        &Value::Null,
+    )
+    .assert_problem(426, "unsupported");
 }
 
 #[test]

@@ -70,23 +70,59 @@ const NON_CREATING_ENDPOINTS: &[&str] = &[
 fn creations(world: &World) -> [(&'static str, &'static str, Value); 14] {
     [
         ("ann", "/api/auth/passkeys", sessions::new_passkey(world)),
-        ("ann", "/api/users", json!({ "name": "fay", "password": "long enough" })),
-        ("ann", "/api/tokens", json!({ "name": "backup", "scopes": "read" })),
+        (
+            "ann",
+            "/api/users",
+            json!({ "name": "fay", "password": "long enough" }),
+        ),
+        (
+            "ann",
+            "/api/tokens",
+            json!({ "name": "backup", "scopes": "read" }),
+        ),
         ("ann", "/api/devices", json!({ "name": "laptop" })),
         ("ann", "/api/projects", json!({ "name": "films" })),
-        ("ann", "/api/projects/{project}/members", json!({ "user": "fay", "role": "viewer" })),
-        ("ann", "/api/projects/{project}/invites", json!({ "role": "viewer" })),
-        ("ann", "/api/projects/{project}/shares", json!({ "path": "shared" })),
-        ("ann", "/api/projects/{project}/split", json!({ "path": "shared" })),
+        (
+            "ann",
+            "/api/projects/{project}/members",
+            json!({ "user": "fay", "role": "viewer" }),
+        ),
+        (
+            "ann",
+            "/api/projects/{project}/invites",
+            json!({ "role": "viewer" }),
+        ),
+        (
+            "ann",
+            "/api/projects/{project}/shares",
+            json!({ "path": "shared" }),
+        ),
+        (
+            "ann",
+            "/api/projects/{project}/split",
+            json!({ "path": "shared" }),
+        ),
         ("vic", "/api/invites/{token}/accept", Value::Null),
-        ("ann", "/api/uploads", json!({ "file_name": "new", "total_size": 10 })),
+        (
+            "ann",
+            "/api/uploads",
+            json!({ "file_name": "new", "total_size": 10 }),
+        ),
         (
             "ann",
             "/api/schedules",
             json!({ "schedule_type": "daily", "time_of_day": "3:30", "task": "scrub" }),
         ),
-        ("ann", "/api/projects/{project}/changes", json!({ "deltas": [{ "op": "mkdir", "path": "new" }] })),
-        ("ann", "/api/projects/{project}/transfers", json!({ "file_path": "letter" })),
+        (
+            "ann",
+            "/api/projects/{project}/changes",
+            json!({ "deltas": [{ "op": "mkdir", "path": "new" }] }),
+        ),
+        (
+            "ann",
+            "/api/projects/{project}/transfers",
+            json!({ "file_path": "letter" }),
+        ),
     ]
 }
 
@@ -94,37 +130,88 @@ fn creations(world: &World) -> [(&'static str, &'static str, Value); 14] {
 fn every_creation_can_be_retried() {
     let world = World::new();
     let ann = caller(&world, "ann");
-    ok(&world, &ann, "POST /api/projects", json!({ "name": "photos" }));
+    ok(
+        &world,
+        &ann,
+        "POST /api/projects",
+        json!({ "name": "photos" }),
+    );
     let files = json!({ "deltas": [
         { "op": "mkdir", "path": "shared" },
         { "op": "add", "path": "letter", "content": "ZGVhcg==" },
     ] });
-    ok(&world, &ann, "POST /api/projects/photos/files/update", files);
-    let invite = ok(&world, &ann, "POST /api/projects/photos/invites", json!({ "role": "viewer" }));
+    ok(
+        &world,
+        &ann,
+        "POST /api/projects/photos/files/update",
+        files,
+    );
+    let invite = ok(
+        &world,
+        &ann,
+        "POST /api/projects/photos/invites",
+        json!({ "role": "viewer" }),
+    );
     let token = invite["token"].as_str().expect("there is a secret");
     for (number, (user, path, body)) in creations(&world).into_iter().enumerate() {
         let requester = caller(&world, user);
-        let line = format!("POST {path}").replace("{project}", "photos").replace("{token}", token);
+        let line = format!("POST {path}")
+            .replace("{project}", "photos")
+            .replace("{token}", token);
         let key = format!("request-{number}");
-        let [first, again] = [(); 2]
-            .map(|()| send(&world, Ok(&requester), &line, &[("Idempotency-Key", key.as_str())], &body));
-        assert!([200, 201].contains(&first.status), "{line}: {} {}", first.status, first.text());
-        assert_eq!((first.status, first.text()), (again.status, again.text()), "{line}");
+        let [first, again] = [(); 2].map(|()| {
+            send(
+                &world,
+                Ok(&requester),
+                &line,
+                &[("Idempotency-Key", key.as_str())],
+                &body,
+            )
+        });
+        assert!(
+            [200, 201].contains(&first.status),
+            "{line}: {} {}",
+            first.status,
+            first.text()
+        );
+        assert_eq!(
+            (first.status, first.text()),
+            (again.status, again.text()),
+            "{line}"
+        );
     }
 }
 
 #[test]
 fn each_post_that_creates_something_accepts_a_key() {
     let world = World::new();
-    let document = ok(&world, &caller(&world, "ann"), "GET /api/openapi.json", Value::Null);
-    for (path, operations) in document["paths"].as_object().expect("the document has paths") {
+    let document = ok(
+        &world,
+        &caller(&world, "ann"),
+        "GET /api/openapi.json",
+        Value::Null,
+    );
+    for (path, operations) in document["paths"]
+        .as_object()
+        .expect("the document has paths")
+    {
         // Skip deprecated paths, which are aliases of other endpoints.
         let post = Some(&operations["post"]).filter(|post| post["deprecated"] != true);
-        let Some(parameters) = post.and_then(|post| post["parameters"].as_array()) else { continue };
-        let accepts_key = parameters.iter().any(|parameter| parameter["name"] == "Idempotency-Key");
-        assert_eq!(accepts_key, !NON_CREATING_ENDPOINTS.contains(&path.as_str()), "{path}");
+        let Some(parameters) = post.and_then(|post| post["parameters"].as_array()) else {
+            continue;
+        };
+        let accepts_key = parameters
+            .iter()
+            .any(|parameter| parameter["name"] == "Idempotency-Key");
+        assert_eq!(
+            accepts_key,
+            !NON_CREATING_ENDPOINTS.contains(&path.as_str()),
+            "{path}"
+        );
         let is_tested = TESTED_ELSEWHERE.contains(&path.as_str())
-            || creations(&world).iter().any(|(_, listed, _)| listed == path);
+            || creations(&world)
+                .iter()
+                .any(|(_, listed, _)| listed == path);
         assert_eq!(is_tested, accepts_key, "{path} needs a retry test");
     }
 }
@@ -157,16 +244,37 @@ fn restore_runs_once_even_if_its_response_was_not_stored() {
     let ann = caller(&world, "ann");
     let body = replaced_file(&world);
     // Simulates a server that was killed after the restore but before it stored the response.
-    let request = RequestIdentity { user: "ann", method: "POST", path: RESTORE, key: KEY.1 };
+    let request = RequestIdentity {
+        user: "ann",
+        method: "POST",
+        path: RESTORE,
+        key: KEY.1,
+    };
     let request = IdempotentRequest::new(request, body.to_string().as_bytes());
-    let begun = world.services.idempotency().begin_steps(&request).expect("the request begins");
-    let MultiStepRequest::InProgress(ids) = begun else { panic!("this is the first attempt") };
-    let killed = Actor { op_id: Some(ids.id(0)), ..actor() };
+    let begun = world
+        .services
+        .idempotency()
+        .begin_steps(&request)
+        .expect("the request begins");
+    let MultiStepRequest::InProgress(ids) = begun else {
+        panic!("this is the first attempt")
+    };
+    let killed = Actor {
+        op_id: Some(ids.id(0)),
+        ..actor()
+    };
     let path = DrivePath::parse("file").expect("the path is valid");
-    world.drive.history().restore(&killed, &path, RestorePoint::Latest, None).expect("the file is restored");
+    world
+        .drive
+        .history()
+        .restore(&killed, &path, RestorePoint::Latest, None)
+        .expect("the file is restored");
 
     let again = send(&world, Ok(&ann), &format!("POST {RESTORE}"), &[KEY], &body);
-    assert_eq!((again.status, &again.json()["file"]["path"]), (200, &json!("file")));
+    assert_eq!(
+        (again.status, &again.json()["file"]["path"]),
+        (200, &json!("file"))
+    );
     assert_eq!(uploads::read(&world, "file"), b"right");
 }
 
@@ -184,6 +292,11 @@ fn misspelled_field_is_rejected() {
         ok(&world, &ann, &line, body.clone());
         body["pasword"] = json!("meant as a secret");
         let problem = send(&world, Ok(&ann), &line, &[], &body).assert_problem(400, "invalid");
-        assert!(problem["detail"].as_str().is_some_and(|text| text.contains("pasword")), "{problem}");
+        assert!(
+            problem["detail"]
+                .as_str()
+                .is_some_and(|text| text.contains("pasword")),
+            "{problem}"
+        );
     }
 }

@@ -16,16 +16,26 @@ fn photo(year: usize) -> Vec<u8> {
 
 fn paths(page: &Value) -> Vec<String> {
     let items = page["items"].as_array().expect("there is a list").iter();
-    items.map(|item| item["path"].as_str().expect("there is a path").to_owned()).collect()
+    items
+        .map(|item| item["path"].as_str().expect("there is a path").to_owned())
+        .collect()
 }
 
 #[test]
 fn entries_have_the_date_taken_the_size_and_the_camera() {
     let world = World::new();
     let ed = caller(&world, "ed");
-    for (zone, taken_at) in [("+02:00", "2019-07-11T10:00:00Z"), ("      ", "2019-07-11T12:00:00")] {
+    for (zone, taken_at) in [
+        ("+02:00", "2019-07-11T10:00:00Z"),
+        ("      ", "2019-07-11T12:00:00"),
+    ] {
         world.put(ROOT, "a.JPG", &jpeg("2019:07:11 12:00:00", zone));
-        let entry = ok(&world, &ed, "GET /api/projects/home/files/a.JPG?meta=true", Value::Null);
+        let entry = ok(
+            &world,
+            &ed,
+            "GET /api/projects/home/files/a.JPG?meta=true",
+            Value::Null,
+        );
         assert_eq!(
             entry["media"],
             json!({ "taken_at": taken_at, "width": 30, "height": 40, "camera": "LG G6" })
@@ -59,7 +69,10 @@ fn folders_of_any_size_sort_by_the_date_taken() {
         world.clock.advance(1);
         world.put(ROOT, "b.jpg", &photo(1960));
         assert_eq!(oldest("taken_at"), ["b.jpg", "c.jpg", "a.jpg"]);
-        assert_eq!(oldest(&format!("taken_at&at={now}")), ["c.jpg", "a.jpg", "b.jpg"]);
+        assert_eq!(
+            oldest(&format!("taken_at&at={now}")),
+            ["c.jpg", "a.jpg", "b.jpg"]
+        );
     }
 }
 
@@ -71,28 +84,52 @@ fn the_timeline_has_each_visible_photo_of_all_projects_once() {
         let mut all = Vec::new();
         let mut cursor = String::new();
         loop {
-            let page = ok(&world, requester, &format!("GET /api/photos?limit=1{cursor}"), Value::Null);
+            let page = ok(
+                &world,
+                requester,
+                &format!("GET /api/photos?limit=1{cursor}"),
+                Value::Null,
+            );
             all.extend(paths(&page));
-            let Some(next) = page["next_cursor"].as_str() else { return all };
+            let Some(next) = page["next_cursor"].as_str() else {
+                return all;
+            };
             cursor = format!("&cursor={next}");
         }
     };
     let trip = world.folder(ROOT, "Trip").id;
-    for (folder, file, year) in
-        [(trip, "a.jpg", 1962), (ROOT, "b.jpg", 1961), (ROOT, "._b.jpg", 1961), (ROOT, "b.txt", 1961)]
-    {
+    for (folder, file, year) in [
+        (trip, "a.jpg", 1962),
+        (ROOT, "b.jpg", 1961),
+        (ROOT, "._b.jpg", 1961),
+        (ROOT, "b.txt", 1961),
+    ] {
         world.put(folder, file, &photo(year));
     }
     // These two files have the same date and the same node id.
     for project in ["club", "work"] {
-        ok(&world, &ed, "POST /api/projects", json!({ "name": project }));
+        ok(
+            &world,
+            &ed,
+            "POST /api/projects",
+            json!({ "name": project }),
+        );
         let file = json!({ "deltas": [{ "op": "add", "path": "c.mp4", "content": "AAAA" }] });
-        ok(&world, &ed, &format!("POST /api/projects/{project}/files/update"), file);
+        ok(
+            &world,
+            &ed,
+            &format!("POST /api/projects/{project}/files/update"),
+            file,
+        );
     }
     assert_eq!(timeline(&ed), ["c.mp4", "c.mp4", "Trip/a.jpg", "b.jpg"]);
     world.put(ROOT, "b.jpg", &photo(1963));
     assert_eq!(timeline(&vic), ["b.jpg", "Trip/a.jpg"]);
-    world.commit(vec![Op::Unlink { parent: ROOT, name: name("Trip"), mode: Unlink::Tree }]);
+    world.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("Trip"),
+        mode: Unlink::Tree,
+    }]);
     assert_eq!(timeline(&vic), ["b.jpg"]);
 }
 
@@ -103,7 +140,19 @@ fn an_old_photo_is_recent_when_it_arrives() {
     world.put(ROOT, "notes.txt", b"1");
     world.clock.advance(1_000_000_000);
     let node = world.put(ROOT, "old.jpg", &photo(1961)).id;
-    world.commit(vec![Op::SetAttrs { node, attrs: Attrs { mtime: Some(Timestamp(0)), ..Attrs::default() } }]);
-    assert_eq!(paths(&ok(&world, &ed, "GET /api/recent", Value::Null)), ["old.jpg", "notes.txt"]);
-    assert_eq!(paths(&ok(&world, &ed, "GET /api/recent?limit=1", Value::Null)), ["old.jpg"]);
+    world.commit(vec![Op::SetAttrs {
+        node,
+        attrs: Attrs {
+            mtime: Some(Timestamp(0)),
+            ..Attrs::default()
+        },
+    }]);
+    assert_eq!(
+        paths(&ok(&world, &ed, "GET /api/recent", Value::Null)),
+        ["old.jpg", "notes.txt"]
+    );
+    assert_eq!(
+        paths(&ok(&world, &ed, "GET /api/recent?limit=1", Value::Null)),
+        ["old.jpg"]
+    );
 }

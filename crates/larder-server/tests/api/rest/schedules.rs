@@ -13,8 +13,13 @@ const LIST: &str = "GET /api/schedules";
 /// Registers a device for `user` and returns it as a caller.
 fn device(world: &World, user: &str) -> Caller {
     let secret = world.device(user);
-    let device = world.services.callers().token_caller(secret.trim_start_matches("Bearer "));
-    device.expect("the record is readable").expect("the token is known")
+    let device = world
+        .services
+        .callers()
+        .token_caller(secret.trim_start_matches("Bearer "));
+    device
+        .expect("the record is readable")
+        .expect("the token is known")
 }
 
 #[test]
@@ -33,25 +38,42 @@ fn schedules_are_listed_with_their_next_five_runs() {
         "sync_deletions": true,
     });
     let created = ok(&world, &laptop, CREATE, new.clone());
-    for field in ["schedule_type", "time_of_day", "day_of_month", "time_zone", "remote_path"] {
+    for field in [
+        "schedule_type",
+        "time_of_day",
+        "day_of_month",
+        "time_zone",
+        "remote_path",
+    ] {
         assert_eq!(created[field], new[field], "{field}");
     }
-    assert_eq!((&created["local_path"], &created["enabled"]), (&json!("~/2026"), &json!(true)));
-    assert_eq!(created["device_id"], json!(laptop.token().expect("the caller is a device").id));
-    assert_eq!(ok(&world, &ed, LIST, Value::Null)["items"], json!([created]));
+    assert_eq!(
+        (&created["local_path"], &created["enabled"]),
+        (&json!("~/2026"), &json!(true))
+    );
+    assert_eq!(
+        created["device_id"],
+        json!(laptop.token().expect("the caller is a device").id)
+    );
+    assert_eq!(
+        ok(&world, &ed, LIST, Value::Null)["items"],
+        json!([created])
+    );
     let runs = created["next_runs"].as_array().expect("there is a list");
     assert_eq!((runs.len(), &runs[0]), (5, &created["next_run_at"]));
     assert_eq!(ok(&world, &vic, LIST, Value::Null)["items"], json!([]));
 
-    let weekly =
-        json!({ "schedule_type": "weekly", "day_of_week": 7, "time_of_day": "3:30", "task": "scrub" });
+    let weekly = json!({ "schedule_type": "weekly", "day_of_week": 7, "time_of_day": "3:30", "task": "scrub" });
     let server_schedule = ok(&world, &ann, CREATE, weekly.clone());
     assert_eq!(
         (&server_schedule["day_of_week"], &server_schedule["task"]),
         (&json!("sunday"), &json!("scrub"))
     );
     let list = format!("{LIST}?server");
-    assert_eq!(ok(&world, &ann, &list, Value::Null)["items"], json!([server_schedule]));
+    assert_eq!(
+        ok(&world, &ann, &list, Value::Null)["items"],
+        json!([server_schedule])
+    );
     send(&world, Ok(&ed), CREATE, &[], &weekly).assert_problem(403, "denied");
     send(&world, Ok(&ed), &list, &[], &Value::Null).assert_problem(403, "denied");
 }
@@ -83,37 +105,66 @@ fn a_device_gets_each_run_and_reports_it() {
     let created = daily(&world, &laptop);
     let line = |action: &str| line(&created, action);
     let waiting = ok(&world, &laptop, CLAIM, Value::Null);
-    assert_eq!(waiting, json!({ "run": null, "next_at": created["next_run_at"] }));
+    assert_eq!(
+        waiting,
+        json!({ "run": null, "next_at": created["next_run_at"] })
+    );
 
     world.clock.advance(DAY_NS);
     let run = ok(&world, &laptop, CLAIM, Value::Null)["run"].clone();
     assert_eq!(run["schedule"]["schedule_id"], created["schedule_id"]);
     let report = |run: &Value, extra_fields: Value| {
         let mut report = json!({ "lease": run["lease"], "done": false });
-        report
-            .as_object_mut()
-            .expect("there is an object")
-            .extend(extra_fields.as_object().expect("there is an object").clone());
+        report.as_object_mut().expect("there is an object").extend(
+            extra_fields
+                .as_object()
+                .expect("there is an object")
+                .clone(),
+        );
         send(&world, Ok(&laptop), &line("report"), &[], &report)
     };
     assert_eq!(report(&run, json!({})).status, 204);
-    assert_eq!(ok(&world, &ed, &line("disable"), Value::Null)["enabled"], json!(false));
+    assert_eq!(
+        ok(&world, &ed, &line("disable"), Value::Null)["enabled"],
+        json!(false)
+    );
     report(&run, json!({})).assert_problem(404, "not-found");
     send(&world, Ok(&ed), &line("run"), &[], &Value::Null).assert_problem(409, "denied");
 
-    ok(&world, &ed, &format!("PATCH /api/schedules/{}", id_of(&created)), json!({ "enabled": true }));
+    ok(
+        &world,
+        &ed,
+        &format!("PATCH /api/schedules/{}", id_of(&created)),
+        json!({ "enabled": true }),
+    );
     ok(&world, &ed, &line("run"), Value::Null);
     let run = ok(&world, &laptop, CLAIM, Value::Null)["run"].clone();
-    assert_eq!(report(&run, json!({ "done": true, "counts": { "uploaded": 3 } })).status, 204);
+    assert_eq!(
+        report(&run, json!({ "done": true, "counts": { "uploaded": 3 } })).status,
+        204
+    );
     let listed = ok(&world, &ed, LIST, Value::Null)["items"][0].clone();
     let result = json!({ "success": true, "counts": { "uploaded": 3 }, "error": null });
-    assert_eq!((&listed["last_result"], &listed["running"]), (&result, &json!(false)));
+    assert_eq!(
+        (&listed["last_result"], &listed["running"]),
+        (&result, &json!(false))
+    );
     let ann = caller(&world, "ann");
     let events = ok(&world, &ann, "GET /api/audit?actor=ed", Value::Null)["items"].clone();
     let is_run = |event: &&Value| event["event"] == "schedule-run";
-    let run = events.as_array().expect("there is a list").iter().find(is_run).expect("the run is recorded");
+    let run = events
+        .as_array()
+        .expect("there is a list")
+        .iter()
+        .find(is_run)
+        .expect("the run is recorded");
     assert_eq!(run["result"], result);
-    ok(&world, &ed, &format!("DELETE /api/schedules/{}", id_of(&created)), Value::Null);
+    ok(
+        &world,
+        &ed,
+        &format!("DELETE /api/schedules/{}", id_of(&created)),
+        Value::Null,
+    );
     assert_eq!(ok(&world, &ed, LIST, Value::Null)["items"], json!([]));
 }
 
@@ -129,10 +180,16 @@ fn retried_run_request_runs_only_once() {
 
     let first = request(KEY);
     let done = json!({ "lease": next_run()["lease"], "done": true });
-    assert_eq!(send(&world, Ok(&laptop), &line("report"), &[], &done).status, 204);
+    assert_eq!(
+        send(&world, Ok(&laptop), &line("report"), &[], &done).status,
+        204
+    );
     // The first response was lost, and the run has finished in the meantime.
     let again = request(KEY);
-    assert_eq!((first.status, again.status, &first.body), (200, 200, &again.body));
+    assert_eq!(
+        (first.status, again.status, &first.body),
+        (200, 200, &again.body)
+    );
     assert_eq!(next_run(), Value::Null);
     assert_eq!(request((KEY.0, "another")).status, 200);
     assert_ne!(next_run(), Value::Null);
@@ -154,7 +211,8 @@ fn invalid_schedules_are_rejected() {
         ("device_id", Value::Null),
         ("local_path", json!("a\nb")),
     ] {
-        let mut new = json!({ "device_id": "current", "schedule_type": "daily", "time_of_day": "02:00" });
+        let mut new =
+            json!({ "device_id": "current", "schedule_type": "daily", "time_of_day": "02:00" });
         new[field] = value;
         let status = send(&world, Ok(&laptop), CREATE, &[], &new).status;
         assert!(matches!(status, 400 | 403), "{status}: {new}");

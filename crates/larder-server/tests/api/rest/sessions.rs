@@ -16,13 +16,24 @@ fn log_in(world: &World, user: &str) -> (Value, Caller) {
     let requester = caller(world, user);
     let credentials = json!({ "user": user, "password": USER_PASSWORD }).to_string();
     let request = http::Request::post("/api/auth/login").header("Content-Type", "application/json");
-    let request =
-        request.body(http_body_util::Full::<bytes::Bytes>::from(credentials)).expect("the request is valid");
-    let response = world.runtime.block_on(world.api.handle(request, Ok(requester)));
-    let cookie = response.extensions().get::<SessionCookie>().expect("there is a cookie").0.clone();
+    let request = request
+        .body(http_body_util::Full::<bytes::Bytes>::from(credentials))
+        .expect("the request is valid");
+    let response = world
+        .runtime
+        .block_on(world.api.handle(request, Ok(requester)));
+    let cookie = response
+        .extensions()
+        .get::<SessionCookie>()
+        .expect("there is a cookie")
+        .0
+        .clone();
     let secret = cookie.expect("the cookie has a secret");
     let reply = world.response(response);
-    assert!(!reply.text().contains(&secret), "only the cookie has the secret");
+    assert!(
+        !reply.text().contains(&secret),
+        "only the cookie has the secret"
+    );
     let in_session = world
         .services
         .logins()
@@ -39,11 +50,18 @@ fn session_can_list_and_revoke_its_users_sessions() {
     let (_, other) = log_in(&world, "ann");
     log_in(&world, "vic");
     let me = ok(&world, &ann, "GET /api/me", Value::Null);
-    assert_eq!((&me["user"], &me["csrf_token"]), (&json!("ann"), &first["csrf_token"]));
-    assert_eq!(ok(&world, &caller(&world, "ann"), "GET /api/me", Value::Null)["csrf_token"], Value::Null);
+    assert_eq!(
+        (&me["user"], &me["csrf_token"]),
+        (&json!("ann"), &first["csrf_token"])
+    );
+    assert_eq!(
+        ok(&world, &caller(&world, "ann"), "GET /api/me", Value::Null)["csrf_token"],
+        Value::Null
+    );
 
-    let list =
-        |requester: &Caller| ok(&world, requester, "GET /api/auth/sessions", Value::Null)["items"].clone();
+    let list = |requester: &Caller| {
+        ok(&world, requester, "GET /api/auth/sessions", Value::Null)["items"].clone()
+    };
     let current_flags = |requester: &Caller| -> Vec<Value> {
         list(requester)
             .as_array()
@@ -54,13 +72,31 @@ fn session_can_list_and_revoke_its_users_sessions() {
     };
     assert_eq!(current_flags(&ann), [json!(true), json!(false)]);
     assert_eq!(current_flags(&other), [json!(false), json!(true)]);
-    let id = other.session().expect("the caller has a session").id.clone();
-    ok(&world, &ann, &format!("DELETE /api/auth/sessions/{id}"), Value::Null);
-    let again = send(&world, Ok(&ann), &format!("DELETE /api/auth/sessions/{id}"), &[], &Value::Null);
+    let id = other
+        .session()
+        .expect("the caller has a session")
+        .id
+        .clone();
+    ok(
+        &world,
+        &ann,
+        &format!("DELETE /api/auth/sessions/{id}"),
+        Value::Null,
+    );
+    let again = send(
+        &world,
+        Ok(&ann),
+        &format!("DELETE /api/auth/sessions/{id}"),
+        &[],
+        &Value::Null,
+    );
     again.assert_problem(404, "not-found");
     assert_eq!(current_flags(&ann), [json!(true)]);
     let logout = send(&world, Ok(&ann), "POST /api/auth/logout", &[], &Value::Null);
-    assert_eq!((logout.status, logout.header("clear-site-data")), (204, Some("\"cache\"")));
+    assert_eq!(
+        (logout.status, logout.header("clear-site-data")),
+        (204, Some("\"cache\""))
+    );
     assert!(!world.services.callers().is_still_valid(&ann));
     assert_eq!(current_flags(&caller(&world, "vic")), [json!(false)]);
 }
@@ -73,13 +109,25 @@ fn session_paging_survives_revocations() {
     let mut seen = Vec::new();
     let mut cursor = String::new();
     loop {
-        let page = ok(&world, &ann, &format!("GET /api/auth/sessions?limit=1{cursor}"), Value::Null);
+        let page = ok(
+            &world,
+            &ann,
+            &format!("GET /api/auth/sessions?limit=1{cursor}"),
+            Value::Null,
+        );
         let items = page["items"].as_array().expect("there is a list");
         assert_eq!(items.len(), 1, "{page}");
         let id = items[0]["id"].as_str().expect("there is an id");
-        ok(&world, &ann, &format!("DELETE /api/auth/sessions/{id}"), Value::Null);
+        ok(
+            &world,
+            &ann,
+            &format!("DELETE /api/auth/sessions/{id}"),
+            Value::Null,
+        );
         seen.push(items[0]["id"].clone());
-        let Some(next) = page["next_cursor"].as_str() else { break };
+        let Some(next) = page["next_cursor"].as_str() else {
+            break;
+        };
         cursor = format!("&cursor={next}");
     }
     assert_eq!(seen, created);
@@ -89,7 +137,12 @@ fn session_paging_survives_revocations() {
 fn a_stolen_session_cannot_lock_its_user_out() {
     let world = World::new();
     let (_, ann) = log_in(&world, "ann");
-    ok(&world, &ann, "POST /api/tokens", json!({ "name": "backup", "scopes": "read" }));
+    ok(
+        &world,
+        &ann,
+        "POST /api/tokens",
+        json!({ "name": "backup", "scopes": "read" }),
+    );
     for (line, status) in [
         ("POST /api/auth/login", 403),
         ("POST /api/auth/totp", 403),
@@ -107,14 +160,40 @@ fn rejected_logins_say_what_is_missing() {
     let world = World::new();
     for (rejection, path, status, word) in [
         (AuthError::NeedsCode, "GET /api/me", 401, "code"),
-        (AuthError::NeedsCsrfToken, "POST /api/projects", 403, "X-CSRF-Token"),
+        (
+            AuthError::NeedsCsrfToken,
+            "POST /api/projects",
+            403,
+            "X-CSRF-Token",
+        ),
         // This also applies to endpoints that need no credentials.
-        (AuthError::NeedsCsrfToken, "GET /api/docs", 403, "X-CSRF-Token"),
+        (
+            AuthError::NeedsCsrfToken,
+            "GET /api/docs",
+            403,
+            "X-CSRF-Token",
+        ),
     ] {
-        let problem = send(&world, Err(rejection), path, &[], &Value::Null).assert_problem(status, "denied");
-        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(word)), "{problem}");
+        let problem =
+            send(&world, Err(rejection), path, &[], &Value::Null).assert_problem(status, "denied");
+        assert!(
+            problem["detail"]
+                .as_str()
+                .is_some_and(|text| text.contains(word)),
+            "{problem}"
+        );
     }
-    assert_eq!(send(&world, Err(AuthError::NeedsCode), "GET /api/docs", &[], &Value::Null).status, 200);
+    assert_eq!(
+        send(
+            &world,
+            Err(AuthError::NeedsCode),
+            "GET /api/docs",
+            &[],
+            &Value::Null
+        )
+        .status,
+        200
+    );
 }
 
 #[test]
@@ -129,28 +208,58 @@ fn unlinking_an_identity_requires_the_password() {
         label: "Ann".to_owned(),
         client: None,
     };
-    world.services.logins().link_identity(&ann, &identity).expect("it is linked");
-    let list =
-        |requester: &Caller| ok(&world, requester, "GET /api/auth/identities", Value::Null)["items"].clone();
+    world
+        .services
+        .logins()
+        .link_identity(&ann, &identity)
+        .expect("it is linked");
+    let list = |requester: &Caller| {
+        ok(&world, requester, "GET /api/auth/identities", Value::Null)["items"].clone()
+    };
     let linked = list(&in_session);
-    assert_eq!((&linked[0]["label"], &linked[0]["issuer"]), (&json!("Ann"), &json!("https://id.example")));
+    assert_eq!(
+        (&linked[0]["label"], &linked[0]["issuer"]),
+        (&json!("Ann"), &json!("https://id.example"))
+    );
     assert_eq!(list(&caller(&world, "vic")), json!([]));
-    let line = format!("DELETE /api/auth/identities/{}", linked[0]["id"].as_str().expect("there is an id"));
+    let line = format!(
+        "DELETE /api/auth/identities/{}",
+        linked[0]["id"].as_str().expect("there is an id")
+    );
     send(&world, Ok(&in_session), &line, &[], &Value::Null).assert_problem(403, "denied");
-    send(&world, Ok(&caller(&world, "vic")), &line, &[], &Value::Null).assert_problem(404, "not-found");
+    send(&world, Ok(&caller(&world, "vic")), &line, &[], &Value::Null)
+        .assert_problem(404, "not-found");
     ok(&world, &ann, &line, Value::Null);
     assert_eq!(list(&ann), json!([]));
-    let none = send(&world, Err(AuthError::Unknown), "GET /api/auth/provider", &[], &Value::Null).json();
+    let none = send(
+        &world,
+        Err(AuthError::Unknown),
+        "GET /api/auth/provider",
+        &[],
+        &Value::Null,
+    )
+    .json();
     assert_eq!(none, json!({ "label": null, "url": null }));
 }
 
 /// Returns a request body that adds a passkey. Source: W3C Web Authentication Level 3, § 6.5.
 pub(super) fn new_passkey(world: &World) -> Value {
-    let challenge = world.services.logins().passkey_challenge().expect("the key is readable");
-    let client =
-        json!({ "type": "webauthn.create", "challenge": challenge, "origin": "https://drive.example" });
+    let challenge = world
+        .services
+        .logins()
+        .passkey_challenge()
+        .expect("the key is readable");
+    let client = json!({ "type": "webauthn.create", "challenge": challenge, "origin": "https://drive.example" });
     let key = b"\xa4\x01\x01\x03\x27\x20\x06\x21\x58\x20";
-    let data = [&Sha256::digest("drive.example")[..], &[0x45], &[0; 20], &[0, 1, 7], key, &[9; 32]].concat();
+    let data = [
+        &Sha256::digest("drive.example")[..],
+        &[0x45],
+        &[0; 20],
+        &[0, 1, 7],
+        key,
+        &[9; 32],
+    ]
+    .concat();
     let start = b"\xa3\x63fmt\x64none\x67attStmt\xa0\x68authData\x58";
     json!({
         "name": "Laptop",

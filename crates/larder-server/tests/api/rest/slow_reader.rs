@@ -50,21 +50,33 @@ impl<'a> SocketReader<'a> {
         while !head.ends_with(b"\r\n\r\n") {
             head.extend(reader.read_bytes(1));
         }
-        assert!(head.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&head));
+        assert!(
+            head.starts_with(b"HTTP/1.1 101 "),
+            "{}",
+            String::from_utf8_lossy(&head)
+        );
         reader
     }
 
     fn write(&mut self, bytes: &[u8]) {
         let Self { world, pipe } = self;
         let written = async { timeout(TIMEOUT, pipe.write_all(bytes)).await };
-        world.runtime.block_on(written).expect("the server reads").expect("the connection is open");
+        world
+            .runtime
+            .block_on(written)
+            .expect("the server reads")
+            .expect("the connection is open");
     }
 
     fn read_bytes(&mut self, length: usize) -> Vec<u8> {
         let Self { world, pipe } = self;
         let mut bytes = vec![0; length];
         let read = async { timeout(TIMEOUT, pipe.read_exact(&mut bytes)).await };
-        world.runtime.block_on(read).expect("the server sends").expect("the connection is open");
+        world
+            .runtime
+            .block_on(read)
+            .expect("the server sends")
+            .expect("the connection is open");
         bytes
     }
 
@@ -98,14 +110,19 @@ impl<'a> SocketReader<'a> {
 fn fill_segment(store: &LogStore) {
     for _ in 0..=SEGMENT_BYTES as usize / CHUNK_BYTES {
         let chunk = random(CHUNK_BYTES);
-        store.put(&store.lease(), &ChunkId::from_body(&chunk), &chunk).expect("the chunk is stored");
+        store
+            .put(&store.lease(), &ChunkId::from_body(&chunk), &chunk)
+            .expect("the chunk is stored");
     }
 }
 
 #[test]
 fn slow_client_is_told_to_resync() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let log_settings = log::LogSettings { segment_bytes: SEGMENT_BYTES, ..Default::default() };
+    let log_settings = log::LogSettings {
+        segment_bytes: SEGMENT_BYTES,
+        ..Default::default()
+    };
     // A long interval, so that the client never times out.
     let heartbeat_interval = Duration::from_secs(3600);
     let (world, store) = World::on_disk(folder.path(), log_settings, |settings| ApiSettings {
@@ -123,15 +140,23 @@ fn slow_client_is_told_to_resync() {
         fill_segment(&store);
     }
     // Compaction drops the events after the first one from the log.
-    store.collect(|_| Ok(0), &mut |_| ()).expect("the log is compacted");
+    store
+        .collect(|_| Ok(0), &mut |_| ())
+        .expect("the log is compacted");
 
     // The server has buffered nothing for the client except the message that it was sending.
     assert_eq!(reader.finish_message(rest)["events"][0]["path"], "first");
     let missed = reader.message();
-    assert_eq!((&missed["events"], &missed["resync"]), (&json!([]), &json!(true)));
+    assert_eq!(
+        (&missed["events"], &missed["resync"]),
+        (&json!([]), &json!(true))
+    );
     world.folder(ROOT, "later");
     let later = reader.message();
-    assert_eq!((&later["events"][0]["path"], &later["resync"]), (&json!("later"), &json!(false)));
+    assert_eq!(
+        (&later["events"][0]["path"], &later["resync"]),
+        (&json!("later"), &json!(false))
+    );
 }
 
 #[test]
@@ -139,12 +164,17 @@ fn client_stays_connected_during_a_slow_send() {
     // The server disconnects a client that is silent for three heartbeats. One second is long enough that a
     // busy machine is unlikely to stall the client for that long.
     let heartbeat_interval = Duration::from_secs(1);
-    let world = World::with(|settings| ApiSettings { heartbeat_interval, ..settings });
+    let world = World::with(|settings| ApiSettings {
+        heartbeat_interval,
+        ..settings
+    });
     let mut reader = SocketReader::open(&world, &caller(&world, "ann"));
     world.folder(ROOT, "first");
     let rest = reader.begin_message();
     // Sending this message takes longer than a client may stay silent.
-    world.runtime.block_on(async { tokio::time::sleep(4 * heartbeat_interval).await });
+    world
+        .runtime
+        .block_on(async { tokio::time::sleep(4 * heartbeat_interval).await });
     assert_eq!(reader.finish_message(rest)["events"][0]["path"], "first");
     world.folder(ROOT, "later");
     assert_eq!(reader.message()["events"][0]["path"], "later");

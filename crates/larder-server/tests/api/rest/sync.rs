@@ -16,17 +16,36 @@ use serde_json::{Value, json};
 fn selective_sync_folders_map_to_device_rules() {
     let world = World::new();
     let secret = world.device("ed");
-    let device = world.services.callers().token_caller(secret.trim_start_matches("Bearer "));
-    let device = device.expect("the record is readable").expect("the token is known");
+    let device = world
+        .services
+        .callers()
+        .token_caller(secret.trim_start_matches("Bearer "));
+    let device = device
+        .expect("the record is readable")
+        .expect("the token is known");
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let token = device.token().expect("the caller is a device").clone();
     let text = "pin Music\nexclude \"*.iso\"\n".to_owned();
-    let by = RuleAuthor { user: "ed", device: "" };
-    rules::set(&world.drive, &token, WireRulesUpdate { text, version: 0 }, &by).expect("the rules are set");
+    let by = RuleAuthor {
+        user: "ed",
+        device: "",
+    };
+    rules::set(
+        &world.drive,
+        &token,
+        WireRulesUpdate { text, version: 0 },
+        &by,
+    )
+    .expect("the rules are set");
 
     let line = "POST /api/sync/selective/configure";
     let configure = |by: &Caller, id: &str, folders: &Value| {
-        ok(&world, by, line, json!({ "device_id": id, "folders": folders }))
+        ok(
+            &world,
+            by,
+            line,
+            json!({ "device_id": id, "folders": folders }),
+        )
     };
     let id = token.id.as_str();
     let folders = json!([
@@ -41,7 +60,11 @@ fn selective_sync_folders_map_to_device_rules() {
     assert_eq!(ok(&world, &ed, &list, Value::Null), set);
     let no_device = json!({ "device_id": "current", "folders": folders });
     let rejected = send(&world, Ok(&ed), line, &[], &no_device);
-    assert!(rejected.text().contains("did not come from a device"), "{}", rejected.text());
+    assert!(
+        rejected.text().contains("did not come from a device"),
+        "{}",
+        rejected.text()
+    );
     configure(&ed, id, &folders);
     let record = rules::read(&world.drive, id).expect("the rules are readable");
     assert_eq!(
@@ -58,11 +81,23 @@ fn selective_sync_folders_map_to_device_rules() {
     assert_eq!(hidden["other_rules"], json!(["exclude *.iso"]));
     assert_eq!(hidden["removed_rules"], json!(["pin Music"]));
     let only = json!([{ "path": "/Work", "enabled": true, "include_subfolders": true }]);
-    let stored = || rules::read(&world.drive, id).expect("the rules are readable").text;
+    let stored = || {
+        rules::read(&world.drive, id)
+            .expect("the rules are readable")
+            .text
+    };
     assert_eq!(configure(&ed, id, &only)["folders"], only);
-    assert_eq!(stored(), "exclude /\non-demand /Work\nexclude \"*.iso\"\n", "unlisted folders are hidden");
+    assert_eq!(
+        stored(),
+        "exclude /\non-demand /Work\nexclude \"*.iso\"\n",
+        "unlisted folders are hidden"
+    );
     configure(&ed, id, &json!([]));
-    assert_eq!(stored(), "exclude \"*.iso\"\n", "an empty list removes the selection");
+    assert_eq!(
+        stored(),
+        "exclude \"*.iso\"\n",
+        "an empty list removes the selection"
+    );
     send(&world, Ok(&vic), &list, &[], &Value::Null).assert_problem(404, "not-found");
     for wrong in [
         json!({ "device_id": id }),
@@ -75,7 +110,10 @@ fn selective_sync_folders_map_to_device_rules() {
 
 #[test]
 fn users_set_their_own_limits_unless_an_admin_did() {
-    let limits = Mutex::new(UserLimits { up: Timetable::always(None), down: Timetable::always(None) });
+    let limits = Mutex::new(UserLimits {
+        up: Timetable::always(None),
+        down: Timetable::always(None),
+    });
     let limit = move |requester: &Caller, _: Option<&str>, new: Option<UserLimits>| {
         if new.is_some() && requester.user == "vic" {
             return Err(Error::denied("an admin has limited this user"));
@@ -110,15 +148,34 @@ fn users_set_their_own_limits_unless_an_admin_did() {
         "download_limit": "1MiB/s 08:00-18:00",
     });
     assert_eq!(set, expected);
-    assert_eq!(ok(&world, &ed, "GET /api/sync/bandwidth/limit", Value::Null), expected);
+    assert_eq!(
+        ok(&world, &ed, "GET /api/sync/bandwidth/limit", Value::Null),
+        expected
+    );
     let disabled = ok(&world, &ed, post, json!({ "throttle_enabled": false }));
     assert_eq!(
-        (&disabled["upload_speed_limit"], &disabled["throttle_enabled"]),
+        (
+            &disabled["upload_speed_limit"],
+            &disabled["throttle_enabled"]
+        ),
         (&json!(5000), &json!(false))
     );
-    assert_eq!(ok(&world, &ed, post, json!({ "throttle_enabled": true })), expected);
+    assert_eq!(
+        ok(&world, &ed, post, json!({ "throttle_enabled": true })),
+        expected
+    );
     let cleared = ok(&world, &ed, post, json!({ "upload_speed_limit": null }));
-    assert_eq!((&cleared["upload_speed_limit"], &cleared["throttle_enabled"]), (&Value::Null, &json!(false)));
+    assert_eq!(
+        (&cleared["upload_speed_limit"], &cleared["throttle_enabled"]),
+        (&Value::Null, &json!(false))
+    );
     send(&world, Ok(&vic), post, &[], &new).assert_problem(403, "denied");
-    send(&world, Ok(&ed), post, &[], &json!({ "upload_speed_limit": 5 })).assert_problem(400, "invalid");
+    send(
+        &world,
+        Ok(&ed),
+        post,
+        &[],
+        &json!({ "upload_speed_limit": 5 }),
+    )
+    .assert_problem(400, "invalid");
 }

@@ -14,7 +14,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use larder_api_common::{Api, ApiSettings, AuthError, Body};
 use larder_core::{
-    ChunkId, LazyManifest, Manifest, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Role, Timestamp,
+    ChunkId, LazyManifest, Manifest, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Role,
+    Timestamp,
 };
 use larder_device_api::DeviceApi;
 use larder_device_proto::FrameHeader;
@@ -96,19 +97,34 @@ impl TestResponse {
     #[track_caller]
     pub fn assert_problem(&self, status: u16, kind: &str) -> Value {
         assert_eq!(self.status, status, "{}", self.text());
-        assert_eq!(self.header("content-type"), Some("application/problem+json"));
+        assert_eq!(
+            self.header("content-type"),
+            Some("application/problem+json")
+        );
         let problem = self.json();
         assert_eq!(problem["type"], "about:blank");
-        assert_eq!((&problem["status"], &problem["kind"]), (&Value::from(status), &Value::from(kind)));
-        let code = problem["code"].as_str().and_then(larder_core::ErrorCode::from_name);
+        assert_eq!(
+            (&problem["status"], &problem["kind"]),
+            (&Value::from(status), &Value::from(kind))
+        );
+        let code = problem["code"]
+            .as_str()
+            .and_then(larder_core::ErrorCode::from_name);
         assert!(code.is_some(), "{problem}");
-        assert!(problem["title"].is_string() && problem["detail"].is_string(), "{problem}");
+        assert!(
+            problem["title"].is_string() && problem["detail"].is_string(),
+            "{problem}"
+        );
         problem
     }
 }
 
 /// The users: an owner, an editor and a viewer.
-const USERS: [(&str, Role); 3] = [("ann", Role::Owner), ("ed", Role::Editor), ("vic", Role::Viewer)];
+const USERS: [(&str, Role); 3] = [
+    ("ann", Role::Owner),
+    ("ed", Role::Editor),
+    ("vic", Role::Viewer),
+];
 /// The hash of the users' password `secret`, with a memory cost so low that verifying it takes no time.
 const PASSWORD_HASH: &str =
     "$argon2id$v=19$m=8,t=1,p=1$YSBzYWx0IG9mIHRlc3RzIQ$OxgZLOt/j8swpt0WyHZjawmnAOznncaMNjEb5rVd+qU";
@@ -125,12 +141,21 @@ impl Apis {
     pub fn new(services: &Arc<Services>, settings: ApiSettings) -> Self {
         let shared = Api::new(services.clone(), settings).expect("the service starts");
         let rest = Rest::new(shared.clone(), RestDeps::default());
-        Self { devices: DeviceApi::new(shared.clone()), rest, shared }
+        Self {
+            devices: DeviceApi::new(shared.clone()),
+            rest,
+            shared,
+        }
     }
 
     pub fn set_limiter(&mut self, limiter: UserLimitsHandle) {
-        self.rest =
-            Rest::new(self.shared.clone(), RestDeps { user_limiter: Some(limiter), ..RestDeps::default() });
+        self.rest = Rest::new(
+            self.shared.clone(),
+            RestDeps {
+                user_limiter: Some(limiter),
+                ..RestDeps::default()
+            },
+        );
     }
 
     pub async fn handle<B>(
@@ -143,8 +168,15 @@ impl Apis {
         B::Error: Into<larder_api_common::BodyError>,
     {
         let mut request = request.map(larder_api_common::incoming);
-        if let Some(Ok(secret)) = request.headers().get("larder-room").map(|token| token.to_str()) {
-            let token = RoomToken { secret: secret.to_owned(), is_cookie: false };
+        if let Some(Ok(secret)) = request
+            .headers()
+            .get("larder-room")
+            .map(|token| token.to_str())
+        {
+            let token = RoomToken {
+                secret: secret.to_owned(),
+                is_cookie: false,
+            };
             request.extensions_mut().insert(token);
         }
         if larder_rest_api::is_rest_path(request.uri().path()) {
@@ -175,10 +207,13 @@ impl World {
 
     /// Like [`World::with`], but with the given source of random bytes, for a test that has to know the
     /// generated IDs and tokens.
-    pub fn with_random(random: fn(&mut [u8]), change: impl FnOnce(ApiSettings) -> ApiSettings) -> World {
+    pub fn with_random(
+        random: fn(&mut [u8]),
+        change: impl FnOnce(ApiSettings) -> ApiSettings,
+    ) -> World {
         let clock = Clock::manual(Timestamp::new(START_S, 0));
-        let catalog =
-            KvCatalog::open(MemoryKv::default(), clock.now(), (1000, 100)).expect("the catalog opens");
+        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (1000, 100))
+            .expect("the catalog opens");
         let faults = Faults::default();
         let deps = DriveDeps {
             chunks: Arc::new(Faulty::new(MemoryChunks::default(), faults.clone())),
@@ -187,8 +222,14 @@ impl World {
             random,
         };
         // Disable the drive's chunk cache, so that store faults become visible.
-        let settings = larder_drive::DriveSettings { chunk_cache_bytes: 0, ..Default::default() };
-        World { faults, ..Self::from_deps(deps, settings, change) }
+        let settings = larder_drive::DriveSettings {
+            chunk_cache_bytes: 0,
+            ..Default::default()
+        };
+        World {
+            faults,
+            ..Self::from_deps(deps, settings, change)
+        }
     }
 
     /// Creates a world backed by a log in `folder`. Also returns the log.
@@ -197,11 +238,21 @@ impl World {
         settings: log::LogSettings,
         change: impl FnOnce(ApiSettings) -> ApiSettings,
     ) -> (World, Arc<LogStore>) {
-        let deps = log::LogDeps { boot_id: "test".to_owned(), random: noise, key: None, trace: None };
+        let deps = log::LogDeps {
+            boot_id: "test".to_owned(),
+            random: noise,
+            key: None,
+            trace: None,
+        };
         let store = LogStore::open(folder, settings, &deps).expect("the store opens");
         let clock = Clock::system();
         let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("the catalog opens");
-        let deps = DriveDeps { chunks: store.clone(), catalog: Arc::new(catalog), clock, random: noise };
+        let deps = DriveDeps {
+            chunks: store.clone(),
+            catalog: Arc::new(catalog),
+            clock,
+            random: noise,
+        };
         (Self::from_deps(deps, Default::default(), change), store)
     }
 
@@ -215,27 +266,55 @@ impl World {
         let random = deps.random;
         let drive = Drive::open(deps, settings).expect("the drive opens");
         let store = Arc::new(MemoryProjects::new(catalog));
-        let deps = ServicesDeps { store, home: drive.clone(), clock: clock.clone(), random };
-        let services = Services::open(deps, ServicesSettings::default()).expect("the services open");
+        let deps = ServicesDeps {
+            store,
+            home: drive.clone(),
+            clock: clock.clone(),
+            random,
+        };
+        let services =
+            Services::open(deps, ServicesSettings::default()).expect("the services open");
         // A reopened store already has its users.
-        if services.accounts().list(None, 1).expect("the users are readable").items.is_empty() {
+        if services
+            .accounts()
+            .list(None, 1)
+            .expect("the users are readable")
+            .items
+            .is_empty()
+        {
             for (name, role) in USERS {
-                services.accounts().add_with_hash(name, role, PASSWORD_HASH).expect("the user is added");
+                services
+                    .accounts()
+                    .add_with_hash(name, role, PASSWORD_HASH)
+                    .expect("the user is added");
             }
         }
         let api = Apis::new(&services, change(ApiSettings::new(random)));
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build();
         let runtime = runtime.expect("the runtime starts");
-        World { api, services, drive, clock, faults: Faults::default(), runtime }
+        World {
+            api,
+            services,
+            drive,
+            clock,
+            faults: Faults::default(),
+            runtime,
+        }
     }
 
     /// Authenticates a request as `larder-server` does.
     fn authenticate(&self, authorization: Option<&str>) -> Result<Caller, AuthError> {
-        let (scheme, credentials) =
-            authorization.and_then(|a| a.split_once(' ')).ok_or(AuthError::Unknown)?;
+        let (scheme, credentials) = authorization
+            .and_then(|a| a.split_once(' '))
+            .ok_or(AuthError::Unknown)?;
         let caller = match scheme {
             "Basic" => {
-                let plain = STANDARD.decode(credentials).map_err(|_| AuthError::Unknown)?;
+                let plain = STANDARD
+                    .decode(credentials)
+                    .map_err(|_| AuthError::Unknown)?;
                 let plain = String::from_utf8(plain).map_err(|_| AuthError::Unknown)?;
                 let (user, password) = plain.split_once(':').ok_or(AuthError::Unknown)?;
                 self.services.accounts().verify(user, password)
@@ -243,13 +322,20 @@ impl World {
             _ => self.services.callers().token_caller(credentials),
         };
         // A test may make any catalog read fail, so report such a failure as `Busy`.
-        caller.map_err(|_| AuthError::Busy(1))?.ok_or(AuthError::Unknown)
+        caller
+            .map_err(|_| AuthError::Busy(1))?
+            .ok_or(AuthError::Unknown)
     }
 
     /// Creates a device for `user` and returns its Authorization header.
     pub fn device(&self, user: &str) -> String {
         let caller = Caller::operator(user);
-        let created = retry(|| self.services.tokens().create(&caller, NewToken::device("test"))?.commit());
+        let created = retry(|| {
+            self.services
+                .tokens()
+                .create(&caller, NewToken::device("test"))?
+                .commit()
+        });
         let (_, token) = created.expect("the device is added");
         format!("Bearer {token}")
     }
@@ -266,25 +352,48 @@ impl World {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let request = request.body(Full::new(Bytes::copy_from_slice(body))).expect("the request is valid");
-        let authorization =
-            headers.iter().find(|(name, _)| *name == "Authorization").map(|(_, value)| *value);
-        self.runtime.block_on(self.api.handle(request, self.authenticate(authorization)))
+        let request = request
+            .body(Full::new(Bytes::copy_from_slice(body)))
+            .expect("the request is valid");
+        let authorization = headers
+            .iter()
+            .find(|(name, _)| *name == "Authorization")
+            .map(|(_, value)| *value);
+        self.runtime
+            .block_on(self.api.handle(request, self.authenticate(authorization)))
     }
 
     /// Sends a request and reads the whole response.
-    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> TestResponse {
+    pub fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> TestResponse {
         self.response(self.send_streaming(method, path, headers, body))
     }
 
     pub fn response(&self, response: http::Response<Body>) -> TestResponse {
         let (head, body) = response.into_parts();
-        let body = self.runtime.block_on(body.collect()).expect("the whole body arrives").to_bytes();
-        TestResponse { status: head.status.as_u16(), headers: head.headers, body }
+        let body = self
+            .runtime
+            .block_on(body.collect())
+            .expect("the whole body arrives")
+            .to_bytes();
+        TestResponse {
+            status: head.status.as_u16(),
+            headers: head.headers,
+            body,
+        }
     }
 
     /// Serves a connection on which every request is authenticated as `caller`.
-    pub fn serve(&self, connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, caller: &Caller) {
+    pub fn serve(
+        &self,
+        connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        caller: &Caller,
+    ) {
         let api = self.api.clone();
         let caller = caller.clone();
         let service = service_fn(move |request: Request<Incoming>| {
@@ -298,46 +407,84 @@ impl World {
 
     /// Sends a GET below `/api/v1/projects/home` as a device.
     pub fn get(&self, device: &str, path: &str) -> TestResponse {
-        self.send("GET", &format!("/api/v1/projects/home{path}"), &[("Authorization", device)], b"")
+        self.send(
+            "GET",
+            &format!("/api/v1/projects/home{path}"),
+            &[("Authorization", device)],
+            b"",
+        )
     }
 
     /// Requests chunks as a device.
     pub fn chunks(&self, device: &str, node: NodeId, chunk_ids: &[ChunkId]) -> TestResponse {
-        self.send("POST", &chunks_path(node), &chunks_headers(device), &encode_ids(chunk_ids))
+        self.send(
+            "POST",
+            &chunks_path(node),
+            &chunks_headers(device),
+            &encode_ids(chunk_ids),
+        )
     }
 
     /// Sends a POST below `/api/v1/projects/home` as a device.
     pub fn post(&self, device: &str, path: &str, media: &str, body: &[u8]) -> TestResponse {
         let headers = [("Authorization", device), ("Content-Type", media)];
-        self.send("POST", &format!("/api/v1/projects/home{path}"), &headers, body)
+        self.send(
+            "POST",
+            &format!("/api/v1/projects/home{path}"),
+            &headers,
+            body,
+        )
     }
 
     /// Returns the next bytes of a response body, or `None` at its end.
     pub fn next_frame(&self, body: &mut Body) -> Option<Bytes> {
         let frame = async { tokio::time::timeout(TIMEOUT, body.frame()).await };
-        let frame = self.runtime.block_on(frame).expect("a frame arrives in time");
-        frame.map(|frame| frame.expect("the frame arrives").into_data().expect("the frame has data"))
+        let frame = self
+            .runtime
+            .block_on(frame)
+            .expect("a frame arrives in time");
+        frame.map(|frame| {
+            frame
+                .expect("the frame arrives")
+                .into_data()
+                .expect("the frame has data")
+        })
     }
 
     pub fn put(&self, parent: NodeId, file: &str, body: &[u8]) -> Node {
         let mut upload = self.drive.upload();
         upload.write(body).expect("the file is stored");
-        let target = WriteTarget { parent, name: name(file), expect: Vec::new(), mtime: None, mode: 0o644 };
-        let published = upload.finish(&actor(), target).expect("the upload is published");
+        let target = WriteTarget {
+            parent,
+            name: name(file),
+            expect: Vec::new(),
+            mtime: None,
+            mode: 0o644,
+        };
+        let published = upload
+            .finish(&actor(), target)
+            .expect("the upload is published");
         self.drive.node(published.id).expect("the node exists")
     }
 
     pub fn folder(&self, parent: NodeId, folder: &str) -> Node {
-        self.drive.make_folder(&actor(), parent, name(folder), 0o755).expect("the folder is created")
+        self.drive
+            .make_folder(&actor(), parent, name(folder), 0o755)
+            .expect("the folder is created")
     }
 
     pub fn commit(&self, ops: Vec<Op>) {
-        self.drive.commit(&actor(), Vec::new(), ops, Durability::Power).expect("the change is committed");
+        self.drive
+            .commit(&actor(), Vec::new(), ops, Durability::Power)
+            .expect("the change is committed");
     }
 
     /// Returns the end of the change feed.
     pub fn feed_end(&self) -> Cursor {
-        self.drive.catalog().latest_cursor().expect("the catalog is readable")
+        self.drive
+            .catalog()
+            .latest_cursor()
+            .expect("the catalog is readable")
     }
 
     /// Creates a draft: a new file that a mount is still writing.
@@ -353,26 +500,40 @@ impl World {
             mtime: None,
             draft: true,
         };
-        self.commit(vec![Op::Create { parent, name: name(file), node: Box::new(node) }]);
+        self.commit(vec![Op::Create {
+            parent,
+            name: name(file),
+            node: Box::new(node),
+        }]);
         id
     }
 
     pub fn manifest(&self, node: &Node) -> Arc<Manifest> {
-        let mut lazy_manifest = LazyManifest::new(node.manifest_root().expect("the node is a file"))
-            .expect("the content is consistent");
+        let mut lazy_manifest =
+            LazyManifest::new(node.manifest_root().expect("the node is a file"))
+                .expect("the content is consistent");
         while lazy_manifest.manifest().is_none() {
             let page = |id: &ChunkId| self.drive.contents().chunk(node.id, id).map(Some);
-            lazy_manifest.expand_pages(&(0..u64::MAX), page).expect("the pages are readable");
+            lazy_manifest
+                .expand_pages(&(0..u64::MAX), page)
+                .expect("the pages are readable");
         }
         lazy_manifest.manifest().expect("the manifest is complete")
     }
 
     pub fn chunk_ids(&self, node: &Node) -> Vec<ChunkId> {
-        self.manifest(node).extents().iter().map(|extent| extent.id).collect()
+        self.manifest(node)
+            .extents()
+            .iter()
+            .map(|extent| extent.id)
+            .collect()
     }
 
     pub fn cursor(&self, device: &str) -> String {
-        self.get(device, "").json()["cursor"].as_str().expect("there is a cursor").to_owned()
+        self.get(device, "").json()["cursor"]
+            .as_str()
+            .expect("there is a cursor")
+            .to_owned()
     }
 }
 
@@ -389,7 +550,10 @@ pub fn chunks_path(node: NodeId) -> String {
 }
 
 pub fn chunks_headers(device: &str) -> [(&str, &str); 2] {
-    [("Authorization", device), ("Content-Type", "application/octet-stream")]
+    [
+        ("Authorization", device),
+        ("Content-Type", "application/octet-stream"),
+    ]
 }
 
 pub fn encode_ids(ids: &[ChunkId]) -> Vec<u8> {
@@ -405,7 +569,9 @@ pub fn frames(mut bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
         frames.push(match header {
             FrameHeader::Absent => None,
             FrameHeader::Plain(_) => Some(payload.to_vec()),
-            FrameHeader::Compressed(_) => Some(zstd::decode_all(payload).expect("the payload is valid")),
+            FrameHeader::Compressed(_) => {
+                Some(zstd::decode_all(payload).expect("the payload is valid"))
+            }
         });
         bytes = rest;
     }

@@ -51,11 +51,20 @@ impl Response {
         let mut response = Self {
             client: json!({ "type": ceremony, "challenge": "AA", "origin": ORIGIN, "crossOrigin": false }),
             rp_id: "drive.example",
-            flags: USER_PRESENT | USER_VERIFIED | if ceremony == CREATE { HAS_CREDENTIAL } else { 0 },
+            flags: USER_PRESENT
+                | USER_VERIFIED
+                | if ceremony == CREATE {
+                    HAS_CREDENTIAL
+                } else {
+                    0
+                },
             counter: 0,
             credential: vec![1; 16],
-            key: [&b"\xa4\x01\x01\x03\x27\x20\x06\x21\x58\x20"[..], key_pair().public_key().as_ref()]
-                .concat(),
+            key: [
+                &b"\xa4\x01\x01\x03\x27\x20\x06\x21\x58\x20"[..],
+                key_pair().public_key().as_ref(),
+            ]
+            .concat(),
             extensions: b"",
         };
         change(&mut response);
@@ -67,27 +76,47 @@ impl Response {
     }
 
     fn header(&self) -> Vec<u8> {
-        [&Sha256::digest(self.rp_id)[..], &[self.flags], &self.counter.to_be_bytes()].concat()
+        [
+            &Sha256::digest(self.rp_id)[..],
+            &[self.flags],
+            &self.counter.to_be_bytes(),
+        ]
+        .concat()
     }
 
     fn attestation(&self) -> Vec<u8> {
         let length = (self.credential.len() as u16).to_be_bytes();
-        let data =
-            [&self.header()[..], &[0; 16], &length, &self.credential, &self.key, self.extensions].concat();
+        let data = [
+            &self.header()[..],
+            &[0; 16],
+            &length,
+            &self.credential,
+            &self.key,
+            self.extensions,
+        ]
+        .concat();
         let start = b"\xa3\x63fmt\x64none\x67attStmt\xa0\x68authData\x59";
         [&start[..], &(data.len() as u16).to_be_bytes(), &data].concat()
     }
 
     fn register(&self) -> Result<Registration, Rejection> {
-        self.client_data().verify_registration(&base64url(&self.credential), &base64url(self.attestation()))
+        self.client_data()
+            .verify_registration(&base64url(&self.credential), &base64url(self.attestation()))
     }
 
     fn log_in(&self, stored_counter: u32) -> Result<u32, Rejection> {
-        let passkey =
-            Passkey { origin: ORIGIN.to_owned(), counter: stored_counter, ..fixtures().remove(0).record };
-        let signature =
-            key_pair().sign(&[&self.header()[..], &Sha256::digest(self.client.to_string())].concat());
-        self.client_data().verify_assertion(&passkey, &base64url(self.header()), &base64url(signature))
+        let passkey = Passkey {
+            origin: ORIGIN.to_owned(),
+            counter: stored_counter,
+            ..fixtures().remove(0).record
+        };
+        let signature = key_pair()
+            .sign(&[&self.header()[..], &Sha256::digest(self.client.to_string())].concat());
+        self.client_data().verify_assertion(
+            &passkey,
+            &base64url(self.header()),
+            &base64url(signature),
+        )
     }
 }
 
@@ -99,10 +128,17 @@ fn stored_passkeys_of_every_algorithm_verify_only_their_own_signatures() {
     for fixture in &all {
         let client = ClientData::parse(&fixture.client_data).expect("the client data is valid");
         for signer in &all {
-            let expected =
-                if signer.record == fixture.record { Ok(7) } else { Err("the signature is wrong") };
+            let expected = if signer.record == fixture.record {
+                Ok(7)
+            } else {
+                Err("the signature is wrong")
+            };
             assert_eq!(
-                client.verify_assertion(&fixture.record, &fixture.authenticator_data, &signer.signature),
+                client.verify_assertion(
+                    &fixture.record,
+                    &fixture.authenticator_data,
+                    &signer.signature
+                ),
                 expected
             );
         }
@@ -120,9 +156,19 @@ fn stored_passkeys_of_every_algorithm_verify_only_their_own_signatures() {
 #[test]
 fn registration_matches_records_of_existing_drives() {
     let client = Response::new(CREATE, |_| {}).client_data();
-    for Fixture { record, attestation, .. } in fixtures() {
-        let new = client.verify_registration(&record.credential, &attestation).expect("the passkey is valid");
-        assert_eq!((new.public_key, new.algorithm, new.counter), (record.public_key, record.algorithm, 0));
+    for Fixture {
+        record,
+        attestation,
+        ..
+    } in fixtures()
+    {
+        let new = client
+            .verify_registration(&record.credential, &attestation)
+            .expect("the passkey is valid");
+        assert_eq!(
+            (new.public_key, new.algorithm, new.counter),
+            (record.public_key, record.algorithm, 0)
+        );
         assert_eq!(
             client.verify_registration("AA", &attestation).err(),
             Some("it is for another credential")
@@ -139,15 +185,27 @@ fn both_ceremonies_check_type_frame_domain_and_flags() {
             |r| r.client["type"] = json!(if r.client["type"] == GET { CREATE } else { GET }),
             Some("it is for another operation"),
         ),
-        (|r| r.client["crossOrigin"] = json!(true), Some("it comes from a frame in another site")),
+        (
+            |r| r.client["crossOrigin"] = json!(true),
+            Some("it comes from a frame in another site"),
+        ),
         (
             |r| r.client["topOrigin"] = json!("https://a.example"),
             Some("it comes from a frame in another site"),
         ),
         (|r| r.rp_id = "example", Some("it is for another domain")),
-        (|r| r.flags &= !USER_PRESENT, Some("the user was not present")),
-        (|r| r.flags &= !USER_VERIFIED, Some("the user was not verified")),
-        (|r| r.flags |= BACKED_UP, Some("its backup flags contradict each other")),
+        (
+            |r| r.flags &= !USER_PRESENT,
+            Some("the user was not present"),
+        ),
+        (
+            |r| r.flags &= !USER_VERIFIED,
+            Some("the user was not verified"),
+        ),
+        (
+            |r| r.flags |= BACKED_UP,
+            Some("its backup flags contradict each other"),
+        ),
     ];
     for (change, expected) in cases {
         assert_eq!(Response::new(CREATE, change).register().err(), expected);
@@ -160,41 +218,79 @@ fn registration_checks_the_credential_and_its_key() {
     const UNSUPPORTED: Option<Rejection> = Some("its key is not supported");
     const CRED_PROTECT: &[u8] = b"\xa1\x6bcredProtect\x02";
     let cases: [(Change, Option<Rejection>); 10] = [
-        (|r| r.client["origin"] = json!("drive.example"), Some("it is not for a site")),
-        (|r| r.flags &= !HAS_CREDENTIAL, Some("it contains no credential")),
-        (|r| r.credential = vec![1; MAX_CREDENTIAL_BYTES + 1], Some("it is too long")),
+        (
+            |r| r.client["origin"] = json!("drive.example"),
+            Some("it is not for a site"),
+        ),
+        (
+            |r| r.flags &= !HAS_CREDENTIAL,
+            Some("it contains no credential"),
+        ),
+        (
+            |r| r.credential = vec![1; MAX_CREDENTIAL_BYTES + 1],
+            Some("it is too long"),
+        ),
         // An Ed25519 key that claims the algorithm ES256, a key that claims the curve Ed448, and an RSA key
         // that is too short.
         (|r| r.key[4] = 0x26, UNSUPPORTED),
         (|r| r.key[6] = 0x07, UNSUPPORTED),
-        (|r| r.key = b"\xa4\x01\x03\x03\x39\x01\x00\x20\x41\xdd\x21\x41\x03".to_vec(), UNSUPPORTED),
+        (
+            |r| r.key = b"\xa4\x01\x03\x03\x39\x01\x00\x20\x41\xdd\x21\x41\x03".to_vec(),
+            UNSUPPORTED,
+        ),
         // An Ed25519 key of 31 bytes.
         (|r| r.key[9] = 31, UNSUPPORTED),
         (|r| r.extensions = CRED_PROTECT, Some(MALFORMED)),
         (|r| r.flags |= HAS_EXTENSIONS, Some(MALFORMED)),
-        (|r| (r.flags, r.extensions) = (r.flags | HAS_EXTENSIONS, CRED_PROTECT), None),
+        (
+            |r| (r.flags, r.extensions) = (r.flags | HAS_EXTENSIONS, CRED_PROTECT),
+            None,
+        ),
     ];
     for (index, (change, expected)) in cases.into_iter().enumerate() {
-        assert_eq!(Response::new(CREATE, change).register().err(), expected, "case {index}");
+        assert_eq!(
+            Response::new(CREATE, change).register().err(),
+            expected,
+            "case {index}"
+        );
     }
 }
 
 #[test]
 fn assertion_requires_the_exact_origin() {
-    for origin in ["https://drive.example", "http://drive.example:8443", "https://a.drive.example:8443"] {
+    for origin in [
+        "https://drive.example",
+        "http://drive.example:8443",
+        "https://a.drive.example:8443",
+    ] {
         let mut response = Response::new(GET, |_| {});
         response.client["origin"] = json!(origin);
-        assert_eq!(response.log_in(0), Err("it is for another origin"), "{origin}");
+        assert_eq!(
+            response.log_in(0),
+            Err("it is for another origin"),
+            "{origin}"
+        );
     }
 }
 
 #[test]
 fn counter_must_increase_unless_unused() {
-    for (stored, counter, is_valid) in
-        [(0, 0, true), (0, 1, true), (5, 6, true), (5, 5, false), (5, 0, false)]
-    {
-        let response = Response { counter, ..Response::new(GET, |_| {}) };
-        let expected = if is_valid { Ok(counter) } else { Err("the signature counter did not grow") };
+    for (stored, counter, is_valid) in [
+        (0, 0, true),
+        (0, 1, true),
+        (5, 6, true),
+        (5, 5, false),
+        (5, 0, false),
+    ] {
+        let response = Response {
+            counter,
+            ..Response::new(GET, |_| {})
+        };
+        let expected = if is_valid {
+            Ok(counter)
+        } else {
+            Err("the signature counter did not grow")
+        };
         assert_eq!(response.log_in(stored), expected);
     }
 }
@@ -202,14 +298,22 @@ fn counter_must_increase_unless_unused() {
 #[test]
 fn fuzzed_input_never_panics() {
     let response = Response::new(CREATE, |_| {});
-    fuzz(&[response.client.to_string()], |json| ClientData::parse(&base64url(json)).is_ok());
+    fuzz(&[response.client.to_string()], |json| {
+        ClientData::parse(&base64url(json)).is_ok()
+    });
     let client = response.client_data();
     let deeply_nested = [&[0xa1, 0][..], &[0x81; 2000]].concat();
     fuzz(&[response.attestation(), deeply_nested], |cbor| {
         client.verify_registration("AA", &base64url(cbor)).is_ok()
     });
-    fuzz(&[response.header()], |data| client.check_authenticator_data(data).is_ok());
-    let keys: Vec<_> =
-        fixtures().iter().map(|fixture| decode(&fixture.record.public_key).expect("it is valid")).collect();
-    fuzz(&keys, |cbor| assert!(!CoseKey::decode_prefix(cbor).is_some_and(|(key, _)| key.verify(b"a", b"b"))));
+    fuzz(&[response.header()], |data| {
+        client.check_authenticator_data(data).is_ok()
+    });
+    let keys: Vec<_> = fixtures()
+        .iter()
+        .map(|fixture| decode(&fixture.record.public_key).expect("it is valid"))
+        .collect();
+    fuzz(&keys, |cbor| {
+        assert!(!CoseKey::decode_prefix(cbor).is_some_and(|(key, _)| key.verify(b"a", b"b")))
+    });
 }

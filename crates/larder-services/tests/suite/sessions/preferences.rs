@@ -16,14 +16,41 @@ fn preferences_are_merged_limited_and_never_inherited() {
             .map(Value::Object)
     };
     change(json!({ "a": 1, "b": [2] })).expect("they are stored");
-    assert_eq!(change(json!({ "a": null, "c": "" })).ok(), Some(json!({ "b": [2], "c": "" })));
+    assert_eq!(
+        change(json!({ "a": null, "c": "" })).ok(),
+        Some(json!({ "b": [2], "c": "" }))
+    );
     let room = MAX_PREFERENCES_BYTES - r#"{"b":[2],"c":""}"#.len();
-    assert_eq!(error_kind(change(json!({ "c": "x".repeat(room + 1) }))), ErrorKind::TooLarge);
+    assert_eq!(
+        error_kind(change(json!({ "c": "x".repeat(room + 1) }))),
+        ErrorKind::TooLarge
+    );
     change(json!({ "c": "x".repeat(room) })).expect("they fit");
-    assert_eq!(services.logins().preferences(&ann).expect("the record is readable").len(), 2);
-    assert!(services.logins().preferences(&ben).expect("the record is readable").is_empty());
+    assert_eq!(
+        services
+            .logins()
+            .preferences(&ann)
+            .expect("the record is readable")
+            .len(),
+        2
+    );
+    assert!(
+        services
+            .logins()
+            .preferences(&ben)
+            .expect("the record is readable")
+            .is_empty()
+    );
 
-    services.remove_user(&operator(), "ann").expect("the user is removed");
+    services
+        .remove_user(&operator(), "ann")
+        .expect("the user is removed");
     let [new_ann] = users(&services, ["ann"]);
-    assert!(services.logins().preferences(&new_ann).expect("the record is readable").is_empty());
+    assert!(
+        services
+            .logins()
+            .preferences(&new_ann)
+            .expect("the record is readable")
+            .is_empty()
+    );
 }

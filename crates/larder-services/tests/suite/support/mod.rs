@@ -3,8 +3,8 @@
 use larder_core::{ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
 use larder_services::{
-    Caller, MemberRecord, NewMember, NewProject, NewUser, ProjectRecord, RequestClient, ServerRole, Services,
-    ServicesDeps, ServicesSettings, retry,
+    Caller, MemberRecord, NewMember, NewProject, NewUser, ProjectRecord, RequestClient, ServerRole,
+    Services, ServicesDeps, ServicesSettings, retry,
 };
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op, ProjectStore};
@@ -26,10 +26,18 @@ pub const DAY: i64 = 24 * 3600 * SECOND;
 pub fn random(bytes: &mut [u8]) {
     thread_local!(static OWN: Cell<u64> = const { Cell::new(1) });
     static SHARED: AtomicU64 = AtomicU64::new(1 << 32);
-    let is_test_thread = std::thread::current().name().is_some_and(|name| name.contains("::"));
-    let number =
-        if is_test_thread { OWN.replace(OWN.get() + 1) } else { SHARED.fetch_add(1, Ordering::Relaxed) };
-    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(bytes);
+    let is_test_thread = std::thread::current()
+        .name()
+        .is_some_and(|name| name.contains("::"));
+    let number = if is_test_thread {
+        OWN.replace(OWN.get() + 1)
+    } else {
+        SHARED.fetch_add(1, Ordering::Relaxed)
+    };
+    blake3::Hasher::new()
+        .update(&number.to_le_bytes())
+        .finalize_xof()
+        .fill(bytes);
 }
 
 /// The operator, who acts on behalf of no user.
@@ -57,10 +65,17 @@ impl Store {
     pub fn new() -> Self {
         let clock = Clock::manual(Timestamp::new(1_767_225_600, 0));
         let faults = Faults::default();
-        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let catalog =
+            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let catalog: Arc<dyn Catalog> = Arc::new(Faulty::new(catalog, faults.clone()));
         let projects = Arc::new(MemoryProjects::new(catalog.clone()));
-        Self { catalog, projects, clock, faults, chunk_faults: Faults::default() }
+        Self {
+            catalog,
+            projects,
+            clock,
+            faults,
+            chunk_faults: Faults::default(),
+        }
     }
 
     pub fn open(&self) -> Result<Arc<Services>> {
@@ -71,18 +86,38 @@ impl Store {
     /// simulates damage.
     pub fn open_with(&self, store: Arc<dyn ProjectStore>) -> Result<Arc<Services>> {
         let Self { catalog, clock, .. } = self;
-        let chunks = Arc::new(Faulty::new(MemoryChunks::default(), self.chunk_faults.clone()));
-        let deps = DriveDeps { chunks, catalog: catalog.clone(), clock: clock.clone(), random };
+        let chunks = Arc::new(Faulty::new(
+            MemoryChunks::default(),
+            self.chunk_faults.clone(),
+        ));
+        let deps = DriveDeps {
+            chunks,
+            catalog: catalog.clone(),
+            clock: clock.clone(),
+            random,
+        };
         let home = Drive::open(deps, DriveSettings::default())?;
-        let deps = ServicesDeps { store, home, clock: clock.clone(), random };
+        let deps = ServicesDeps {
+            store,
+            home,
+            clock: clock.clone(),
+            random,
+        };
         Services::open(deps, ServicesSettings::default())
     }
 
     pub fn commit(&self, ops: Vec<Op>) {
         let at = self.clock.now();
-        let commit =
-            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Power };
-        self.catalog.commit(commit).expect("the change is committed");
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Power,
+        };
+        self.catalog
+            .commit(commit)
+            .expect("the change is committed");
     }
 }
 
@@ -108,34 +143,60 @@ pub fn user(name: &str, server_role: ServerRole, home_role: Option<Role>) -> New
 
 /// Adds a user who is a member of `home`. An owner also becomes an admin.
 pub fn add_home_member(services: &Services, name: &str, role: Role) {
-    let server_role = if role == Role::Owner { ServerRole::Admin } else { ServerRole::User };
-    let added = services.accounts().add(&operator(), user(name, server_role, Some(role)));
-    added.and_then(|added| added.commit()).expect("the user is added");
+    let server_role = if role == Role::Owner {
+        ServerRole::Admin
+    } else {
+        ServerRole::User
+    };
+    let added = services
+        .accounts()
+        .add(&operator(), user(name, server_role, Some(role)));
+    added
+        .and_then(|added| added.commit())
+        .expect("the user is added");
 }
 
 /// Logs in with the password.
 pub fn log_in(services: &Services, name: &str) -> Option<Caller> {
-    services.accounts().verify(name, PASSWORD).expect("the account is readable")
+    services
+        .accounts()
+        .verify(name, PASSWORD)
+        .expect("the account is readable")
 }
 
 /// Returns `caller` as if its request came from a client at 10.0.0.1 that identifies itself as `name`.
 pub fn sent_by(caller: Caller, name: &str) -> Caller {
-    let client = RequestClient::new(IpAddr::from([10, 0, 0, 1]), name.as_bytes(), "0123456789abcdef");
-    Caller { client: Some(Arc::new(client)), ..caller }
+    let client = RequestClient::new(
+        IpAddr::from([10, 0, 0, 1]),
+        name.as_bytes(),
+        "0123456789abcdef",
+    );
+    Caller {
+        client: Some(Arc::new(client)),
+        ..caller
+    }
 }
 
 /// Adds users who are members only of their private project, and logs them in.
 pub fn users<const N: usize>(services: &Services, names: [&str; N]) -> [Caller; N] {
     names.map(|name| {
-        let added = services.accounts().add(&operator(), user(name, ServerRole::User, None));
-        added.and_then(|added| added.commit()).expect("the user is added");
+        let added = services
+            .accounts()
+            .add(&operator(), user(name, ServerRole::User, None));
+        added
+            .and_then(|added| added.commit())
+            .expect("the user is added");
         log_in(services, name).expect("the password is right")
     })
 }
 
 /// Returns a request to add a project.
 pub fn new_project(name: &str) -> NewProject {
-    NewProject { name: name.to_owned(), quota: None, history_days: None }
+    NewProject {
+        name: name.to_owned(),
+        quota: None,
+        history_days: None,
+    }
 }
 
 /// Adds a project that belongs to `caller`.
@@ -153,11 +214,23 @@ pub fn set_role(
     user: &str,
     role: Role,
 ) -> Result<MemberRecord> {
-    let new = NewMember { user: user.to_owned(), role };
+    let new = NewMember {
+        user: user.to_owned(),
+        role,
+    };
     let members = services.members().list(caller, project, None, 1000)?.items;
     let is_member = members.iter().any(|member| member.user == user);
-    let caller = if is_member { caller.clone() } else { Caller::operator(&caller.user) };
-    retry(|| services.members().set(&caller, project, new.clone())?.commit())
+    let caller = if is_member {
+        caller.clone()
+    } else {
+        Caller::operator(&caller.user)
+    };
+    retry(|| {
+        services
+            .members()
+            .set(&caller, project, new.clone())?
+            .commit()
+    })
 }
 
 /// Stores a file of `len` bytes.
@@ -165,6 +238,14 @@ pub fn write(drive: &Arc<Drive>, name: &str, len: usize) -> Result<()> {
     let mut upload = drive.upload();
     upload.write(&vec![b'x'; len])?;
     let name = Name::new(name)?;
-    let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-    upload.finish(&Actor::new(Frontend::Dav, 0, 0, "ann"), target).map(drop)
+    let target = WriteTarget {
+        parent: NodeId::ROOT,
+        name,
+        expect: Vec::new(),
+        mtime: None,
+        mode: 0o644,
+    };
+    upload
+        .finish(&Actor::new(Frontend::Dav, 0, 0, "ann"), target)
+        .map(drop)
 }

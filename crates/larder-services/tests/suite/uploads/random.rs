@@ -24,7 +24,10 @@ impl Client<'_> {
             let count = self.file.len().div_ceil(PART_BYTES);
             return PART_BYTES * self.random.below(count as u64) as usize;
         }
-        let status = services.uploads().status(self.caller, &self.upload.id()).expect("the upload is there");
+        let status = services
+            .uploads()
+            .status(self.caller, &self.upload.id())
+            .expect("the upload is there");
         status.received_bytes as usize
     }
 
@@ -34,9 +37,13 @@ impl Client<'_> {
         let id = self.upload.id();
         let rest = &self.file[offset..];
         if self.random.one_in(4) {
-            let mut writer =
-                services.uploads().begin_part(self.caller, &id, offset as u64).expect("a part starts there");
-            writer.write(&rest[..rest.len().min(PART_BYTES / 2)]).expect("no other request sends it");
+            let mut writer = services
+                .uploads()
+                .begin_part(self.caller, &id, offset as u64)
+                .expect("a part starts there");
+            writer
+                .write(&rest[..rest.len().min(PART_BYTES / 2)])
+                .expect("no other request sends it");
             return;
         }
         let mut length = rest.len().min(PART_BYTES);
@@ -48,12 +55,21 @@ impl Client<'_> {
 
     /// Sends the missing parts.
     fn send_rest(&self, services: &Services) {
-        while let Some(missing) =
-            services.uploads().missing_ranges(&self.upload, 1).expect("the parts are readable").pop()
+        while let Some(missing) = services
+            .uploads()
+            .missing_ranges(&self.upload, 1)
+            .expect("the parts are readable")
+            .pop()
         {
             let start = missing.start as usize;
             let end = self.file.len().min(start + PART_BYTES);
-            let stored = send(services, self.caller, &self.upload.id(), start, &self.file[start..end]);
+            let stored = send(
+                services,
+                self.caller,
+                &self.upload.id(),
+                start,
+                &self.file[start..end],
+            );
             stored.expect("the part is stored");
         }
     }
@@ -72,21 +88,40 @@ fn random_requests_and_restarts_publish_what_was_sent() {
         let path = format!("file {round}");
         let mut spec = upload_spec(&path, &file);
         if random.one_in(2) {
-            spec = UploadSpec { layout: PartLayout::Sequential, ..spec };
+            spec = UploadSpec {
+                layout: PartLayout::Sequential,
+                ..spec
+            };
         }
         let upload = start(&services, &ann, &spec).expect("she has access");
         let id = upload.id();
-        let mut client = Client { caller: &ann, upload, file, random: Random::new(random.next()) };
+        let mut client = Client {
+            caller: &ann,
+            upload,
+            file,
+            random: Random::new(random.next()),
+        };
         for _ in 0..random.below(12) {
             match random.below(6) {
                 0 => services = store.open().expect("the services open again"),
-                1 => drop(services.uploads().finish(&ann, &id).expect("the upload is finished")),
+                1 => drop(
+                    services
+                        .uploads()
+                        .finish(&ann, &id)
+                        .expect("the upload is finished"),
+                ),
                 _ => client.send_some(&services),
             }
         }
         client.send_rest(&services);
-        let finished = services.uploads().finish(&ann, &id).expect("all bytes are there");
+        let finished = services
+            .uploads()
+            .finish(&ann, &id)
+            .expect("all bytes are there");
         assert!(finished.published().is_some(), "round {round}");
-        assert!(read(&services, &ann, &path) == (client.file, 1), "round {round}");
+        assert!(
+            read(&services, &ann, &path) == (client.file, 1),
+            "round {round}"
+        );
     }
 }

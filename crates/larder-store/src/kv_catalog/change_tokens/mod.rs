@@ -82,7 +82,9 @@ impl KvCatalog {
             return Ok(true);
         };
         let found = self.kv.changes(&state.cursor, CHANGES_PER_STEP);
-        match found.and_then(|(changes, cursor)| self.apply_feed_changes(tokens, changes, cursor, at)) {
+        match found
+            .and_then(|(changes, cursor)| self.apply_feed_changes(tokens, changes, cursor, at))
+        {
             // The feed no longer reaches back that far, is damaged, or contains entries from a newer release.
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
                 self.invalidate_all_tokens(tokens, at)?;
@@ -122,9 +124,9 @@ impl KvCatalog {
         // Process each file only once, because each of its names costs a read.
         let mut nodes = HashSet::new();
         let mut distinct = changes.iter().filter(|change| match change {
-            CatalogChange::Content(node) | CatalogChange::Attrs(node) | CatalogChange::Lock(node) => {
-                nodes.insert(*node)
-            }
+            CatalogChange::Content(node)
+            | CatalogChange::Attrs(node)
+            | CatalogChange::Lock(node) => nodes.insert(*node),
             _ => true,
         });
         distinct.try_for_each(|change| self.collect_changed_folders(change, &mut folders))?;
@@ -132,7 +134,9 @@ impl KvCatalog {
         state.cursor = cursor;
         if !folders.is_empty() {
             let token = state.issue(at);
-            tokens.recent.extend(folders.into_iter().map(|folder| (folder, token)));
+            tokens
+                .recent
+                .extend(folders.into_iter().map(|folder| (folder, token)));
         }
         tokens.unpersisted_changes += changes.len();
         if tokens.recent.len().max(tokens.unpersisted_changes) >= PERSIST_THRESHOLD {
@@ -151,13 +155,22 @@ impl KvCatalog {
     }
 
     fn persist_tokens(&self, tokens: &mut ChangeTokens) -> Result<()> {
-        let Some(state) = &mut tokens.state else { return Ok(()) };
+        let Some(state) = &mut tokens.state else {
+            return Ok(());
+        };
         let recent = tokens.recent.drain();
-        let mut edits: Vec<_> =
-            recent.map(|(folder, token)| (keys::change_token(folder), Some(keys::encode(&token)))).collect();
-        edits.push((keys::CHANGE_TOKEN_CURSOR.to_vec(), Some(keys::encode(state))));
+        let mut edits: Vec<_> = recent
+            .map(|(folder, token)| (keys::change_token(folder), Some(keys::encode(&token))))
+            .collect();
+        edits.push((
+            keys::CHANGE_TOKEN_CURSOR.to_vec(),
+            Some(keys::encode(state)),
+        ));
         tokens.unpersisted_changes = 0;
-        if let Err(error) = self.kv.apply(WriteBatch { edits, changes: Vec::new() }) {
+        if let Err(error) = self.kv.apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        }) {
             // The new tokens are lost, so treat all folders as changed.
             state.min_token = state.last_token;
             // A full disk must not prevent listing.
@@ -169,7 +182,10 @@ impl KvCatalog {
     }
 
     fn folder_tokens(&self, tokens: &ChangeTokens, folders: &[NodeId]) -> Result<Vec<u64>> {
-        folders.iter().map(|folder| self.folder_token(tokens, *folder)).collect()
+        folders
+            .iter()
+            .map(|folder| self.folder_token(tokens, *folder))
+            .collect()
     }
 
     fn folder_token(&self, tokens: &ChangeTokens, folder: NodeId) -> Result<u64> {
@@ -180,16 +196,25 @@ impl KvCatalog {
                 None => 0,
             },
         };
-        Ok(tokens.state.as_ref().map_or(own, |state| state.min_token.max(own)))
+        Ok(tokens
+            .state
+            .as_ref()
+            .map_or(own, |state| state.min_token.max(own)))
     }
 
     /// Adds all ancestors of the changed node to `folders`.
-    fn collect_changed_folders(&self, change: &CatalogChange, folders: &mut HashSet<NodeId>) -> Result<()> {
+    fn collect_changed_folders(
+        &self,
+        change: &CatalogChange,
+        folders: &mut HashSet<NodeId>,
+    ) -> Result<()> {
         let changed = match change {
             CatalogChange::Linked { parent, .. } | CatalogChange::Unlinked { parent, .. } => {
                 return self.collect_with_ancestors(*parent, folders);
             }
-            CatalogChange::Content(node) | CatalogChange::Attrs(node) | CatalogChange::Lock(node) => *node,
+            CatalogChange::Content(node)
+            | CatalogChange::Attrs(node)
+            | CatalogChange::Lock(node) => *node,
             CatalogChange::Record { .. } => return Ok(()),
         };
         let node = match self.node(changed) {
@@ -202,10 +227,16 @@ impl KvCatalog {
             return self.collect_with_ancestors(changed, folders);
         }
         let names = self.names(changed)?;
-        names.into_iter().try_for_each(|(parent, _)| self.collect_with_ancestors(parent, folders))
+        names
+            .into_iter()
+            .try_for_each(|(parent, _)| self.collect_with_ancestors(parent, folders))
     }
 
-    fn collect_with_ancestors(&self, mut folder: NodeId, folders: &mut HashSet<NodeId>) -> Result<()> {
+    fn collect_with_ancestors(
+        &self,
+        mut folder: NodeId,
+        folders: &mut HashSet<NodeId>,
+    ) -> Result<()> {
         while folders.insert(folder) && folder != NodeId::ROOT {
             match self.node(folder) {
                 Ok(node) => folder = node.parent,
@@ -271,7 +302,13 @@ mod tests {
 
     fn run(catalog: &KvCatalog, ops: Vec<Op>) {
         let durability = Durability::Process;
-        let commit = Commit { at: Timestamp(1), op_id: None, preconditions: Vec::new(), ops, durability };
+        let commit = Commit {
+            at: Timestamp(1),
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability,
+        };
         catalog.commit(commit).expect("the change is committed");
     }
 
@@ -288,16 +325,29 @@ mod tests {
             mtime: None,
             draft: false,
         };
-        (Op::Create { parent, name: name(text), node: Box::new(node) }, id)
+        (
+            Op::Create {
+                parent,
+                name: name(text),
+                node: Box::new(node),
+            },
+            id,
+        )
     }
 
     #[test]
     fn corrupt_feed_invalidates_all_tokens() {
         let is_damaged = Arc::<AtomicBool>::default();
-        let kv = HookedKv { is_damaged: is_damaged.clone(), ..HookedKv::default() };
+        let kv = HookedKv {
+            is_damaged: is_damaged.clone(),
+            ..HookedKv::default()
+        };
         let catalog = KvCatalog::open(kv, Timestamp(1), (0, 0)).expect("the catalog opens");
-        let tokens =
-            || catalog.change_tokens(&[NodeId::ROOT], Timestamp(1)).expect("the folder has a change token");
+        let tokens = || {
+            catalog
+                .change_tokens(&[NodeId::ROOT], Timestamp(1))
+                .expect("the folder has a change token")
+        };
         let before = tokens();
         assert_eq!(tokens(), before);
         is_damaged.store(true, Ordering::Relaxed);
@@ -307,8 +357,12 @@ mod tests {
     #[test]
     fn catching_up_does_not_block_commits() {
         let before_read = Hook::default();
-        let kv = HookedKv { before_read: before_read.clone(), ..HookedKv::default() };
-        let catalog = Arc::new(KvCatalog::open(kv, Timestamp(1), (0, 0)).expect("the catalog opens"));
+        let kv = HookedKv {
+            before_read: before_read.clone(),
+            ..HookedKv::default()
+        };
+        let catalog =
+            Arc::new(KvCatalog::open(kv, Timestamp(1), (0, 0)).expect("the catalog opens"));
         let create_folder = |parent, text: &str| {
             let (op, id) = folder(&catalog, parent, text);
             run(&catalog, vec![op]);
@@ -317,10 +371,13 @@ mod tests {
         let [from, to] = ["from", "to"].map(|text| create_folder(NodeId::ROOT, text));
         let moved = create_folder(from, "moved");
         let tokens = || {
-            catalog.change_tokens(&[from, to, moved], Timestamp(1)).expect("the folders have change tokens")
+            catalog
+                .change_tokens(&[from, to, moved], Timestamp(1))
+                .expect("the folders have change tokens")
         };
         let before = tokens();
-        let creates = (0..2 * CHANGES_PER_STEP).map(|number| folder(&catalog, moved, &number.to_string()).0);
+        let creates =
+            (0..2 * CHANGES_PER_STEP).map(|number| folder(&catalog, moved, &number.to_string()).0);
         run(&catalog, creates.collect());
 
         let (done, is_done) = mpsc::channel();
@@ -336,11 +393,21 @@ mod tests {
                 run(&committer, vec![op]);
                 committed.send(()).expect("the reader waits");
             });
-            done.send(is_committed.recv_timeout(TIMEOUT).is_ok()).expect("the test waits");
+            done.send(is_committed.recv_timeout(TIMEOUT).is_ok())
+                .expect("the test waits");
         }));
         let after = tokens();
-        assert!(is_done.recv().expect("the hook ran"), "a change token reader blocked a commit");
+        assert!(
+            is_done.recv().expect("the hook ran"),
+            "a change token reader blocked a commit"
+        );
         // Both the source and the destination of the move have changed.
-        assert!(before.iter().zip(&after).all(|(before, after)| before != after), "{before:?} {after:?}");
+        assert!(
+            before
+                .iter()
+                .zip(&after)
+                .all(|(before, after)| before != after),
+            "{before:?} {after:?}"
+        );
     }
 }

@@ -55,7 +55,8 @@ impl Txn<'_> {
     pub(super) fn undelete(&mut self, id: NodeId, to: Location) -> Result<()> {
         let mut node = self.node(id)?;
         let old_name = node.name.clone().filter(|_| node.nlink == 0);
-        let old_name = old_name.ok_or_else(|| Error::invalid(format!("node {id} is not deleted")))?;
+        let old_name =
+            old_name.ok_or_else(|| Error::invalid(format!("node {id} is not deleted")))?;
         self.check_name_free(to.0, &to.1)?;
         if node.is_folder() {
             self.check_not_inside(to.0, id)?;
@@ -64,14 +65,23 @@ impl Txn<'_> {
         let was_deleted_here = self.retire_deletions(to.0, &to.1, &node, false)?;
         let was_linked_here = self.retire_removed_links(to.0, &to.1, &node)?;
         if (node.parent, &old_name) != (to.0, &to.1) {
-            self.retire_deletions(node.parent, &old_name, &node, was_deleted_here || was_linked_here)?;
+            self.retire_deletions(
+                node.parent,
+                &old_name,
+                &node,
+                was_deleted_here || was_linked_here,
+            )?;
         }
         let restore_key = keys::record(RawTable::Restores, &id.0.to_be_bytes());
         if node.is_folder() && self.read(&restore_key)?.is_some() {
             // The record of an unfinished restore applies only while the folder is deleted.
             self.write(restore_key, None);
         }
-        node.nlink = if node.is_folder() { 2 + self.count_subfolders(id)? } else { 1 };
+        node.nlink = if node.is_folder() {
+            2 + self.count_subfolders(id)?
+        } else {
+            1
+        };
         node.parent = to.0;
         node.name = Some(to.1.clone());
         self.save_changed(node.clone())?;
@@ -91,18 +101,25 @@ impl Txn<'_> {
         let expired = self.purge_list;
         let hooks = self.hooks;
         if hooks.is_none() && self.is_mirror()? {
-            return Err(Error::invalid("a device's history can only be purged through its mirror"));
+            return Err(Error::invalid(
+                "a device's history can only be purged through its mirror",
+            ));
         }
         for key in expired.versions.iter().take(limit) {
             self.write(key.clone(), None);
             self.committed.purged += 1;
         }
-        let in_use = hooks.map(|hooks| hooks.needed_folders(self)).transpose()?.unwrap_or_default();
+        let in_use = hooks
+            .map(|hooks| hooks.needed_folders(self))
+            .transpose()?
+            .unwrap_or_default();
         for key in &expired.deleted {
             if self.committed.purged >= limit {
                 return Ok(());
             }
-            let Some(bytes) = self.read(key)? else { continue };
+            let Some(bytes) = self.read(key)? else {
+                continue;
+            };
             let deletion: Deleted = keys::decode(&bytes)?;
             match self.find_node(deletion.node)? {
                 Some(node) if in_use.contains(&node.id) => {}
@@ -110,8 +127,11 @@ impl Txn<'_> {
                 Some(node) if node.nlink == 0 => {
                     // In a permanently deleted tree, purge files even if they recently lost another hard
                     // link, which would normally keep them in the history.
-                    let before =
-                        if deletion.parent == NodeId::NOWHERE { Timestamp(i64::MAX) } else { before };
+                    let before = if deletion.parent == NodeId::NOWHERE {
+                        Timestamp(i64::MAX)
+                    } else {
+                        before
+                    };
                     if !self.purge_tree(node, before, limit)? {
                         return Ok(());
                     }
@@ -141,7 +161,11 @@ impl Txn<'_> {
             if budget == 0 {
                 return self.mark_partly_purged(&stack).map(|()| false);
             }
-            let children = if node.is_folder() { self.child_keys(node.id, budget)? } else { Vec::new() };
+            let children = if node.is_folder() {
+                self.child_keys(node.id, budget)?
+            } else {
+                Vec::new()
+            };
             if children.is_empty() {
                 let (node, key) = stack.pop().expect("the stack is not empty");
                 self.purge_node(node, key, before)?;
@@ -180,7 +204,12 @@ impl Txn<'_> {
         }
         if !node.is_folder() && node.nlink > 1 {
             node.nlink -= 1;
-            if node.name.as_ref().map(|name| keys::entry(node.parent, name)) == entry_key {
+            if node
+                .name
+                .as_ref()
+                .map(|name| keys::entry(node.parent, name))
+                == entry_key
+            {
                 // It has another name, but only a walk of the tree would find it.
                 node.name = None;
             }

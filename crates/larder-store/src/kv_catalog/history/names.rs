@@ -16,10 +16,24 @@ const SHORT_DRAFT_NS: i64 = SECOND_NS;
 
 impl Txn<'_> {
     /// Records that `node` had a name until `moved_at`. A draft needs no record, because it was not visible.
-    pub fn record_former_name(&mut self, parent: NodeId, name: &Name, node: &Node, moved_at: Timestamp) {
+    pub fn record_former_name(
+        &mut self,
+        parent: NodeId,
+        name: &Name,
+        node: &Node,
+        moved_at: Timestamp,
+    ) {
         if !node.draft {
-            let former = FormerName { parent, name: name.clone(), node: node.id, moved_at };
-            self.write(keys::former(parent, name, moved_at, node.id), Some(keys::encode(&former)));
+            let former = FormerName {
+                parent,
+                name: name.clone(),
+                node: node.id,
+                moved_at,
+            };
+            self.write(
+                keys::former(parent, name, moved_at, node.id),
+                Some(keys::encode(&former)),
+            );
         }
     }
 
@@ -32,7 +46,13 @@ impl Txn<'_> {
         at: Timestamp,
     ) {
         if !node.draft {
-            let deletion = Deleted { parent, name: name.clone(), node: node.id, at, had_other_links: true };
+            let deletion = Deleted {
+                parent,
+                name: name.clone(),
+                node: node.id,
+                at,
+                had_other_links: true,
+            };
             let value = Some(keys::encode(&deletion));
             self.write(keys::unlinked(parent, name, at, node.id), value.clone());
             // Store a second copy keyed by the file, which is how the purge finds it.
@@ -41,7 +61,11 @@ impl Txn<'_> {
     }
 
     /// Returns up to `limit` keys of the entries of a folder or, if it is empty, of its deleted entries.
-    pub(in crate::kv_catalog) fn child_keys(&self, folder: NodeId, limit: usize) -> Result<Vec<Vec<u8>>> {
+    pub(in crate::kv_catalog) fn child_keys(
+        &self,
+        folder: NodeId,
+        limit: usize,
+    ) -> Result<Vec<Vec<u8>>> {
         let present = self.keys_with_prefix(&keys::entries(folder), limit)?;
         if present.is_empty() {
             self.keys_with_prefix(&keys::deleted_in_folder(folder), limit)
@@ -52,12 +76,18 @@ impl Txn<'_> {
 
     /// Returns the node for a key from [`Txn::child_keys`], or `None` if the key is a deletion record and the
     /// node has since moved elsewhere.
-    pub(in crate::kv_catalog) fn child_node(&self, folder: NodeId, key: &[u8]) -> Result<Option<Node>> {
+    pub(in crate::kv_catalog) fn child_node(
+        &self,
+        folder: NodeId,
+        key: &[u8],
+    ) -> Result<Option<Node>> {
         if key.starts_with(keys::ENTRIES) {
             return self.lookup(folder, &keys::parse_name(key)?).map(Some);
         }
         let id = keys::decode_id(&key[key.len() - 8..])?;
-        Ok(self.find_node(id)?.filter(|node| node.nlink == 0 && node.parent == folder))
+        Ok(self
+            .find_node(id)?
+            .filter(|node| node.nlink == 0 && node.parent == folder))
     }
 
     /// Returns true on a device, whose catalog mirrors its server's catalog.
@@ -78,8 +108,10 @@ impl Txn<'_> {
         if self.is_mirror()? {
             return Ok(());
         }
-        let parents =
-            remaining.iter().filter_map(|(_, key)| key.as_deref()).map(|key| keys::decode_id(&key[1..9]));
+        let parents = remaining
+            .iter()
+            .filter_map(|(_, key)| key.as_deref())
+            .map(|key| keys::decode_id(&key[1..9]));
         let mut folders: BTreeSet<NodeId> = parents.collect::<Result<_>>()?;
         folders.extend(remaining.last().map(|(node, _)| node.id));
         for id in folders {
@@ -99,7 +131,9 @@ impl Txn<'_> {
     ) -> Result<Option<Deleted>> {
         let mut last: Option<Deleted> = None;
         for key in self.keys_with_prefix(&keys::unlinked_in_folder(id), usize::MAX)? {
-            let Some(bytes) = self.read(&key)? else { continue };
+            let Some(bytes) = self.read(&key)? else {
+                continue;
+            };
             let deletion: Deleted = keys::decode(&bytes)?;
             if deletion.at >= last.as_ref().map_or(time, |last| last.at) {
                 last = Some(deletion);
@@ -112,7 +146,10 @@ impl Txn<'_> {
     /// the file lost earlier. The other links are forgotten.
     pub(in crate::kv_catalog) fn move_to_history(&mut self, mut node: Node, deletion: Deleted) {
         for parent in [deletion.parent, node.id] {
-            self.write(keys::unlinked(parent, &deletion.name, deletion.at, node.id), None);
+            self.write(
+                keys::unlinked(parent, &deletion.name, deletion.at, node.id),
+                None,
+            );
         }
         self.write(
             keys::deleted(deletion.parent, &deletion.name, deletion.at, node.id),
@@ -135,7 +172,15 @@ impl Txn<'_> {
         if self.read(&departure)?.is_some() {
             self.write(departure, None);
         } else {
-            self.write_arrival(parent, name, Arrival { node: node.id, at: self.at, version: node.version });
+            self.write_arrival(
+                parent,
+                name,
+                Arrival {
+                    node: node.id,
+                    at: self.at,
+                    version: node.version,
+                },
+            );
         }
         Ok(())
     }
@@ -146,7 +191,11 @@ impl Txn<'_> {
     }
 
     /// Records the creation time of `node`, if a client is about to replace it with `new_btime`.
-    pub(in crate::kv_catalog) fn record_original_btime(&mut self, node: &Node, new_btime: Option<Timestamp>) {
+    pub(in crate::kv_catalog) fn record_original_btime(
+        &mut self,
+        node: &Node,
+        new_btime: Option<Timestamp>,
+    ) {
         if new_btime.is_some_and(|new_btime| new_btime != node.btime) {
             self.record_creation(node, node.btime);
         }
@@ -161,7 +210,15 @@ impl Txn<'_> {
 
     fn record_creation(&mut self, node: &Node, at: Timestamp) {
         if let Some(name) = &node.name {
-            self.write_arrival(node.parent, name, Arrival { node: node.id, at, version: 0 });
+            self.write_arrival(
+                node.parent,
+                name,
+                Arrival {
+                    node: node.id,
+                    at,
+                    version: 0,
+                },
+            );
         }
     }
 
@@ -185,7 +242,8 @@ impl Txn<'_> {
                 return Ok(Vec::from_iter(is_match.then_some(expected_key)));
             }
         }
-        let mut matching_keys = self.keys_with_prefix(&keys::deleted_with_name(parent, name), usize::MAX)?;
+        let mut matching_keys =
+            self.keys_with_prefix(&keys::deleted_with_name(parent, name), usize::MAX)?;
         matching_keys.retain(|key| key.ends_with(&node.id.0.to_be_bytes()));
         Ok(matching_keys)
     }
@@ -202,7 +260,9 @@ impl Txn<'_> {
     ) -> Result<bool> {
         let mut had_record = false;
         for key in self.deletion_keys(node, parent, name)? {
-            let Some(bytes) = self.read(&key)? else { continue };
+            let Some(bytes) = self.read(&key)? else {
+                continue;
+            };
             let deleted_at = keys::decode::<Deleted>(&bytes)?.at;
             if has_other_links {
                 self.record_removed_link(parent, name, node, deleted_at);
@@ -225,7 +285,9 @@ impl Txn<'_> {
     ) -> Result<bool> {
         let mut had_record = false;
         for key in self.keys_with_prefix(&keys::unlinked_with_name(file.id, name), usize::MAX)? {
-            let Some(bytes) = self.read(&key)? else { continue };
+            let Some(bytes) = self.read(&key)? else {
+                continue;
+            };
             let deletion: Deleted = keys::decode(&bytes)?;
             if deletion.parent == parent {
                 self.record_former_name(parent, name, file, deletion.at);

@@ -1,7 +1,8 @@
 //! Queries over the history: a folder's former entries, and the times of past changes.
 
 use crate::catalog::{
-    Arrival, Deleted, FormerName, OldVersion, PastChange, PastChangeKind, PastChangeVisitor, RemovedNamesPage,
+    Arrival, Deleted, FormerName, OldVersion, PastChange, PastChangeKind, PastChangeVisitor,
+    RemovedNamesPage,
 };
 use crate::kv::Kv;
 use crate::kv_catalog::{for_each_pair, keys};
@@ -35,7 +36,12 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     let mut emit = |at, node, folder, kind| {
         stop::check()?;
         if at >= since {
-            visit(PastChange { at, node, folder, kind })?;
+            visit(PastChange {
+                at,
+                node,
+                folder,
+                kind,
+            })?;
         }
         Ok(true)
     };
@@ -53,9 +59,19 @@ pub(in crate::kv_catalog) fn visit_past_changes(
         emit(at, node, folder, PastChangeKind::Linked(name))
     })?;
     for_each_pair(kv, keys::NODES, |_, value| {
-        let Node { id, parent, btime, draft, .. } = keys::decode(value)?;
+        let Node {
+            id,
+            parent,
+            btime,
+            draft,
+            ..
+        } = keys::decode(value)?;
         let at = created_at.get(&id).copied().unwrap_or(btime);
-        if draft { Ok(true) } else { emit(at, id, parent, PastChangeKind::Created) }
+        if draft {
+            Ok(true)
+        } else {
+            emit(at, id, parent, PastChangeKind::Created)
+        }
     })?;
     for_each_pair(kv, keys::VERSIONS, |_, value| {
         let OldVersion { node, ended_at } = keys::decode(value)?;
@@ -63,7 +79,13 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     })?;
     for kind in [keys::DELETED, keys::UNLINKED] {
         for_each_pair(kv, kind, |key, value| {
-            let Deleted { parent, name, node, at, .. } = keys::decode(value)?;
+            let Deleted {
+                parent,
+                name,
+                node,
+                at,
+                ..
+            } = keys::decode(value)?;
             // Skip the duplicate record that is keyed by the file itself.
             if keys::parse_history_key(key)?.0 != parent {
                 return Ok(true);
@@ -72,7 +94,12 @@ pub(in crate::kv_catalog) fn visit_past_changes(
         })?;
     }
     for_each_pair(kv, keys::FORMER_NAMES, |_, value| {
-        let FormerName { parent, name, node, moved_at } = keys::decode(value)?;
+        let FormerName {
+            parent,
+            name,
+            node,
+            moved_at,
+        } = keys::decode(value)?;
         emit(moved_at, node, parent, PastChangeKind::Unlinked(name))
     })
 }
@@ -96,10 +123,14 @@ pub(in crate::kv_catalog) fn removed_names_page(
     let mut names = Vec::with_capacity(pairs.len());
     for (_, value) in &pairs {
         if kind == keys::FORMER_NAMES {
-            let FormerName { parent, name, node, .. } = keys::decode(value)?;
+            let FormerName {
+                parent, name, node, ..
+            } = keys::decode(value)?;
             names.push((node, (parent, name)));
         } else {
-            let Deleted { parent, name, node, .. } = keys::decode(value)?;
+            let Deleted {
+                parent, name, node, ..
+            } = keys::decode(value)?;
             if parent != NodeId::NOWHERE {
                 names.push((node, (parent, name)));
             }
@@ -120,9 +151,10 @@ pub(in crate::kv_catalog) fn deletions(
     after: Option<&Deleted>,
     limit: usize,
 ) -> Result<Vec<Deleted>> {
-    let key = |make_key: fn(NodeId, &Name, Timestamp, NodeId) -> Vec<u8>, deletion: &Deleted, parent| {
-        make_key(parent, &deletion.name, deletion.at, deletion.node)
-    };
+    let key =
+        |make_key: fn(NodeId, &Name, Timestamp, NodeId) -> Vec<u8>, deletion: &Deleted, parent| {
+            make_key(parent, &deletion.name, deletion.at, deletion.node)
+        };
     let parent = keys::decode_id(&deleted_prefix[1..9])?;
     let deleted_start = after.map(|deletion| key(keys::deleted, deletion, parent));
     let unlinked_start = after.map(|deletion| key(keys::unlinked, deletion, parent));
@@ -131,7 +163,10 @@ pub(in crate::kv_catalog) fn deletions(
     found.sort_unstable_by(|(a, _), (b, _)| a[1..].cmp(&b[1..]));
     found.truncate(limit);
     let decode = |(key, value): (Vec<u8>, Vec<u8>)| {
-        Ok(Deleted { had_other_links: key.starts_with(&unlinked_prefix[..1]), ..keys::decode(&value)? })
+        Ok(Deleted {
+            had_other_links: key.starts_with(&unlinked_prefix[..1]),
+            ..keys::decode(&value)?
+        })
     };
     let mut found = found.into_iter().map(decode).collect::<Result<Vec<_>>>()?;
     // Drop the duplicate records keyed by the file itself. They describe names in other folders.

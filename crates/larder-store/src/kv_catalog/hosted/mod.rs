@@ -78,21 +78,39 @@ impl HostedMarks<'_> {
 
     /// Returns the contents that no catalog references, with their [`HostedContent::last_referenced_at`].
     pub(crate) fn unreferenced(self) -> HashMap<HostedKey, Timestamp> {
-        let unreferenced = self.contents.into_iter().filter(|(_, content)| !content.is_referenced);
-        unreferenced.map(|(key, content)| (key, content.last_referenced_at)).collect()
+        let unreferenced = self
+            .contents
+            .into_iter()
+            .filter(|(_, content)| !content.is_referenced);
+        unreferenced
+            .map(|(key, content)| (key, content.last_referenced_at))
+            .collect()
     }
 }
 
 impl KvCatalog {
     /// Loads the device-hosted contents of all projects. Call this on the catalog of `home`.
     pub(crate) fn hosted_marks<'a>(&self, is_new: IsNew<'a>) -> Result<HostedMarks<'a>> {
-        let mut marks = HostedMarks { is_new: Some(is_new), ..HostedMarks::default() };
+        let mut marks = HostedMarks {
+            is_new: Some(is_new),
+            ..HostedMarks::default()
+        };
         self.for_each_hosted(|key, value| {
-            let HostedContent { last_referenced_at, keep, is_committed, .. } = HostedContent::decode(value)?;
+            let HostedContent {
+                last_referenced_at,
+                keep,
+                is_committed,
+                ..
+            } = HostedContent::decode(value)?;
             let keeps_chunks = keep == KeepHosted::Always || !is_committed;
-            marks
-                .contents
-                .insert(key, KnownContent { last_referenced_at, keeps_chunks, is_referenced: false });
+            marks.contents.insert(
+                key,
+                KnownContent {
+                    last_referenced_at,
+                    keeps_chunks,
+                    is_referenced: false,
+                },
+            );
             Ok(())
         })?;
         Ok(marks)
@@ -111,7 +129,13 @@ impl KvCatalog {
     ) -> Result<()> {
         let home_prefix = keys::record(RawTable::Hosted, b"");
         self.for_each_pair(&home_prefix, |key, value| {
-            visit((ProjectNumber::HOME, parse_digest(&key[home_prefix.len()..])?), value)?;
+            visit(
+                (
+                    ProjectNumber::HOME,
+                    parse_digest(&key[home_prefix.len()..])?,
+                ),
+                value,
+            )?;
             Ok(true)
         })?;
         // In the keys of other projects, the project number comes before the table, so scan all records and
@@ -121,7 +145,10 @@ impl KvCatalog {
             if let Some((table, digest)) = project_kv::key_suffix(key).split_first()
                 && *table == RawTable::Hosted as u8
             {
-                visit((project_kv::key_project(key)?, parse_digest(digest)?), value)?;
+                visit(
+                    (project_kv::key_project(key)?, parse_digest(digest)?),
+                    value,
+                )?;
             }
             Ok(true)
         })
@@ -129,5 +156,6 @@ impl KvCatalog {
 }
 
 fn parse_digest(key: &[u8]) -> Result<[u8; 16]> {
-    key.try_into().map_err(|_| Error::corrupt("invalid key for device-hosted content"))
+    key.try_into()
+        .map_err(|_| Error::corrupt("invalid key for device-hosted content"))
 }

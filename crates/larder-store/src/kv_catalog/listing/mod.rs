@@ -21,14 +21,22 @@ pub(super) fn entries_after(
     loop {
         let wanted = limit - entries.len();
         let mut page = EntryKeys::default();
-        catalog.kv.visit(&keys::entries(parent), from.as_deref(), wanted, &mut |key, id| {
-            page.keys.extend_from_slice(key);
-            page.key_ends.push(page.keys.len());
-            page.ids.push(keys::decode_id(id)?);
-            Ok(())
-        })?;
+        catalog.kv.visit(
+            &keys::entries(parent),
+            from.as_deref(),
+            wanted,
+            &mut |key, id| {
+                page.keys.extend_from_slice(key);
+                page.key_ends.push(page.keys.len());
+                page.ids.push(keys::decode_id(id)?);
+                Ok(())
+            },
+        )?;
         if page.ids.is_empty() && !catalog.node(parent)?.is_folder() {
-            return Err(Error::new(ErrorKind::NotADirectory, format!("node {parent} is not a folder")));
+            return Err(Error::new(
+                ErrorKind::NotADirectory,
+                format!("node {parent} is not a folder"),
+            ));
         }
         append_entries(catalog, parent, &page, &mut entries)?;
         if page.ids.len() < wanted || entries.len() == limit {
@@ -49,7 +57,11 @@ struct EntryKeys {
 
 impl EntryKeys {
     fn key(&self, index: usize) -> &[u8] {
-        let start = if index == 0 { 0 } else { self.key_ends[index - 1] };
+        let start = if index == 0 {
+            0
+        } else {
+            self.key_ends[index - 1]
+        };
         &self.keys[start..self.key_ends[index]]
     }
 }
@@ -84,12 +96,20 @@ fn append_entries(
 /// Returns the nodes of `ids`, in that order. Uses a range scan if the ids are close together, as they are
 /// for files that were created together, because a scan costs a third as much as individual lookups.
 fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> {
-    let (Some(first), Some(last)) = (ids.iter().min(), ids.iter().max()) else { return Ok(Vec::new()) };
+    let (Some(first), Some(last)) = (ids.iter().min(), ids.iter().max()) else {
+        return Ok(Vec::new());
+    };
     let range_len = (last.0 - first.0) as usize + 1;
     if ids.len() == 1 || range_len > MAX_SCANNED_IDS_PER_NODE * ids.len() {
         return ids
             .iter()
-            .map(|id| catalog.kv.get(&keys::node(*id))?.map(|node| keys::decode(&node)).transpose())
+            .map(|id| {
+                catalog
+                    .kv
+                    .get(&keys::node(*id))?
+                    .map(|node| keys::decode(&node))
+                    .transpose()
+            })
             .collect();
     }
     let before = keys::node(NodeId(first.0 - 1));
@@ -98,14 +118,16 @@ fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> 
     wanted.sort_unstable();
     let mut wanted = wanted.into_iter().peekable();
     let mut found = vec![None; ids.len()];
-    catalog.kv.visit(keys::NODES, Some(&before), range_len, &mut |key, value| {
-        let scanned = keys::decode_id(&key[1..])?;
-        while let Some((id, position)) = wanted.next_if(|(id, _)| *id <= scanned) {
-            if id == scanned {
-                found[position] = Some(keys::decode(value)?);
+    catalog
+        .kv
+        .visit(keys::NODES, Some(&before), range_len, &mut |key, value| {
+            let scanned = keys::decode_id(&key[1..])?;
+            while let Some((id, position)) = wanted.next_if(|(id, _)| *id <= scanned) {
+                if id == scanned {
+                    found[position] = Some(keys::decode(value)?);
+                }
             }
-        }
-        Ok(())
-    })?;
+            Ok(())
+        })?;
     Ok(found)
 }

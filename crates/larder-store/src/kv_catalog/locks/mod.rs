@@ -18,10 +18,13 @@ use std::collections::HashSet;
 /// # Errors
 /// `Locked`; index errors.
 pub(super) fn check_locks(catalog: &dyn Catalog, commit: &Commit) -> Result<()> {
-    commit.preconditions.iter().try_for_each(|expect| match expect {
-        Expect::Unlocked(holder) => holder.check_commit(catalog, &commit.ops),
-        _ => Ok(()),
-    })
+    commit
+        .preconditions
+        .iter()
+        .try_for_each(|expect| match expect {
+            Expect::Unlocked(holder) => holder.check_commit(catalog, &commit.ops),
+            _ => Ok(()),
+        })
 }
 
 /// Computes a commit's lock changes and updates the lock records. If no locks are involved, this returns
@@ -51,12 +54,18 @@ pub(super) fn lock_changes(catalog: &dyn Catalog, txn: &mut Txn<'_>) -> Result<L
                 changes.acquired.push(with_ancestors(*lock)?);
             }
             LockOp::Release(token) => {
-                txn.committed.changes.extend(catalog.locks().locked_node(&token).map(CatalogChange::Lock));
+                txn.committed
+                    .changes
+                    .extend(catalog.locks().locked_node(&token).map(CatalogChange::Lock));
                 changes.released.push(token);
             }
         }
     }
-    changes.released.extend(catalog.locks().tokens_within(deleted_or_renamed(txn)?.into_iter()));
+    changes.released.extend(
+        catalog
+            .locks()
+            .tokens_within(deleted_or_renamed(txn)?.into_iter()),
+    );
     if !changes.is_empty() {
         changes.released.extend(catalog.locks().take_expired());
     }
@@ -71,7 +80,11 @@ pub(super) fn lock_changes(catalog: &dyn Catalog, txn: &mut Txn<'_>) -> Result<L
 }
 
 /// Updates the table of locks after a commit.
-pub(super) fn apply_lock_changes(catalog: &dyn Catalog, locks: LockChanges, changes: &[CatalogChange]) {
+pub(super) fn apply_lock_changes(
+    catalog: &dyn Catalog,
+    locks: LockChanges,
+    changes: &[CatalogChange],
+) {
     catalog.locks().apply(locks);
     if catalog.locks().is_empty() {
         return;
@@ -80,7 +93,9 @@ pub(super) fn apply_lock_changes(catalog: &dyn Catalog, locks: LockChanges, chan
     for node in catalog.locks().locked_among(linked_nodes(changes)) {
         match ancestors(catalog, node) {
             Ok(ancestors) => catalog.locks().reparent(node, &ancestors),
-            Err(error) => tracing::warn!(%error, %node, "updating the locks of a moved node failed"),
+            Err(error) => {
+                tracing::warn!(%error, %node, "updating the locks of a moved node failed")
+            }
         }
     }
 }
@@ -100,9 +115,13 @@ fn deleted_or_renamed(txn: &Txn<'_>) -> Result<Vec<NodeId>> {
     let linked_nodes: HashSet<NodeId> = linked_nodes(changes).collect();
     let mut found = Vec::new();
     for change in changes {
-        let CatalogChange::Unlinked { node, .. } = change else { continue };
+        let CatalogChange::Unlinked { node, .. } = change else {
+            continue;
+        };
         if linked_nodes.contains(node)
-            || !txn.find_node(*node)?.is_some_and(|current| current.nlink > 0 && !current.draft)
+            || !txn
+                .find_node(*node)?
+                .is_some_and(|current| current.nlink > 0 && !current.draft)
         {
             found.push(*node);
         }

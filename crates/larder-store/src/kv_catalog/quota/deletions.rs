@@ -13,7 +13,8 @@ pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
     let mut result = Deletions::default();
     let mut seen = HashSet::new();
     for change in &txn.committed.changes {
-        let (CatalogChange::Linked { node: id, .. } | CatalogChange::Unlinked { node: id, .. }) = change
+        let (CatalogChange::Linked { node: id, .. } | CatalogChange::Unlinked { node: id, .. }) =
+            change
         else {
             continue;
         };
@@ -22,13 +23,17 @@ pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
         }
         let before = txn.node_before(*id)?;
         result.needs_recount |= was_in_history(txn, before.as_ref())?;
-        let Some(node) = txn.find_node(*id)? else { continue };
+        let Some(node) = txn.find_node(*id)? else {
+            continue;
+        };
         if node.nlink > 0 {
             // The file's remaining names may all be in deleted folders.
             let lost_a_link = before.is_some_and(|before| before.nlink > node.nlink);
             result.needs_recount |= lost_a_link && !node.is_folder() && !txn.is_alive(*id)?;
         } else if !node.is_folder() {
-            result.bytes = result.bytes.saturating_add(allocated_bytes_in(node.manifest_root()));
+            result.bytes = result
+                .bytes
+                .saturating_add(allocated_bytes_in(node.manifest_root()));
         } else if !txn.keys_with_prefix(&keys::entries(node.id), 1)?.is_empty() {
             result.folders.push(node.id);
         }
@@ -41,5 +46,7 @@ pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
 fn was_in_history(txn: &Txn<'_>, before: Option<&Node>) -> Result<bool> {
     // A draft file has never been in the tree.
     let before = before.filter(|node| node.is_folder() || !node.draft);
-    before.map_or(Ok(false), |node| txn.was_alive(node.id).map(|was_alive| !was_alive))
+    before.map_or(Ok(false), |node| {
+        txn.was_alive(node.id).map(|was_alive| !was_alive)
+    })
 }

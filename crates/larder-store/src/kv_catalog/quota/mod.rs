@@ -90,11 +90,18 @@ impl DeletedFiles {
             deletions.purged_bytes = txn.totals.freed_since(before);
             deletions.needs_recount |= txn.purged_links;
         }
-        let Some(Quota { max_bytes, restored_bytes, change_count }) = quota else {
+        let Some(Quota {
+            max_bytes,
+            restored_bytes,
+            change_count,
+        }) = quota
+        else {
             return Ok(Some(deletions));
         };
         let deleted = self.known_bytes();
-        let deleted_after = deleted.saturating_add(deletions.bytes).saturating_sub(restored_bytes);
+        let deleted_after = deleted
+            .saturating_add(deletions.bytes)
+            .saturating_sub(restored_bytes);
         let bytes = txn.totals.bytes_without(deleted_after);
         if bytes <= max_bytes.max(before.bytes_without(deleted)) {
             return Ok(Some(deletions));
@@ -103,13 +110,19 @@ impl DeletedFiles {
         if !self.is_counted() || (restored_bytes > 0 && change_count != self.change_count) {
             return Ok(None);
         }
-        let message = format!("the files would take {bytes} bytes, but the quota is {max_bytes} bytes");
+        let message =
+            format!("the files would take {bytes} bytes, but the quota is {max_bytes} bytes");
         Err(Error::new(ErrorKind::QuotaExceeded, message))
     }
 
     /// Adds the files that a commit has deleted.
     pub(super) fn add(&mut self, deletions: Deletions) {
-        let Deletions { bytes, folders, purged_bytes, needs_recount } = deletions;
+        let Deletions {
+            bytes,
+            folders,
+            purged_bytes,
+            needs_recount,
+        } = deletions;
         if bytes == 0 && folders.is_empty() && purged_bytes == 0 && !needs_recount {
             return;
         }
@@ -117,7 +130,8 @@ impl DeletedFiles {
         // The purged files may have been in a folder that has not been summed yet.
         let may_overlap = purged_bytes > 0 && !self.folders.is_empty();
         self.folders.extend(folders);
-        let is_total_valid = !needs_recount && !may_overlap && self.folders.len() <= MAX_PENDING_FOLDERS;
+        let is_total_valid =
+            !needs_recount && !may_overlap && self.folders.len() <= MAX_PENDING_FOLDERS;
         let sum = |total: u128| total.saturating_add(bytes).saturating_sub(purged_bytes);
         self.bytes = self.bytes.filter(|_| is_total_valid).map(sum);
         if self.bytes.is_none() {
@@ -147,7 +161,10 @@ impl KvCatalog {
         let totals = self.totals.lock();
         let deleted = self.deleted_files.lock();
         let used_bytes = totals.bytes_without(deleted.known_bytes());
-        SizeEstimate { used_bytes, is_exact: deleted.is_counted() }
+        SizeEstimate {
+            used_bytes,
+            is_exact: deleted.is_counted(),
+        }
     }
 
     /// Executes a commit within its quota, and returns the result with the position of its batch. If the size
@@ -171,8 +188,11 @@ impl KvCatalog {
             }
             quota = self.expected_quota(&commit)?;
         }
-        let busy =
-            || Error::unavailable("the quota cannot be checked while files are being restored: try again");
+        let busy = || {
+            Error::unavailable(
+                "the quota cannot be checked while files are being restored: try again",
+            )
+        };
         run(commit, quota)?.ok_or_else(busy)
     }
 
@@ -213,7 +233,11 @@ impl KvCatalog {
                 self.count_deleted()?;
             }
         }
-        Ok(Some(Quota { max_bytes, restored_bytes, change_count }))
+        Ok(Some(Quota {
+            max_bytes,
+            restored_bytes,
+            change_count,
+        }))
     }
 
     /// Counts the deleted files, unless their total size is already known.
@@ -253,7 +277,11 @@ impl KvCatalog {
         let mut deleted = self.deleted_files.lock();
         let is_current = deleted.change_count == before.change_count;
         if is_current {
-            *deleted = DeletedFiles { bytes: Some(bytes), folders: Vec::new(), ..before };
+            *deleted = DeletedFiles {
+                bytes: Some(bytes),
+                folders: Vec::new(),
+                ..before
+            };
         }
         Ok(is_current)
     }
@@ -289,6 +317,9 @@ impl KvCatalog {
 
     /// Returns the node, or `None` if it has been purged.
     fn find_node(&self, id: NodeId) -> Result<Option<Node>> {
-        self.kv.get(&keys::node(id))?.map(|node| keys::decode(&node)).transpose()
+        self.kv
+            .get(&keys::node(id))?
+            .map(|node| keys::decode(&node))
+            .transpose()
     }
 }

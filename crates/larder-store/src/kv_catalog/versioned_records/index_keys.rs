@@ -19,7 +19,12 @@ pub(super) fn entry(table: RecordTable, index_key: &IndexKey, key: &[u8]) -> Vec
 
 /// Returns the common prefix of the entries of all records with this key in an index.
 pub(super) fn entry_prefix(table: RecordTable, index_key: &IndexKey) -> Vec<u8> {
-    [keys::record_index(table, index_key.0), escaped(&index_key.1), TERMINATOR.to_vec()].concat()
+    [
+        keys::record_index(table, index_key.0),
+        escaped(&index_key.1),
+        TERMINATOR.to_vec(),
+    ]
+    .concat()
 }
 
 fn escaped(key: &[u8]) -> Vec<u8> {
@@ -73,11 +78,17 @@ impl Span {
             let stored_key = |key: &[u8]| keys::versioned_record(scan.table, key);
             let (range_prefix, end) = match &scan.range {
                 RecordRange::All => (index_prefix.clone(), None),
-                RecordRange::Exact(key) => (stored_key(key), Some([&stored_key(key)[..], &[0]].concat())),
+                RecordRange::Exact(key) => {
+                    (stored_key(key), Some([&stored_key(key)[..], &[0]].concat()))
+                }
                 RecordRange::StartsWith(key) => (stored_key(key), None),
                 RecordRange::Below(key) => (index_prefix.clone(), Some(stored_key(key))),
             };
-            return Self { index_prefix, range_prefix, end };
+            return Self {
+                index_prefix,
+                range_prefix,
+                end,
+            };
         };
         let index_prefix = keys::record_index(scan.table, index_number);
         let stored_key = |key: &[u8]| entry_prefix(scan.table, &(index_number, key.to_vec()));
@@ -87,7 +98,11 @@ impl Span {
             RecordRange::StartsWith(key) => ([&index_prefix[..], &escaped(key)].concat(), None),
             RecordRange::Below(key) => (index_prefix.clone(), Some(stored_key(key))),
         };
-        Self { index_prefix, range_prefix, end }
+        Self {
+            index_prefix,
+            range_prefix,
+            end,
+        }
     }
 
     /// Returns the key after which a page begins, or `None` for the start of the range.
@@ -111,18 +126,25 @@ mod tests {
     #[test]
     fn entries_sort_by_index_key() {
         let keys: [&[u8]; 14] = [
-            b"", b"\0", b"\0\0", b"\0\x01", b"\0\xff", b"\x01", b"a", b"a\0", b"a\0\0", b"a\0b", b"a\x01",
-            b"ab", b"\xff", b"\xff\0",
+            b"", b"\0", b"\0\0", b"\0\x01", b"\0\xff", b"\x01", b"a", b"a\0", b"a\0\0", b"a\0b",
+            b"a\x01", b"ab", b"\xff", b"\xff\0",
         ];
         assert!(keys.is_sorted());
         let records: [&[u8]; 4] = [b"", b"\0", b"\0\0", b"\xff"];
-        let entries_for =
-            |key: &&[u8]| records.map(|record| entry(RecordTable::Tokens, &(1, key.to_vec()), record));
+        let entries_for = |key: &&[u8]| {
+            records.map(|record| entry(RecordTable::Tokens, &(1, key.to_vec()), record))
+        };
         let entries_sorted: Vec<Vec<u8>> = keys.iter().flat_map(entries_for).collect();
         assert!(entries_sorted.is_sorted_by(|one, next| one < next));
         for (number, entry) in entries_sorted.iter().enumerate() {
             let parts = split(&entry[3..]).expect("the entry is valid");
-            assert_eq!(parts, (keys[number / records.len()].to_vec(), records[number % records.len()]));
+            assert_eq!(
+                parts,
+                (
+                    keys[number / records.len()].to_vec(),
+                    records[number % records.len()]
+                )
+            );
         }
         assert!(split(b"a\0").is_err() && split(b"a\0b").is_err() && split(b"a").is_err());
     }

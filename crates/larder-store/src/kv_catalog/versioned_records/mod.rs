@@ -8,8 +8,9 @@ mod index_keys;
 use super::txn::Txn;
 use super::{MAX_READ_ATTEMPTS, keys};
 use crate::catalog::{
-    CatalogChange, IndexKey, MAX_INDEX_KEYS, MAX_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORDS_PER_PAGE,
-    NewRecord, RecordCursor, RecordScan, RecordTable, RecordVersion, VersionedRecord,
+    CatalogChange, IndexKey, MAX_INDEX_KEYS, MAX_RECORD_BYTES, MAX_RECORD_KEY_BYTES,
+    MAX_RECORDS_PER_PAGE, NewRecord, RecordCursor, RecordScan, RecordTable, RecordVersion,
+    VersionedRecord,
 };
 use crate::kv::Kv;
 use index_keys::Span;
@@ -37,7 +38,11 @@ pub(super) fn decode_root(value: &[u8]) -> Result<ManifestRoot> {
     keys::decode::<StoredRoot>(value).map(|(_, root)| root)
 }
 
-pub(super) fn get_record(kv: &dyn Kv, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>> {
+pub(super) fn get_record(
+    kv: &dyn Kv,
+    table: RecordTable,
+    key: &[u8],
+) -> Result<Option<VersionedRecord>> {
     let stored = kv.get(&keys::versioned_record(table, key))?;
     Ok(decode_with_root(kv, table, key, stored)?.map(|(record, _)| record))
 }
@@ -53,7 +58,13 @@ fn decode_with_root(
     for _ in 0..MAX_READ_ATTEMPTS {
         let Some(bytes) = stored else { return Ok(None) };
         let (header, value): (Header, _) = keys::decode_first(&bytes)?;
-        let Header { version, expires, indexes, has_root, .. } = header;
+        let Header {
+            version,
+            expires,
+            indexes,
+            has_root,
+            ..
+        } = header;
         let mut record = VersionedRecord {
             key: key.to_vec(),
             version,
@@ -73,7 +84,9 @@ fn decode_with_root(
         }
         stored = kv.get(&keys::versioned_record(table, key))?;
     }
-    Err(Error::unavailable("a record was replaced each time it was read"))
+    Err(Error::unavailable(
+        "a record was replaced each time it was read",
+    ))
 }
 
 pub(super) fn scan_records(
@@ -93,7 +106,9 @@ pub(super) fn scan_records(
             break;
         }
         for (key, value) in page {
-            let Some(cursor) = span.cursor(&key) else { return Ok(found) };
+            let Some(cursor) = span.cursor(&key) else {
+                return Ok(found);
+            };
             match resolve_entry(kv, scan, &cursor, value)? {
                 Some(record) => found.push((cursor, record)),
                 // The record has left this index entry. Another record may have replaced it in the index at
@@ -116,54 +131,92 @@ fn resolve_entry(
     value: Vec<u8>,
 ) -> Result<Option<VersionedRecord>> {
     let Some(index) = scan.index else {
-        return Ok(decode_with_root(kv, scan.table, &cursor.0, Some(value))?.map(|(record, _)| record));
+        return Ok(
+            decode_with_root(kv, scan.table, &cursor.0, Some(value))?.map(|(record, _)| record)
+        );
     };
     let (index_key, key) = index_keys::split(&cursor.0)?;
     let stored = kv.get(&keys::versioned_record(scan.table, key))?;
     let found = decode_with_root(kv, scan.table, key, stored)?;
     let entry = (index, index_key);
-    Ok(found.filter(|(_, indexes)| indexes.contains(&entry)).map(|(record, _)| record))
+    Ok(found
+        .filter(|(_, indexes)| indexes.contains(&entry))
+        .map(|(record, _)| record))
 }
 
 fn read_header(txn: &Txn<'_>, table: RecordTable, key: &[u8]) -> Result<Option<Header>> {
-    txn.read(&keys::versioned_record(table, key))?.map(|bytes| keys::decode(&bytes)).transpose()
+    txn.read(&keys::versioned_record(table, key))?
+        .map(|bytes| keys::decode(&bytes))
+        .transpose()
 }
 
-pub(super) fn record_version(txn: &Txn<'_>, table: RecordTable, key: &[u8]) -> Result<Option<RecordVersion>> {
+pub(super) fn record_version(
+    txn: &Txn<'_>,
+    table: RecordTable,
+    key: &[u8],
+) -> Result<Option<RecordVersion>> {
     Ok(read_header(txn, table, key)?.map(|header| header.version))
 }
 
 pub(super) fn put_record(txn: &mut Txn<'_>, record: NewRecord) -> Result<()> {
     check_lengths(&record)?;
-    let NewRecord { table, key, value, mut indexes, expires, manifest_root: root, feed_project } = record;
+    let NewRecord {
+        table,
+        key,
+        value,
+        mut indexes,
+        expires,
+        manifest_root: root,
+        feed_project,
+    } = record;
     indexes.sort_unstable();
     indexes.dedup();
     let (old_keys, had_root) = read_header(txn, table, &key)?
-        .map_or((Vec::new(), false), |header| (header.indexes, header.has_root));
-    for index_key in old_keys.iter().filter(|old_keys| !indexes.contains(old_keys)) {
+        .map_or((Vec::new(), false), |header| {
+            (header.indexes, header.has_root)
+        });
+    for index_key in old_keys
+        .iter()
+        .filter(|old_keys| !indexes.contains(old_keys))
+    {
         txn.write(index_keys::entry(table, index_key, &key), None);
     }
     for index_key in indexes.iter().filter(|new| !old_keys.contains(new)) {
         if table.is_unique(index_key.0)
-            && !txn.keys_with_prefix(&index_keys::entry_prefix(table, index_key), 1)?.is_empty()
+            && !txn
+                .keys_with_prefix(&index_keys::entry_prefix(table, index_key), 1)?
+                .is_empty()
         {
-            return Err(Error::exists("another record has the same key in a unique index"));
+            return Err(Error::exists(
+                "another record has the same key in a unique index",
+            ));
         }
         txn.write(index_keys::entry(table, index_key, &key), Some(Vec::new()));
     }
     let version = next_record_version(txn)?;
     let has_root = root.is_some();
     if has_root || had_root {
-        txn.write(keys::record_root(table, &key), root.map(|root| keys::encode(&(version, root))));
+        txn.write(
+            keys::record_root(table, &key),
+            root.map(|root| keys::encode(&(version, root))),
+        );
     }
-    let mut stored = keys::encode(&Header { version, expires, indexes, feed_project, has_root });
+    let mut stored = keys::encode(&Header {
+        version,
+        expires,
+        indexes,
+        feed_project,
+        has_root,
+    });
     stored.extend_from_slice(&value);
     txn.write(keys::versioned_record(table, &key), Some(stored));
     report_record(txn, table, key, feed_project)
 }
 
 pub(super) fn remove_record(txn: &mut Txn<'_>, table: RecordTable, key: Vec<u8>) -> Result<()> {
-    let Some(header) = read_header(txn, table, &key)? else { return Ok(()) };
+    let Some(header) = read_header(txn, table, &key)? else {
+        return Ok(());
+    };
     for index_key in &header.indexes {
         txn.write(index_keys::entry(table, index_key, &key), None);
     }
@@ -177,7 +230,10 @@ pub(super) fn remove_record(txn: &mut Txn<'_>, table: RecordTable, key: Vec<u8>)
 /// Returns the version for the records that this commit puts. It is greater than all earlier versions.
 /// Because it is based on the clock, it also exceeds any versions lost by restoring a backup.
 fn next_record_version(txn: &mut Txn<'_>) -> Result<RecordVersion> {
-    let last = txn.read_before(keys::LAST_VERSION)?.map(|bytes| keys::decode::<u64>(&bytes)).transpose()?;
+    let last = txn
+        .read_before(keys::LAST_VERSION)?
+        .map(|bytes| keys::decode::<u64>(&bytes))
+        .transpose()?;
     let now_us = u64::try_from(txn.at.0 / 1000).unwrap_or_default();
     let version = now_us.max(last.unwrap_or_default() + 1);
     txn.write(keys::LAST_VERSION.to_vec(), Some(keys::encode(&version)));
@@ -191,11 +247,21 @@ fn report_record(
     key: Vec<u8>,
     feed_project: Option<ProjectNumber>,
 ) -> Result<()> {
-    let Some(project) = feed_project else { return Ok(()) };
-    if txn.feed_project.replace(project).is_some_and(|other| other != project) {
-        return Err(Error::invalid("a commit cannot notify two projects of record changes"));
+    let Some(project) = feed_project else {
+        return Ok(());
+    };
+    if txn
+        .feed_project
+        .replace(project)
+        .is_some_and(|other| other != project)
+    {
+        return Err(Error::invalid(
+            "a commit cannot notify two projects of record changes",
+        ));
     }
-    txn.committed.changes.push(CatalogChange::Record { table, key });
+    txn.committed
+        .changes
+        .push(CatalogChange::Record { table, key });
     Ok(())
 }
 
@@ -206,7 +272,11 @@ fn report_record(
 pub(super) fn feed_project(txn: &Txn<'_>, own: ProjectNumber) -> Result<ProjectNumber> {
     let project = txn.feed_project.unwrap_or(own);
     if project == own
-        || txn.committed.changes.iter().all(|change| matches!(change, CatalogChange::Record { .. }))
+        || txn
+            .committed
+            .changes
+            .iter()
+            .all(|change| matches!(change, CatalogChange::Record { .. }))
     {
         return Ok(project);
     }
@@ -217,7 +287,13 @@ pub(super) fn feed_project(txn: &Txn<'_>, own: ProjectNumber) -> Result<ProjectN
 
 fn check_lengths(record: &NewRecord) -> Result<()> {
     let is_too_long = |key: &Vec<u8>| key.len() > MAX_RECORD_KEY_BYTES;
-    let NewRecord { table, key, value, indexes, .. } = record;
+    let NewRecord {
+        table,
+        key,
+        value,
+        indexes,
+        ..
+    } = record;
     if is_too_long(key) || value.len() > MAX_RECORD_BYTES {
         return Err(Error::invalid(format!("record in {table:?} is too long")));
     }

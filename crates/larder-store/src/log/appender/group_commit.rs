@@ -54,7 +54,9 @@ impl GroupCommit {
         state.stats.waiters += u64::from(state.durable < position);
         loop {
             if let Some(reason) = &state.failure {
-                return Err(Error::unavailable(format!("cannot sync the store: {reason}")));
+                return Err(Error::unavailable(format!(
+                    "cannot sync the store: {reason}"
+                )));
             }
             if state.durable >= position {
                 return Ok(());
@@ -133,14 +135,26 @@ mod tests {
         fn new() -> (Self, Sender<Result<()>>) {
             let (sender, outcomes) = channel();
             let outcomes = Mutex::new(outcomes);
-            (Self { group_commit: GroupCommit::default(), end: AtomicU64::new(0), outcomes }, sender)
+            (
+                Self {
+                    group_commit: GroupCommit::default(),
+                    end: AtomicU64::new(0),
+                    outcomes,
+                },
+                sender,
+            )
         }
 
         /// Appends a record, and waits until it is durable.
         fn store(&self) -> Result<()> {
             let position = LogPosition(self.end.fetch_add(1, Ordering::SeqCst) + 1);
             let end = || LogPosition(self.end.load(Ordering::SeqCst));
-            let sync = || self.outcomes.lock().recv().expect("the test sends an outcome");
+            let sync = || {
+                self.outcomes
+                    .lock()
+                    .recv()
+                    .expect("the test sends an outcome")
+            };
             self.group_commit.wait_durable(position, end, sync)
         }
 
@@ -169,25 +183,48 @@ mod tests {
             log.wait_for_waiters(4);
             outcomes.send(Ok(())).expect("a sync is running");
             // The first caller returns although the next sync is still running.
-            first.join().expect("no panic").expect("the first record is durable");
+            first
+                .join()
+                .expect("no panic")
+                .expect("the first record is durable");
             assert_eq!(log.group_commit.stats().count, 1);
             outcomes.send(Ok(())).expect("a sync is running");
             for caller in later {
-                caller.join().expect("no panic").expect("the later records are durable");
+                caller
+                    .join()
+                    .expect("no panic")
+                    .expect("the later records are durable");
             }
         });
-        assert_eq!(log.group_commit.stats(), SyncStats { count: 2, waiters: 4 });
+        assert_eq!(
+            log.group_commit.stats(),
+            SyncStats {
+                count: 2,
+                waiters: 4
+            }
+        );
     }
 
     #[test]
     fn callers_can_return_while_an_append_delays_the_next_sync() {
         let group_commit = GroupCommit::default();
         let end = || {
-            assert!(group_commit.state.try_lock().is_some(), "a caller whose record is durable would wait");
+            assert!(
+                group_commit.state.try_lock().is_some(),
+                "a caller whose record is durable would wait"
+            );
             LogPosition(1)
         };
-        group_commit.wait_durable(LogPosition(1), end, || Ok(())).expect("the record is durable");
-        assert_eq!(group_commit.stats(), SyncStats { count: 1, waiters: 1 });
+        group_commit
+            .wait_durable(LogPosition(1), end, || Ok(()))
+            .expect("the record is durable");
+        assert_eq!(
+            group_commit.stats(),
+            SyncStats {
+                count: 1,
+                waiters: 1
+            }
+        );
     }
 
     #[test]
@@ -198,7 +235,9 @@ mod tests {
             log.wait_for_sync();
             let later = [(); 3].map(|()| scope.spawn(|| log.store()));
             log.wait_for_waiters(4);
-            outcomes.send(Err(Error::unavailable("the disk is gone"))).expect("a sync is running");
+            outcomes
+                .send(Err(Error::unavailable("the disk is gone")))
+                .expect("a sync is running");
             for caller in later.into_iter().chain([first]) {
                 assert!(caller.join().expect("no panic").is_err());
             }

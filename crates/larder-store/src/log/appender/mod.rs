@@ -109,13 +109,24 @@ impl Appender {
         let Range { start, end } = unsynced;
         let mut unsynced_segments = Vec::new();
         let numbers = segments.numbers();
-        for number in numbers.iter().filter(|n| **n >= start.segment() && **n < end.segment()) {
+        for number in numbers
+            .iter()
+            .filter(|n| **n >= start.segment() && **n < end.segment())
+        {
             unsynced_segments.push(segments.file(*number)?);
         }
         let is_new = !numbers.contains(&end.segment());
         let number = end.segment();
-        let file = if is_new { segments.create(number, 0)? } else { segments.file(number)? };
-        let end = if is_new { LogPosition::first_in(number) } else { end };
+        let file = if is_new {
+            segments.create(number, 0)?
+        } else {
+            segments.file(number)?
+        };
+        let end = if is_new {
+            LogPosition::first_in(number)
+        } else {
+            end
+        };
         file.truncate(end.offset().into())?;
         let padding = Padding::new(segment_bytes, end);
         let writeback_offset = end.offset();
@@ -148,7 +159,9 @@ impl Appender {
     /// If there is a replica, returns the position after the last batch that clients can see. Data before it
     /// must be durable before they do, because the next primary might otherwise not have it.
     pub(crate) fn committed_end(&self) -> Option<LogPosition> {
-        self.replica.get().map(|_| LogPosition(self.last_batch_end.load(Ordering::Acquire)))
+        self.replica
+            .get()
+            .map(|_| LogPosition(self.last_batch_end.load(Ordering::Acquire)))
     }
 
     /// Returns true if everything before `position` is durable. Does not wait for a sync.
@@ -173,7 +186,10 @@ impl Appender {
                 "the store rejects writes until the server or mount is restarted: {reason}"
             )));
         }
-        Ok(LogEndGuard { log, appender: self })
+        Ok(LogEndGuard {
+            log,
+            appender: self,
+        })
     }
 
     /// Returns the position after the last record.
@@ -195,7 +211,8 @@ impl Appender {
     /// # Errors
     /// Any error from fdatasync(2). After such an error, the store rejects writes.
     pub(crate) fn wait_durable(&self, position: LogPosition) -> Result<()> {
-        self.group_commit.wait_durable(position, || self.end(), || self.sync_now())
+        self.group_commit
+            .wait_durable(position, || self.end(), || self.sync_now())
     }
 
     /// Rejects further appends while the store is closing, because the final checkpoint would miss them. Also
@@ -215,16 +232,24 @@ impl Appender {
     }
 
     fn sync_now(&self) -> Result<()> {
-        let Some(replica) = self.replica.get() else { return self.sync_disk() };
+        let Some(replica) = self.replica.get() else {
+            return self.sync_disk();
+        };
         let mut synced = Ok(());
         let replicated = replica.store(&self.segments, self.end(), || synced = self.sync_disk());
-        synced.and(replicated).inspect_err(|error| self.log.lock().poisoned = Some(error.to_string()))
+        synced
+            .and(replicated)
+            .inspect_err(|error| self.log.lock().poisoned = Some(error.to_string()))
     }
 
     /// Like [`Appender::wait_durable`], but does not involve the replica. This is enough to upload the bytes,
     /// but not to acknowledge them.
     pub(crate) fn wait_on_disk(&self, position: LogPosition) -> Result<()> {
-        if self.replica.get().is_some() { self.sync_disk() } else { self.wait_durable(position) }
+        if self.replica.get().is_some() {
+            self.sync_disk()
+        } else {
+            self.wait_durable(position)
+        }
     }
 
     fn sync_disk(&self) -> Result<()> {
@@ -234,7 +259,9 @@ impl Appender {
         }
         let (files, end, needs_dir_sync) = {
             let mut log = self.log.lock();
-            let LogEnd { file, end, padding, .. } = &mut *log;
+            let LogEnd {
+                file, end, padding, ..
+            } = &mut *log;
             padding.extend(file, *end);
             let mut files = log.unsynced_segments.clone();
             files.push(log.file.clone());
@@ -242,7 +269,11 @@ impl Appender {
         };
         let sync = || {
             files.iter().try_for_each(|file| file.sync())?;
-            if needs_dir_sync { self.segments.sync_dir() } else { Ok(()) }
+            if needs_dir_sync {
+                self.segments.sync_dir()
+            } else {
+                Ok(())
+            }
         };
         let outcome = sync();
         let mut log = self.log.lock();
@@ -286,7 +317,8 @@ impl LogEndGuard<'_> {
     /// # Errors
     /// Same as [`LogEndGuard::append_chunks`].
     pub(crate) fn append_chunk(&mut self, header: Header, stored: &[u8]) -> Result<Header> {
-        self.append_chunks(&[ChunkRecord { header, stored }]).map(|headers| headers[0])
+        self.append_chunks(&[ChunkRecord { header, stored }])
+            .map(|headers| headers[0])
     }
 
     /// Appends CHUNK records with one write. Returns their headers with the actual positions.
@@ -299,24 +331,32 @@ impl LogEndGuard<'_> {
             check_payload(format_args!("chunk {}", header.id), stored.len())?;
         }
         let begin = self.begin()?;
-        self.try_append_chunks(records).map_err(|error| self.undo(&begin, error))
+        self.try_append_chunks(records)
+            .map_err(|error| self.undo(&begin, error))
     }
 
     fn try_append_chunks(&mut self, records: &[ChunkRecord<'_>]) -> Result<Vec<Header>> {
-        let total: usize = records.iter().map(|record| HEADER_BYTES + record.stored.len()).sum();
+        let total: usize = records
+            .iter()
+            .map(|record| HEADER_BYTES + record.stored.len())
+            .sum();
         self.roll_if_full(total)?;
         let format = self.appender.segments.format();
         let mut position = self.log.end;
         let mut headers = Vec::with_capacity(records.len());
         let mut encoded = Vec::with_capacity(records.len());
         for record in records {
-            let header = Header { position, ..record.header };
+            let header = Header {
+                position,
+                ..record.header
+            };
             position = header.end();
             encoded.push(format.encode(&header));
             headers.push(header);
         }
         let parts = encoded.iter().zip(records);
-        let parts = parts.flat_map(|(header, record)| [IoSlice::new(header), IoSlice::new(record.stored)]);
+        let parts =
+            parts.flat_map(|(header, record)| [IoSlice::new(header), IoSlice::new(record.stored)]);
         self.write(&mut parts.collect::<Vec<_>>())?;
         Ok(headers)
     }
@@ -331,17 +371,24 @@ impl LogEndGuard<'_> {
         // Payloads are normally well below the limit. Only a large value, which gets a payload of its own,
         // can exceed it.
         for payload in payloads {
-            check_payload("value in a commit", payload.bytes.len().max(payload.raw_len as usize))?;
+            check_payload(
+                "value in a commit",
+                payload.bytes.len().max(payload.raw_len as usize),
+            )?;
         }
         let begin = self.begin()?;
-        self.try_append_batch(payloads).map_err(|error| self.undo(&begin, error))
+        self.try_append_batch(payloads)
+            .map_err(|error| self.undo(&begin, error))
     }
 
     fn try_append_batch(&mut self, payloads: &[Payload]) -> Result<Vec<Header>> {
         let format = self.appender.segments.format();
         // A batch never spans two segments: if one of them were compacted away, the rest would be invalid.
-        let total =
-            payloads.iter().map(|payload| HEADER_BYTES + payload.bytes.len()).sum::<usize>() + HEADER_BYTES;
+        let total = payloads
+            .iter()
+            .map(|payload| HEADER_BYTES + payload.bytes.len())
+            .sum::<usize>()
+            + HEADER_BYTES;
         if total > MAX_BATCH_BYTES {
             return Err(Error::invalid(format!(
                 "commit is too large: {total} bytes, at most {MAX_BATCH_BYTES}"
@@ -363,7 +410,12 @@ impl LogEndGuard<'_> {
             buffer.extend_from_slice(&payload.bytes);
             headers.push(header);
         }
-        let commit = Payload { flags: 0, raw_len: payloads.len() as u32, bytes: Vec::new(), edits: 0 };
+        let commit = Payload {
+            flags: 0,
+            raw_len: payloads.len() as u32,
+            bytes: Vec::new(),
+            edits: 0,
+        };
         let header = self.header(RecordKind::Commit, &commit, crc_of_crcs, buffer.len());
         buffer.extend_from_slice(&format.encode(&header));
         self.write(&mut [IoSlice::new(&buffer)])?;
@@ -372,7 +424,9 @@ impl LogEndGuard<'_> {
 
     /// Moves [`Appender::committed_end`] past the batch that was just appended.
     pub(crate) fn mark_visible(&self) {
-        self.appender.last_batch_end.store(self.log.end.0, Ordering::Release);
+        self.appender
+            .last_batch_end
+            .store(self.log.end.0, Ordering::Release);
     }
 
     /// Starts a new segment, so that the current one no longer changes.
@@ -386,7 +440,10 @@ impl LogEndGuard<'_> {
         // but the last.
         self.log.truncate_padding()?;
         let number = self.log.end.segment() + 1;
-        let file = self.appender.segments.create(number, self.log.end.offset())?;
+        let file = self
+            .appender
+            .segments
+            .create(number, self.log.end.offset())?;
         let old = std::mem::replace(&mut self.log.file, file);
         self.log.unsynced_segments.push(old);
         self.log.end = LogPosition::first_in(number);
@@ -432,7 +489,8 @@ impl LogEndGuard<'_> {
 
     fn roll_if_full(&mut self, len: usize) -> Result<()> {
         let at = self.log.end.offset();
-        let is_full = at as usize + len > self.appender.segment_bytes as usize && at > HEADER_BYTES as u32;
+        let is_full =
+            at as usize + len > self.appender.segment_bytes as usize && at > HEADER_BYTES as u32;
         if is_full { self.roll() } else { Ok(()) }
     }
 
@@ -458,10 +516,15 @@ impl LogEndGuard<'_> {
     /// Undoes all appends since `begin`, so that an incomplete record does not hide later ones. Returns
     /// `error`.
     fn undo(&mut self, begin: &AppendStart, error: Error) -> Error {
-        let AppendStart { end, file, unsynced_segment_count } = begin;
+        let AppendStart {
+            end,
+            file,
+            unsynced_segment_count,
+        } = begin;
         let last = self.log.end.segment();
         let undo = || {
-            (end.segment() + 1..=last).try_for_each(|number| self.appender.segments.remove(number))?;
+            (end.segment() + 1..=last)
+                .try_for_each(|number| self.appender.segments.remove(number))?;
             file.truncate(end.offset().into())
         };
         let undone = undo();

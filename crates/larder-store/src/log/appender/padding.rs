@@ -74,10 +74,15 @@ impl Padding {
         let appended = log_end.0.saturating_sub(self.last_sync_end.0);
         self.last_sync_end = log_end;
         let is_small = appended <= SMALL_SYNC_BYTES;
-        self.small_sync_bytes =
-            if is_small { self.max_bytes.min(self.small_sync_bytes + appended) } else { 0 };
+        self.small_sync_bytes = if is_small {
+            self.max_bytes.min(self.small_sync_bytes + appended)
+        } else {
+            0
+        };
         let from = u64::from(log_end.offset());
-        let to = (from + self.small_sync_bytes).next_multiple_of(BLOCK_BYTES).min(self.segment_bytes);
+        let to = (from + self.small_sync_bytes)
+            .next_multiple_of(BLOCK_BYTES)
+            .min(self.segment_bytes);
         if self.small_sync_bytes == 0 || log_end <= self.end || to <= from {
             return;
         }

@@ -32,7 +32,12 @@ impl Replica {
         large_bytes: u64,
         replicated_end: LogPosition,
     ) -> Self {
-        Self { store, remote, large_bytes, replicated_end: Mutex::new(replicated_end) }
+        Self {
+            store,
+            remote,
+            large_bytes,
+            replicated_end: Mutex::new(replicated_end),
+        }
     }
 
     /// Replicates the log up to `end`. Calls `while_waiting` once while the last row is in flight, unless an
@@ -63,9 +68,18 @@ impl Replica {
                 continue;
             }
             let (next, bytes) = read?;
-            let body = self.remote.objects.encrypt(&backup_format::row_name(next.0), &bytes);
-            pending.take().map_or(Ok(()), |wait: backup_format::PendingRow<'_>| wait())?;
-            pending = Some(self.store.append(TailRow { start: replicated_end.0, end: next.0, body }));
+            let body = self
+                .remote
+                .objects
+                .encrypt(&backup_format::row_name(next.0), &bytes);
+            pending
+                .take()
+                .map_or(Ok(()), |wait: backup_format::PendingRow<'_>| wait())?;
+            pending = Some(self.store.append(TailRow {
+                start: replicated_end.0,
+                end: next.0,
+                body,
+            }));
             *replicated_end = next;
         }
         while_waiting();

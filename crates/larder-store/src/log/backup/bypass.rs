@@ -33,7 +33,9 @@ impl Bypass {
     /// # Errors
     /// `Unavailable` if a sync fails.
     pub(super) fn limit_backlog(&self, context: &BackupContext) -> Result<()> {
-        let Engine { appender, segments, .. } = &*context.engine;
+        let Engine {
+            appender, segments, ..
+        } = &*context.engine;
         let uploads = &context.remote.uploads;
         let settings = context.backup.settings.bypass;
         // Each round waits for one more upload. Only the bytes up to `end` count, so that other writers
@@ -43,7 +45,8 @@ impl Bypass {
             let stored_end = uploads.stored_end();
             let backlog_start = stored_end.max(appender.durable_end());
             // One half of the window is written while the other half is uploaded.
-            if segments.bytes_in(backlog_start.max(uploads.requested_end())..end) >= settings.window_bytes / 2
+            if segments.bytes_in(backlog_start.max(uploads.requested_end())..end)
+                >= settings.window_bytes / 2
             {
                 uploads.request(end);
             }
@@ -60,7 +63,9 @@ impl Bypass {
 
     /// Returns true if the backlog may be left to the uploader.
     fn is_open(&self, context: &BackupContext) -> bool {
-        let Engine { appender, segments, .. } = &*context.engine;
+        let Engine {
+            appender, segments, ..
+        } = &*context.engine;
         let settings = context.backup.settings.bypass;
         let mut state = self.0.lock();
         let committed_end = appender.committed_end().unwrap_or_default();
@@ -73,13 +78,19 @@ impl Bypass {
             // If someone's commit is waiting behind an upload, more of their commits are likely to follow.
             let is_delayed =
                 segments.bytes_in(appender.durable_end()..committed_end) > settings.large_bytes();
-            let bytes = if is_delayed { settings.window_bytes } else { settings.large_bytes() };
+            let bytes = if is_delayed {
+                settings.window_bytes
+            } else {
+                settings.large_bytes()
+            };
             state.bytes_until_bypass = state.bytes_until_bypass.max(bytes);
         }
         state.log_end = log_end;
         state.committed_end = committed_end;
         let is_healthy = context.progress.lock().status.error.is_none();
         // A backup that has fallen this far behind is slower than the database.
-        state.bytes_until_bypass == 0 && is_healthy && context.unsent_bytes() < 2 * settings.window_bytes
+        state.bytes_until_bypass == 0
+            && is_healthy
+            && context.unsent_bytes() < 2 * settings.window_bytes
     }
 }

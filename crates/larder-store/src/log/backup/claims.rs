@@ -27,23 +27,35 @@ pub struct CurrentPrimary {
 ///
 /// # Errors
 /// `Denied` if the key is wrong; object store and disk errors.
-pub fn current_primary(folder: &Path, deps: &LogDeps, backup: &BackupDeps) -> Result<Option<CurrentPrimary>> {
+pub fn current_primary(
+    folder: &Path,
+    deps: &LogDeps,
+    backup: &BackupDeps,
+) -> Result<Option<CurrentPrimary>> {
     let disk = Disk::new(folder.to_owned(), deps.trace.clone());
     let remote = backup.remote_log(&disk, deps)?;
     let local = remote.local();
     if has_drive(&disk) && !local.is_partial {
         return Ok(None);
     }
-    let Some((epoch, marker)) = primaries::last_primary(&remote.objects, 0)? else { return Ok(None) };
+    let Some((epoch, marker)) = primaries::last_primary(&remote.objects, 0)? else {
+        return Ok(None);
+    };
     let (host, is_in_cluster) = match marker {
         Some(marker) if marker.token == local.token => return Ok(None),
         Some(marker) => (marker.host, marker.is_in_cluster),
         None => ("an unknown host".to_owned(), false),
     };
     // The restore itself reports a manifest that cannot be read.
-    let newest = primaries::newest_manifest(&remote.objects, epoch, None).ok().flatten();
+    let newest = primaries::newest_manifest(&remote.objects, epoch, None)
+        .ok()
+        .flatten();
     let last_upload = newest.map(|newest| newest.time);
-    Ok(Some(CurrentPrimary { host, last_upload, is_in_cluster }))
+    Ok(Some(CurrentPrimary {
+        host,
+        last_upload,
+        is_in_cluster,
+    }))
 }
 
 /// Returns the backup's latest epoch, and the manifest from which this data directory can continue after
@@ -55,9 +67,14 @@ pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupMani
     let objects = &remote.objects;
     let local = remote.local();
     let own_epoch = local.manifest.entries.epoch;
-    let Some((last_epoch, marker)) = primaries::last_primary(objects, own_epoch)? else { return Ok(None) };
-    let marker = marker.ok_or_else(|| primaries::lost_error(&[primaries::marker_name(last_epoch)]))?;
-    let Some(newest) = primaries::newest_manifest(objects, last_epoch, None)? else { return Ok(None) };
+    let Some((last_epoch, marker)) = primaries::last_primary(objects, own_epoch)? else {
+        return Ok(None);
+    };
+    let marker =
+        marker.ok_or_else(|| primaries::lost_error(&[primaries::marker_name(last_epoch)]))?;
+    let Some(newest) = primaries::newest_manifest(objects, last_epoch, None)? else {
+        return Ok(None);
+    };
     // After an interrupted reclaim, the last marker is ours but the newest manifest is not.
     let author = primaries::primary(objects, newest.entries.epoch)?;
     if marker.token == local.token && author.is_some_and(|author| author.token == local.token) {
@@ -78,11 +95,16 @@ pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupMani
 
     // The other server may have deleted the objects that its own manifest no longer lists.
     let listed: HashSet<String> = newest.objects().map(|(name, _)| name).collect();
-    let unlisted: Vec<_> = own.objects().filter(|(name, _)| !listed.contains(name)).collect();
-    match in_parallel(&unlisted, |(name, len)| objects.get_range(name, *len as usize, 0..1)) {
-        Err(error) if error.kind() == ErrorKind::Corrupt => {
-            Err(rejection("the other server has deleted data that this server needs"))
-        }
+    let unlisted: Vec<_> = own
+        .objects()
+        .filter(|(name, _)| !listed.contains(name))
+        .collect();
+    match in_parallel(&unlisted, |(name, len)| {
+        objects.get_range(name, *len as usize, 0..1)
+    }) {
+        Err(error) if error.kind() == ErrorKind::Corrupt => Err(rejection(
+            "the other server has deleted data that this server needs",
+        )),
         checked => checked.map(|_| Some((last_epoch, own))),
     }
 }

@@ -79,7 +79,10 @@ impl BypassSettings {
 
 impl Default for BypassSettings {
     fn default() -> Self {
-        Self { window_bytes: 64 << 20, timeout: Duration::from_secs(2) }
+        Self {
+            window_bytes: 64 << 20,
+            timeout: Duration::from_secs(2),
+        }
     }
 }
 
@@ -174,10 +177,18 @@ impl BackupDeps {
     /// `Corrupt` if the state file is damaged or has been lost.
     pub(super) fn remote_log(&self, disk: &Disk, deps: &LogDeps) -> Result<RemoteLog> {
         let loaded = LocalState::load(disk)?;
-        if loaded.is_none() && disk.superblock()?.is_some_and(|block| block.version == Version::Four) {
+        if loaded.is_none()
+            && disk
+                .superblock()?
+                .is_some_and(|block| block.version == Version::Four)
+        {
             return Err(local::unusable_error("missing"));
         }
         let local = loaded.unwrap_or_else(|| LocalState::new(deps.random));
-        Ok(RemoteLog::new(self.encrypted_objects(deps), disk.clone(), local))
+        Ok(RemoteLog::new(
+            self.encrypted_objects(deps),
+            disk.clone(),
+            local,
+        ))
     }
 }

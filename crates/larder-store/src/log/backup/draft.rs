@@ -72,7 +72,9 @@ impl IndexSnapshot {
             })?;
         }
         let superblock = engine.superblock.lock();
-        engine.check_complete().and_then(|()| engine.check_index())?;
+        engine
+            .check_complete()
+            .and_then(|()| engine.check_index())?;
         let files = engine.index()?.open_files()?;
         Ok(Self {
             superblock: superblock.encode().to_vec(),
@@ -85,13 +87,19 @@ impl IndexSnapshot {
 
 impl ManifestDraft {
     pub(super) fn new(base: BackupManifest, epoch: u32) -> Self {
-        Self { manifest: base, epoch, ..Self::default() }
+        Self {
+            manifest: base,
+            epoch,
+            ..Self::default()
+        }
     }
 
     /// Returns the log position after the last uploaded part.
     pub(super) fn uploaded_end(&self) -> LogPosition {
         let last = self.manifest.segments.last_key_value();
-        last.map_or(LogPosition(0), |(number, segment)| LogPosition::new(*number, segment.len()))
+        last.map_or(LogPosition(0), |(number, segment)| {
+            LogPosition::new(*number, segment.len())
+        })
     }
 
     /// Uploads the log up to `end`, which must be synced, and the metadata of all earlier segments.
@@ -112,18 +120,30 @@ impl ManifestDraft {
             let parts = in_parallel(&ranges, |part| {
                 let name = manifest::part_name(epoch, number, part);
                 if !self.uploaded_parts.lock().contains(&name) {
-                    remote.objects.put(&name, &self.log_bytes(segments, number, part)?)?;
+                    remote
+                        .objects
+                        .put(&name, &self.log_bytes(segments, number, part)?)?;
                     self.uploaded_parts.lock().insert(name);
                 }
-                Ok(SegmentPart { epoch, end: part.end })
+                Ok(SegmentPart {
+                    epoch,
+                    end: part.end,
+                })
             })?;
             self.uploaded_parts.get_mut().clear();
-            self.manifest.segments.entry(number).or_default().parts.extend(parts);
+            self.manifest
+                .segments
+                .entry(number)
+                .or_default()
+                .parts
+                .extend(parts);
         }
         let earlier = self.manifest.segments.range_mut(..end.segment());
         for (number, segment) in earlier.filter(|(_, segment)| !segment.is_finished) {
             if let Some(meta) = encode_segment_meta(segments, *number)? {
-                remote.objects.put(&manifest::meta_name(self.epoch, *number), &meta)?;
+                remote
+                    .objects
+                    .put(&manifest::meta_name(self.epoch, *number), &meta)?;
                 segment.meta = Some((self.epoch, meta.len() as u64));
             }
             segment.is_finished = true;
@@ -138,7 +158,10 @@ impl ManifestDraft {
         let mut bytes = segments.read_exact(start, range.len())?;
         let delta_bytes = &self.manifest.delta_bytes;
         if start.0 + delta_bytes.len() as u64 == self.manifest.end.position.0 {
-            bytes.iter_mut().zip(delta_bytes).for_each(|(byte, sent)| *byte = *sent);
+            bytes
+                .iter_mut()
+                .zip(delta_bytes)
+                .for_each(|(byte, sent)| *byte = *sent);
         }
         Ok(bytes)
     }
@@ -153,7 +176,10 @@ impl ManifestDraft {
     ) -> Result<()> {
         let mut bytes = self.log_bytes(segments, number, &range)?;
         let segment = self.manifest.segments.get(&number);
-        let mut earlier: Vec<_> = segment.into_iter().flat_map(|found| found.named_parts(number)).collect();
+        let mut earlier: Vec<_> = segment
+            .into_iter()
+            .flat_map(|found| found.named_parts(number))
+            .collect();
         let mut merged = Vec::new();
         while let Some((name, part)) = earlier.last()
             && part.len() <= bytes.len()
@@ -165,10 +191,16 @@ impl ManifestDraft {
             merged.extend(earlier.pop().map(|(name, part)| (name, part.len() as u64)));
         }
         let merged_range = range.end - bytes.len() as u32..range.end;
-        remote.objects.put(&manifest::part_name(self.epoch, number, &merged_range), &bytes)?;
+        remote.objects.put(
+            &manifest::part_name(self.epoch, number, &merged_range),
+            &bytes,
+        )?;
         let parts = &mut self.manifest.segments.entry(number).or_default().parts;
         parts.truncate(earlier.len());
-        parts.push(SegmentPart { epoch: self.epoch, end: range.end });
+        parts.push(SegmentPart {
+            epoch: self.epoch,
+            end: range.end,
+        });
         self.obsolete.append(&mut merged);
         Ok(())
     }
@@ -182,28 +214,52 @@ impl ManifestDraft {
         snapshot: IndexSnapshot,
         time: Timestamp,
     ) -> Result<()> {
-        let IndexSnapshot { superblock, complete_to, files, compacted } = snapshot;
+        let IndexSnapshot {
+            superblock,
+            complete_to,
+            files,
+            compacted,
+        } = snapshot;
         let listed = self.manifest.index.iter().flat_map(|index| &index.files);
-        let previous_files: Vec<BackedUpFile> = listed.chain(&self.uploaded_index_files).cloned().collect();
+        let previous_files: Vec<BackedUpFile> =
+            listed.chain(&self.uploaded_index_files).cloned().collect();
         let newly_uploaded = Mutex::new(Vec::new());
-        let files: Vec<_> = files.into_iter().map(|file| (file, self.next_file_name())).collect();
+        let files: Vec<_> = files
+            .into_iter()
+            .map(|file| (file, self.next_file_name()))
+            .collect();
         let files = in_parallel(&files, |(file, object)| {
-            match previous_files.iter().find(|sent| sent.name == file.name && sent.checksum == file.checksum)
+            match previous_files
+                .iter()
+                .find(|sent| sent.name == file.name && sent.checksum == file.checksum)
             {
                 Some(sent) => Ok(sent.clone()),
                 None => upload_file(remote, &file.name, &file.read()?, object.clone())
                     .inspect(|sent| newly_uploaded.lock().push(sent.clone())),
             }
         });
-        self.uploaded_index_files.extend(newly_uploaded.into_inner());
+        self.uploaded_index_files
+            .extend(newly_uploaded.into_inner());
         let files = files?;
         self.uploaded_index_files.clear();
-        let replaced = previous_files.into_iter().filter(|file| !files.contains(file));
-        self.obsolete.extend(replaced.map(|file| (file.object, file.bytes)));
-        self.manifest.index = Some(BackedUpIndex { superblock, complete_to, time, files });
+        let replaced = previous_files
+            .into_iter()
+            .filter(|file| !files.contains(file));
+        self.obsolete
+            .extend(replaced.map(|file| (file.object, file.bytes)));
+        self.manifest.index = Some(BackedUpIndex {
+            superblock,
+            complete_to,
+            time,
+            files,
+        });
         for number in compacted {
             self.obsolete.extend(
-                self.manifest.segments.remove(&number).iter().flat_map(|compacted| compacted.objects(number)),
+                self.manifest
+                    .segments
+                    .remove(&number)
+                    .iter()
+                    .flat_map(|compacted| compacted.objects(number)),
             );
         }
         Ok(())
@@ -218,9 +274,16 @@ impl ManifestDraft {
     ) -> Result<Vec<(String, Vec<u8>)>> {
         let mut changed = Vec::new();
         for name in names {
-            let Some(content) = remote.disk.read(name)? else { continue };
+            let Some(content) = remote.disk.read(name)? else {
+                continue;
+            };
             let checksum = content_checksum(&content);
-            if !self.manifest.files.iter().any(|file| file.name == *name && file.checksum == checksum) {
+            if !self
+                .manifest
+                .files
+                .iter()
+                .any(|file| file.name == *name && file.checksum == checksum)
+            {
                 changed.push((name.clone(), content));
             }
         }
@@ -228,11 +291,19 @@ impl ManifestDraft {
     }
 
     /// Uploads the files returned by [`ManifestDraft::changed_files`].
-    pub(super) fn upload_files(&mut self, remote: &RemoteLog, files: &[(String, Vec<u8>)]) -> Result<()> {
+    pub(super) fn upload_files(
+        &mut self,
+        remote: &RemoteLog,
+        files: &[(String, Vec<u8>)],
+    ) -> Result<()> {
         for (name, content) in files {
             let sent = upload_file(remote, name, content, self.next_file_name())?;
-            let replaced = self.manifest.files.extract_if(.., |file| file.name == *name);
-            self.obsolete.extend(replaced.map(|file| (file.object, file.bytes)));
+            let replaced = self
+                .manifest
+                .files
+                .extract_if(.., |file| file.name == *name);
+            self.obsolete
+                .extend(replaced.map(|file| (file.object, file.bytes)));
             self.manifest.files.push(sent);
         }
         Ok(())
@@ -245,7 +316,12 @@ impl ManifestDraft {
     }
 }
 
-fn upload_file(remote: &RemoteLog, name: &str, content: &[u8], object: String) -> Result<BackedUpFile> {
+fn upload_file(
+    remote: &RemoteLog,
+    name: &str,
+    content: &[u8],
+    object: String,
+) -> Result<BackedUpFile> {
     let encoded = manifest::compress(content);
     remote.objects.put(&object, &encoded)?;
     Ok(BackedUpFile {
@@ -258,10 +334,17 @@ fn upload_file(remote: &RemoteLog, name: &str, content: &[u8], object: String) -
 
 /// Returns the ranges of the large payloads in segment `number`, up to the first damaged header.
 pub(super) fn large_payloads(segments: &Segments, number: u32) -> Result<Vec<Range<u32>>> {
-    let mut records = RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
+    let mut records =
+        RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
     let mut payloads = Vec::new();
     while let Ok(Some(header)) = records.header() {
-        if let Header { kind: RecordKind::Chunk, stored_len: LARGE_PAYLOAD_BYTES.., position, .. } = header {
+        if let Header {
+            kind: RecordKind::Chunk,
+            stored_len: LARGE_PAYLOAD_BYTES..,
+            position,
+            ..
+        } = header
+        {
             payloads.push(position.offset() + HEADER_BYTES as u32..header.end().offset());
         }
         records.skip(&header);
@@ -274,9 +357,13 @@ pub(super) fn large_payloads(segments: &Segments, number: u32) -> Result<Vec<Ran
 /// instead.
 pub(super) fn encode_segment_meta(segments: &Segments, number: u32) -> Result<Option<Vec<u8>>> {
     let len = segments.file(number)?.len()?;
-    let len = u32::try_from(len).map_err(|_| Error::corrupt(format!("segment {number} is too long")))?;
+    let len =
+        u32::try_from(len).map_err(|_| Error::corrupt(format!("segment {number} is too long")))?;
     let payloads = large_payloads(segments, number)?;
-    let large_bytes: u32 = payloads.iter().map(|payload| payload.end - payload.start).sum();
+    let large_bytes: u32 = payloads
+        .iter()
+        .map(|payload| payload.end - payload.start)
+        .sum();
     if large_bytes < len / 2 || !is_meta_intact(segments, number)? {
         return Ok(None);
     }
@@ -285,7 +372,10 @@ pub(super) fn encode_segment_meta(segments: &Segments, number: u32) -> Result<Op
     for payload in payloads.into_iter().chain(std::iter::once(len..len)) {
         meta.push((
             start,
-            segments.read_exact(LogPosition::new(number, start), (payload.start - start) as usize)?,
+            segments.read_exact(
+                LogPosition::new(number, start),
+                (payload.start - start) as usize,
+            )?,
         ));
         start = payload.end;
     }
@@ -294,7 +384,8 @@ pub(super) fn encode_segment_meta(segments: &Segments, number: u32) -> Result<Op
 
 /// Returns true if everything in segment `number` except its large payloads is intact on disk.
 fn is_meta_intact(segments: &Segments, number: u32) -> Result<bool> {
-    let mut records = RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
+    let mut records =
+        RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
     Ok(records.is_intact(None, |header| {
         let is_large = header.kind == RecordKind::Chunk && header.stored_len >= LARGE_PAYLOAD_BYTES;
         !is_large && header.kind != RecordKind::Commit

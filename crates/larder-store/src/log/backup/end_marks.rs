@@ -14,15 +14,20 @@ const MARKED_BYTES: u32 = 4 << 10;
 /// `None` if that segment is not on disk.
 pub(super) fn end_mark(disk: &Disk, position: LogPosition) -> Result<Option<EndMark>> {
     let bytes = bytes_before(disk, position, position.offset().min(MARKED_BYTES))?;
-    Ok(bytes.map(|bytes| EndMark { position, hash: *blake3::hash(&bytes).as_bytes() }))
+    Ok(bytes.map(|bytes| EndMark {
+        position,
+        hash: *blake3::hash(&bytes).as_bytes(),
+    }))
 }
 
 /// Returns true if `bytes` is non-empty and matches the log bytes that end at `end`.
 pub(super) fn ends_with(disk: &Disk, end: LogPosition, bytes: &[u8]) -> Result<bool> {
-    Ok(!bytes.is_empty() && bytes_before(disk, end, bytes.len() as u32)?.is_some_and(|found| found == bytes))
+    Ok(!bytes.is_empty()
+        && bytes_before(disk, end, bytes.len() as u32)?.is_some_and(|found| found == bytes))
 }
 
 fn bytes_before(disk: &Disk, end: LogPosition, len: u32) -> Result<Option<Vec<u8>>> {
     let file = existing(disk.open(&segments::name(end.segment())))?;
-    file.map(|file| file.read_at((end.offset() - len).into(), len as usize)).transpose()
+    file.map(|file| file.read_at((end.offset() - len).into(), len as usize))
+        .transpose()
 }

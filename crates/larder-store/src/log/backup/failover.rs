@@ -31,7 +31,12 @@ impl Standby {
     /// Creates a standby for the data directory `folder`. Does no I/O.
     pub fn new(folder: &Path, deps: &LogDeps, backup: &BackupDeps) -> Self {
         let disk = Disk::new(folder.to_owned(), deps.trace.clone());
-        Self { disk, deps: deps.clone(), backup: backup.clone(), synced_to: None }
+        Self {
+            disk,
+            deps: deps.clone(),
+            backup: backup.clone(),
+            synced_to: None,
+        }
     }
 
     /// Returns the backup's latest epoch, or 0 if there is no backup.
@@ -39,7 +44,10 @@ impl Standby {
     /// # Errors
     /// `Denied` if the key is wrong; object store errors.
     pub fn latest_epoch(&self) -> Result<u32> {
-        let last = primaries::last_primary(&self.backup.encrypted_objects(&self.deps), self.known_epoch())?;
+        let last = primaries::last_primary(
+            &self.backup.encrypted_objects(&self.deps),
+            self.known_epoch(),
+        )?;
         Ok(last.map_or(0, |(last, _)| last))
     }
 
@@ -54,14 +62,20 @@ impl Standby {
         let _lock = self.disk.lock_root()?;
         let remote = self.backup.remote_log(&self.disk, &self.deps)?;
         let last = primaries::last_primary(&remote.objects, self.known_epoch())?;
-        let Some((last, _)) = last.filter(|(_, primary)| !is_this_directory(&remote, primary.as_ref()))
+        let Some((last, _)) =
+            last.filter(|(_, primary)| !is_this_directory(&remote, primary.as_ref()))
         else {
             return Ok(());
         };
         let newest = primaries::newest_manifest(&remote.objects, last, self.synced_to.clone())?;
-        let Ok(newest) = require_complete(newest) else { return Ok(()) };
+        let Ok(newest) = require_complete(newest) else {
+            return Ok(());
+        };
         let local = remote.local();
-        let is_same_manifest = self.synced_to.as_ref().is_some_and(|synced_to| synced_to.id() == newest.id());
+        let is_same_manifest = self
+            .synced_to
+            .as_ref()
+            .is_some_and(|synced_to| synced_to.id() == newest.id());
         if !(is_same_manifest && local.is_partial && local.manifest.id() == newest.id()) {
             mark_partial(&remote, &self.deps, &newest)?;
             restore::download(&remote, &newest)?;
@@ -71,7 +85,9 @@ impl Standby {
     }
 
     fn known_epoch(&self) -> u32 {
-        self.synced_to.as_ref().map_or(0, |manifest| manifest.entries.epoch)
+        self.synced_to
+            .as_ref()
+            .map_or(0, |manifest| manifest.entries.epoch)
     }
 }
 
@@ -88,20 +104,30 @@ pub(super) fn prepare_failover(
 ) -> Result<Option<BackupManifest>> {
     let objects = &remote.objects;
     let last_primary = primaries::last_primary(objects, remote.local().manifest.entries.epoch)?;
-    let last_epoch = last_primary.as_ref().map_or(0, |(last_epoch, _)| *last_epoch);
+    let last_epoch = last_primary
+        .as_ref()
+        .map_or(0, |(last_epoch, _)| *last_epoch);
     if last_epoch >= tail.epoch() {
-        return Err(Error::unavailable("a newer primary has taken over the drive"));
+        return Err(Error::unavailable(
+            "a newer primary has taken over the drive",
+        ));
     }
-    let Newest { manifest: previous, lost, .. } = primaries::find_newest(objects, last_epoch, None, 1)?;
+    let Newest {
+        manifest: previous,
+        lost,
+        ..
+    } = primaries::find_newest(objects, last_epoch, None, 1)?;
     if previous.is_none() && tail.initial_end() > 0 {
         return Err(restore::gap_error());
     }
-    let was_primary = last_primary.is_some_and(|(_, marker)| is_this_directory(remote, marker.as_ref()));
+    let was_primary =
+        last_primary.is_some_and(|(_, marker)| is_this_directory(remote, marker.as_ref()));
     let keeps_local_data = match &previous {
         Some(previous) if was_primary && remote.local().has_tail => {
             // An initial end of 0 means that the database may have been lost, in which case it cannot have
             // any writes that are missing from this disk.
-            (tail.initial_end() == 0 || is_intact(remote, deps)?) && has_last_bytes(remote, previous, tail)?
+            (tail.initial_end() == 0 || is_intact(remote, deps)?)
+                && has_last_bytes(remote, previous, tail)?
         }
         Some(_) => was_primary,
         None => true,
@@ -109,7 +135,9 @@ pub(super) fn prepare_failover(
     // Only the last primary's disk has the changes that lost entries contained.
     let can_repair = was_primary && keeps_local_data;
     if !lost.is_empty() && !can_repair {
-        return Err(primaries::lost_error(&lost).with_hint("start the server that was primary last"));
+        return Err(
+            primaries::lost_error(&lost).with_hint("start the server that was primary last")
+        );
     }
     // Update the directory before writing the epoch marker. If the update came second and failed, the marker
     // would make a stale directory look like the last primary's, and would fence a server that has continued
@@ -119,7 +147,11 @@ pub(super) fn prepare_failover(
     } else {
         replace_local_data(remote, deps, &require_complete(previous.clone())?, tail)?;
     }
-    let marker = EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: true };
+    let marker = EpochMarker {
+        token: remote.local().token,
+        host: backup.host.clone(),
+        is_in_cluster: true,
+    };
     primaries::claim(objects, last_epoch, tail.epoch(), &marker)?;
     let entries = previous.as_ref().map(|previous| previous.entries);
     let newest = if can_repair {
@@ -162,21 +194,35 @@ fn is_this_directory(remote: &RemoteLog, primary: Option<&EpochMarker>) -> bool 
 /// disk, because both are written concurrently.
 fn is_intact(remote: &RemoteLog, deps: &LogDeps) -> Result<bool> {
     let boot = (!deps.boot_id.is_empty()).then(|| boot_hash(&deps.boot_id));
-    let is_intact =
-        remote.disk.superblock()?.is_some_and(|found| found.closed_cleanly || Some(found.boot_id) == boot);
+    let is_intact = remote
+        .disk
+        .superblock()?
+        .is_some_and(|found| found.closed_cleanly || Some(found.boot_id) == boot);
     Ok(is_intact && !remote.disk.path(segments::SYNC_FAILED).exists())
 }
 
 /// Returns true if the disk contains the last bytes of both `manifest` and the WAL tail. The directory's
 /// token in the epoch marker is not enough to identify it, because an old snapshot of the primary's directory
 /// has the same token.
-fn has_last_bytes(remote: &RemoteLog, manifest: &BackupManifest, tail: &dyn TailStore) -> Result<bool> {
-    let mut matches = end_marks::end_mark(&remote.disk, manifest.end.position)? == Some(manifest.end);
-    tail.for_each_row(manifest.end.position.0.max(tail.initial_end().saturating_sub(1)), &mut |row| {
-        let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
-        matches &= end_marks::ends_with(&remote.disk, LogPosition(row.end), &bytes)?;
-        Ok(())
-    })?;
+fn has_last_bytes(
+    remote: &RemoteLog,
+    manifest: &BackupManifest,
+    tail: &dyn TailStore,
+) -> Result<bool> {
+    let mut matches =
+        end_marks::end_mark(&remote.disk, manifest.end.position)? == Some(manifest.end);
+    tail.for_each_row(
+        manifest
+            .end
+            .position
+            .0
+            .max(tail.initial_end().saturating_sub(1)),
+        &mut |row| {
+            let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
+            matches &= end_marks::ends_with(&remote.disk, LogPosition(row.end), &bytes)?;
+            Ok(())
+        },
+    )?;
     Ok(matches)
 }
 
@@ -187,7 +233,8 @@ fn has_last_bytes(remote: &RemoteLog, manifest: &BackupManifest, tail: &dyn Tail
 fn mark_partial(remote: &RemoteLog, deps: &LogDeps, manifest: &BackupManifest) -> Result<()> {
     restore::restored_superblock(manifest, deps)?;
     let local = remote.local();
-    let is_other_store = local.manifest.entries.epoch > 0 && local.manifest.store_id != manifest.store_id;
+    let is_other_store =
+        local.manifest.entries.epoch > 0 && local.manifest.store_id != manifest.store_id;
     let is_replaceable = local.is_partial || local.has_tail || !has_drive(&remote.disk);
     if is_other_store || !is_replaceable {
         let root = remote.disk.root().display();
@@ -199,5 +246,6 @@ fn mark_partial(remote: &RemoteLog, deps: &LogDeps, manifest: &BackupManifest) -
     if local.is_partial && !local.is_detached {
         return Ok(());
     }
-    remote.update(|local| (local.is_partial, local.is_detached, local.has_tail) = (true, false, true))
+    remote
+        .update(|local| (local.is_partial, local.is_detached, local.has_tail) = (true, false, true))
 }

@@ -62,11 +62,19 @@ impl Drop for Waiter {
 
 impl Fetcher {
     pub(super) fn new(context: Arc<BackupContext>, offloader: Arc<Offloader>) -> Self {
-        Self { context, offloader, queue: Mutex::default() }
+        Self {
+            context,
+            offloader,
+            queue: Mutex::default(),
+        }
     }
 
     /// See [`crate::ChunkStore::fetch`].
-    pub(super) fn fetch(self: &Arc<Self>, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
+    pub(super) fn fetch(
+        self: &Arc<Self>,
+        ids: &[ChunkId],
+        on_done: FetchCallback,
+    ) -> Option<FetchCallback> {
         let mut offloaded = self.offloaded(ids);
         let mut queue = self.queue.lock();
         offloaded.retain(|(id, _)| !queue.recently_fetched.contains(id));
@@ -76,7 +84,10 @@ impl Fetcher {
         let ids: Vec<ChunkId> = offloaded.iter().map(|(id, _)| *id).collect();
         queue.add(offloaded);
         // Keep a reference until after the lock is released, so that the callback cannot run under the lock.
-        let waiter = Arc::new(Waiter { on_done: Mutex::new(Some(on_done)), error: Mutex::default() });
+        let waiter = Arc::new(Waiter {
+            on_done: Mutex::new(Some(on_done)),
+            error: Mutex::default(),
+        });
         ids.iter().for_each(|id| queue.add_waiter(id, &waiter));
         drop(queue);
         self.start_threads();
@@ -103,7 +114,10 @@ impl Fetcher {
         let on_done: FetchCallback = Box::new(move |outcome| drop(sender.send(outcome)));
         queue.add_waiter(
             id,
-            &Arc::new(Waiter { on_done: Mutex::new(Some(on_done)), error: Mutex::default() }),
+            &Arc::new(Waiter {
+                on_done: Mutex::new(Some(on_done)),
+                error: Mutex::default(),
+            }),
         );
         drop(queue);
         receiver.recv().unwrap_or(Ok(()))
@@ -113,8 +127,12 @@ impl Fetcher {
     /// report them.
     pub(super) fn offloaded(&self, ids: &[ChunkId]) -> Run {
         let engine = &self.context.engine;
-        let located = ids.iter().filter_map(|id| Some((*id, engine.location(id).ok().flatten()?)));
-        located.filter(|(_, at)| engine.segments.is_offloaded(at.position, at.stored_len)).collect()
+        let located = ids
+            .iter()
+            .filter_map(|id| Some((*id, engine.location(id).ok().flatten()?)));
+        located
+            .filter(|(_, at)| engine.segments.is_offloaded(at.position, at.stored_len))
+            .collect()
     }
 
     fn start_threads(self: &Arc<Self>) {
@@ -144,7 +162,10 @@ impl Fetcher {
             drop(queue);
             // Report only `Unavailable` to the waiters. Other errors may be caused by a different chunk in
             // the run, so each reader retries its own chunk.
-            let failure = self.fetch_run(&run).err().filter(|error| error.kind() == ErrorKind::Unavailable);
+            let failure = self
+                .fetch_run(&run)
+                .err()
+                .filter(|error| error.kind() == ErrorKind::Unavailable);
             let waiters = self.queue.lock().finish(&run, failure.is_none());
             for waiter in waiters {
                 if let Some(error) = &failure {
@@ -157,12 +178,16 @@ impl Fetcher {
 
     fn fetch_run(&self, run: &Run) -> Result<()> {
         let BackupContext { engine, remote, .. } = &*self.context;
-        let (Some((_, first)), Some((_, last))) = (run.first(), run.last()) else { return Ok(()) };
+        let (Some((_, first)), Some((_, last))) = (run.first(), run.last()) else {
+            return Ok(());
+        };
         let len = record_end(last).0 - first.position.0;
         self.offloader.make_room_for(len);
         let is_open = || !engine.checkpointer.lock().closing;
         // The run may have arrived with a region while it was queued.
-        let is_needed = run.iter().any(|(_, at)| engine.segments.is_offloaded(at.position, at.stored_len));
+        let is_needed = run
+            .iter()
+            .any(|(_, at)| engine.segments.is_offloaded(at.position, at.stored_len));
         if !is_needed || !is_open() || !remote.has_space(len) {
             return Ok(());
         }
@@ -173,10 +198,14 @@ impl Fetcher {
             remote.write_back(&*engine.segments.file(at.segment())?, at, bytes)
         };
         if !remote.fetch_region(first.position, len as u32, write_back)? {
-            let Some(bytes) = remote.read(first.position, len as u32)? else { return Ok(()) };
+            let Some(bytes) = remote.read(first.position, len as u32)? else {
+                return Ok(());
+            };
             write_back(first.position, &bytes)?;
         }
-        remote.fetched_records.fetch_add(run.len() as u64, Ordering::Relaxed);
+        remote
+            .fetched_records
+            .fetch_add(run.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -203,9 +232,14 @@ impl Queue {
     /// Registers `waiter` for the pending chunk `id`, and moves the chunk's request ahead of requests that
     /// nobody is waiting for.
     fn add_waiter(&mut self, id: &ChunkId, waiter: &Arc<Waiter>) {
-        let first_unawaited =
-            self.runs.iter().position(|run| run.iter().all(|(id, _)| self.waiters[id].is_empty()));
-        let position = self.runs.iter().position(|run| run.iter().any(|(other, _)| other == id));
+        let first_unawaited = self
+            .runs
+            .iter()
+            .position(|run| run.iter().all(|(id, _)| self.waiters[id].is_empty()));
+        let position = self
+            .runs
+            .iter()
+            .position(|run| run.iter().any(|(other, _)| other == id));
         if let Some((to, from)) = first_unawaited.zip(position).filter(|(to, from)| to < from) {
             self.runs.make_contiguous()[to..=from].rotate_right(1);
         }
@@ -219,10 +253,16 @@ impl Queue {
         let mut waiters = Vec::new();
         for (id, _) in run {
             let chunk_waiters = self.waiters.remove(id).unwrap_or_default();
-            self.recently_fetched.extend(chunk_waiters.first().filter(|_| was_reachable).map(|_| *id));
+            self.recently_fetched
+                .extend(chunk_waiters.first().filter(|_| was_reachable).map(|_| *id));
             waiters.extend(chunk_waiters);
         }
-        self.recently_fetched.drain(..self.recently_fetched.len().saturating_sub(MAX_RECENTLY_FETCHED));
+        self.recently_fetched.drain(
+            ..self
+                .recently_fetched
+                .len()
+                .saturating_sub(MAX_RECENTLY_FETCHED),
+        );
         waiters
     }
 }

@@ -106,16 +106,26 @@ pub(super) fn open(
     tail: Option<Arc<dyn TailStore>>,
 ) -> Result<(Arc<Engine>, LogBackup)> {
     let remote = Arc::new(backup.remote_log(disk, deps)?);
-    let restored =
-        tail.as_deref().map(|tail| failover::prepare_failover(&remote, deps, &backup, tail)).transpose()?;
+    let restored = tail
+        .as_deref()
+        .map(|tail| failover::prepare_failover(&remote, deps, &backup, tail))
+        .transpose()?;
     if remote.local().is_partial {
         return Err(Error::unavailable(
             "this data directory belongs to a standby, or its restore is unfinished",
         )
         .with_hint("start the server as before, with --cluster or --restore-from"));
     }
-    let settings = backup.settings.local_bytes.map_or(settings, |bytes| settings.for_disk_size(bytes));
-    let engine = Arc::new(super::open_engine(disk.clone(), settings, deps, Some(remote.clone()))?);
+    let settings = backup
+        .settings
+        .local_bytes
+        .map_or(settings, |bytes| settings.for_disk_size(bytes));
+    let engine = Arc::new(super::open_engine(
+        disk.clone(),
+        settings,
+        deps,
+        Some(remote.clone()),
+    )?);
     // If the store is opened without a WAL tail, new writes will exist only in this directory. Record that,
     // so that a later failover does not overwrite them.
     if !has_backup(disk.root()) || tail.is_none() && remote.local().has_tail {
@@ -152,7 +162,9 @@ pub(super) fn open(
 /// Returns the capacity of a drive whose operator has not chosen one. It bounds the bill for the bucket, but
 /// leaves room in a drive that is already larger, for example after a restore to a small disk.
 fn default_capacity_bytes(disk_bytes: u64, log_bytes: u64) -> u64 {
-    disk_bytes.saturating_mul(DEFAULT_CAPACITY_DISKS).max(log_bytes.saturating_add(disk_bytes))
+    disk_bytes
+        .saturating_mul(DEFAULT_CAPACITY_DISKS)
+        .max(log_bytes.saturating_add(disk_bytes))
 }
 
 impl LogBackup {
@@ -206,14 +218,23 @@ impl LogBackup {
             AutomaticCheck::Running(_) => false,
         };
         if is_due {
-            *state = AutomaticCheck::Running(Check::begin(context, &self.uploader, CheckDepth::Quick)?);
+            *state =
+                AutomaticCheck::Running(Check::begin(context, &self.uploader, CheckDepth::Quick)?);
         }
-        let AutomaticCheck::Running(check) = &mut *state else { return Ok(()) };
+        let AutomaticCheck::Running(check) = &mut *state else {
+            return Ok(());
+        };
         for _ in 0..SEGMENTS_PER_TICK {
             if check.step(context, &self.offloader)?.is_none() {
-                let VerifyReport { damaged, repaired, .. } = check.finish(context, &self.uploader)?;
+                let VerifyReport {
+                    damaged, repaired, ..
+                } = check.finish(context, &self.uploader)?;
                 if repaired > 0 || !damaged.is_empty() {
-                    tracing::warn!(repaired, damaged = damaged.len(), "the backup has lost objects");
+                    tracing::warn!(
+                        repaired,
+                        damaged = damaged.len(),
+                        "the backup has lost objects"
+                    );
                 }
                 *state = AutomaticCheck::DoneAt(now);
                 break;
@@ -225,7 +246,11 @@ impl LogBackup {
     /// Checks and repairs the backup if a loss has just been noticed. Returns true if it did.
     fn repair_if_wanted(&self) -> Result<bool> {
         let is_wanted = self.context.progress.lock().is_check_wanted;
-        if is_wanted { self.verify_quickly(&mut |_| ()).map(|_| true) } else { Ok(false) }
+        if is_wanted {
+            self.verify_quickly(&mut |_| ()).map(|_| true)
+        } else {
+            Ok(false)
+        }
     }
 
     /// Uploads everything currently in the log, and any changed files from [`BackupSettings::files`]. Does
@@ -233,7 +258,9 @@ impl LogBackup {
     /// the tail has stored, which includes every acknowledged write.
     pub fn flush(&self) -> Result<()> {
         let end = self.context.engine.appender.end();
-        while self.uploader.lock().upload_next(Urgency::Now)? && self.context.progress.lock().end < end {}
+        while self.uploader.lock().upload_next(Urgency::Now)?
+            && self.context.progress.lock().end < end
+        {}
         self.repair_if_wanted().map(drop)
     }
 
@@ -245,7 +272,9 @@ impl LogBackup {
     pub fn reclaim(&self) -> Result<()> {
         let mut uploader = self.uploader.lock();
         if self.context.tail.is_some() || self.context.role() == BackupRole::Detached {
-            return Err(Error::unsupported("a view or a server in a cluster cannot reclaim a backup"));
+            return Err(Error::unsupported(
+                "a view or a server in a cluster cannot reclaim a backup",
+            ));
         }
         uploader.reclaim()?;
         drop(uploader);
@@ -262,8 +291,12 @@ impl LogBackup {
             // A backup that is ahead of this log may still have the quarantined chunks.
             has_lost_chunks: !engine.is_behind_backup.load(Ordering::Relaxed)
                 && engine.has_quarantined.load(Ordering::Acquire)
-                && engine.keys(&[slot::QUARANTINED], None, 1).is_ok_and(|keys| !keys.is_empty()),
-            lag_ns: progress.unsent_since.map_or(0, |since| now.0.saturating_sub(since.0).max(0)),
+                && engine
+                    .keys(&[slot::QUARANTINED], None, 1)
+                    .is_ok_and(|keys| !keys.is_empty()),
+            lag_ns: progress
+                .unsent_since
+                .map_or(0, |since| now.0.saturating_sub(since.0).max(0)),
             unsent_bytes: self.context.unsent_bytes(),
             local_bytes: self.offloader.occupied_bytes(),
             traffic: remote.objects.traffic(),
@@ -309,7 +342,10 @@ impl LogBackup {
     /// returns their number. Unless `force` is set, at most a tenth of the backup is deleted. With `force`,
     /// this also works if the bucket is too full to accept uploads.
     pub fn delete_expired(&self, force: bool) -> Result<u64> {
-        let prune = || self.flush().and_then(|()| self.uploader.lock().prune(force));
+        let prune = || {
+            self.flush()
+                .and_then(|()| self.uploader.lock().prune(force))
+        };
         let pruned = prune();
         if pruned.is_err() && force && self.uploader.lock().make_room()? {
             return prune();
@@ -328,7 +364,12 @@ impl LogBackup {
                 .with_hint("to turn it on, start the server with --backup-local-size SIZE"));
         }
         let freed = self.offloader.offload(u64::MAX)?;
-        Ok(freed + if self.repair_if_wanted()? { self.offloader.offload(u64::MAX)? } else { 0 })
+        Ok(freed
+            + if self.repair_if_wanted()? {
+                self.offloader.offload(u64::MAX)?
+            } else {
+                0
+            })
     }
 
     /// Returns true if offloading is off, but some data is still only in the backup, as it is after a
@@ -357,7 +398,9 @@ impl LogBackup {
         // Saving the state during or after `detach` would attach the store to its backup again.
         let _uploader = self.uploader.lock();
         if self.needs_fetch_back() {
-            self.context.remote.update(|local| local.has_holes = false)?;
+            self.context
+                .remote
+                .update(|local| local.has_holes = false)?;
         }
         Ok(())
     }
@@ -376,7 +419,9 @@ impl LogBackup {
     /// given up, whose chunks are quarantined.
     pub fn detach_with(&self, loss: AcceptedLoss, throttle: Throttle<'_>) -> Result<Vec<String>> {
         if self.context.tail.is_some() {
-            return Err(Error::unsupported("a drive in a cluster cannot be detached from its backup"));
+            return Err(Error::unsupported(
+                "a drive in a cluster cannot be detached from its backup",
+            ));
         }
         let _pause = self.offloader.pause();
         let is_abandoned = &self.context.remote.objects.is_abandoned;
@@ -408,17 +453,27 @@ impl LogBackup {
 
     /// Returns the drive's remaining capacity in bytes, or `None` if it is limited only by the disk.
     pub(super) fn available_bytes(&self) -> Result<Option<u64>> {
-        let is_limited_by_disk =
-            matches!(self.context.role(), BackupRole::Detached | BackupRole::Replaced { .. });
-        if is_limited_by_disk || !self.context.backup.settings.offloads || !self.offloader.supports_holes() {
+        let is_limited_by_disk = matches!(
+            self.context.role(),
+            BackupRole::Detached | BackupRole::Replaced { .. }
+        );
+        if is_limited_by_disk
+            || !self.context.backup.settings.offloads
+            || !self.offloader.supports_holes()
+        {
             return Ok(None);
         }
-        Ok(Some(self.capacity_bytes.saturating_sub(self.context.engine.log_bytes()?)))
+        Ok(Some(
+            self.capacity_bytes
+                .saturating_sub(self.context.engine.log_bytes()?),
+        ))
     }
 
     /// Returns `NoSpace` if `len` more bytes would exceed the drive's capacity.
     pub(super) fn check_capacity(&self, len: u64) -> Result<()> {
-        let Some(free) = self.available_bytes()?.filter(|free| *free < len) else { return Ok(()) };
+        let Some(free) = self.available_bytes()?.filter(|free| *free < len) else {
+            return Ok(());
+        };
         let message = format!(
             "not enough space for {len} bytes: only {free} are free until the server's `drive-size` \
              setting is raised"
@@ -434,7 +489,9 @@ impl LogBackup {
     pub(super) fn admit(&self, len: u64) -> Result<()> {
         if self
             .bytes_until_check
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(len))
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
+                remaining.checked_sub(len)
+            })
             .is_ok()
         {
             return Ok(());
@@ -443,7 +500,8 @@ impl LogBackup {
         self.check_capacity(len)?;
         let mut interval_bytes = SPACE_CHECK_INTERVAL_BYTES;
         if self.context.tail.is_some() {
-            interval_bytes = interval_bytes.min(self.context.backup.settings.bypass.sync_interval_bytes());
+            interval_bytes =
+                interval_bytes.min(self.context.backup.settings.bypass.sync_interval_bytes());
             self.bypass.limit_backlog(&self.context)?;
             while self.context.unsent_bytes() > MAX_TAIL_BYTES {
                 if !self.upload_for_writer() {
@@ -453,13 +511,17 @@ impl LogBackup {
                 }
             }
         }
-        self.offloader.make_room_for(len + SPACE_CHECK_INTERVAL_BYTES);
-        while engine.reserve.available_bytes()? < len + SPACE_CHECK_INTERVAL_BYTES && self.upload_for_writer()
+        self.offloader
+            .make_room_for(len + SPACE_CHECK_INTERVAL_BYTES);
+        while engine.reserve.available_bytes()? < len + SPACE_CHECK_INTERVAL_BYTES
+            && self.upload_for_writer()
         {
             self.offloader.make_room();
         }
-        self.bytes_until_check
-            .store(interval_bytes.min(engine.reserve.available_bytes()? / 2), Ordering::Relaxed);
+        self.bytes_until_check.store(
+            interval_bytes.min(engine.reserve.available_bytes()? / 2),
+            Ordering::Relaxed,
+        );
         Ok(())
     }
 
@@ -467,7 +529,8 @@ impl LogBackup {
     /// does so immediately if the last upload failed.
     fn upload_for_writer(&self) -> bool {
         let is_healthy = || self.context.progress.lock().status.error.is_none();
-        let first_unfinished_segment = || self.context.remote.removable_before.load(Ordering::Acquire);
+        let first_unfinished_segment =
+            || self.context.remote.removable_before.load(Ordering::Acquire);
         let before = first_unfinished_segment();
         if !is_healthy() {
             return false;
@@ -493,7 +556,11 @@ impl LogBackup {
 
     /// See [`crate::ChunkStore::fetch`].
     pub(super) fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
-        if self.has_offloaded() { self.fetcher.fetch(ids, on_done) } else { Some(on_done) }
+        if self.has_offloaded() {
+            self.fetcher.fetch(ids, on_done)
+        } else {
+            Some(on_done)
+        }
     }
 
     /// Starts fetching the offloaded chunks among `ids`.
@@ -524,6 +591,9 @@ mod tests {
 
     #[test]
     fn default_capacity_follows_the_disk_and_leaves_room_in_a_larger_drive() {
-        assert_eq!([0, 300, 5000].map(|log_bytes| default_capacity_bytes(100, log_bytes)), [400, 400, 5100]);
+        assert_eq!(
+            [0, 300, 5000].map(|log_bytes| default_capacity_bytes(100, log_bytes)),
+            [400, 400, 5100]
+        );
     }
 }

@@ -68,7 +68,13 @@ impl Offloader {
 
     /// Returns the bytes that the segments occupy.
     pub(super) fn occupied_bytes(&self) -> u64 {
-        self.context.engine.segments.numbers().into_iter().map(|number| self.segment_disk_usage(number)).sum()
+        self.context
+            .engine
+            .segments
+            .numbers()
+            .into_iter()
+            .map(|number| self.segment_disk_usage(number))
+            .sum()
     }
 
     /// Waits for any running offload to finish, then suspends offloading.
@@ -83,7 +89,9 @@ impl Offloader {
     pub(super) fn make_room_for(&self, len: u64) {
         if self
             .bytes_until_check
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(len))
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
+                remaining.checked_sub(len)
+            })
             .is_err()
         {
             self.make_room();
@@ -97,7 +105,9 @@ impl Offloader {
             return;
         }
         let guard = self.offload_lock.lock();
-        let offloaded = self.bytes_to_free().and_then(|bytes| self.offload_locked(&guard, bytes));
+        let offloaded = self
+            .bytes_to_free()
+            .and_then(|bytes| self.offload_locked(&guard, bytes));
         if let Err(error) = offloaded {
             tracing::warn!(%error, "offloading failed");
         }
@@ -113,10 +123,18 @@ impl Offloader {
         let limit = self.context.backup.settings.local_bytes;
         let headroom = HEADROOM_BYTES.min(engine.disk.free_bytes()?.1 / HEADROOM_DIVISOR);
         let min_headroom = headroom.min(limit.map_or(headroom, |limit| limit / HEADROOM_DIVISOR));
-        self.bytes_until_check.store(min_headroom / CHECKS_PER_HEADROOM, Ordering::Relaxed);
+        self.bytes_until_check
+            .store(min_headroom / CHECKS_PER_HEADROOM, Ordering::Relaxed);
         // Both writers and fetches need headroom, and they stop at different levels.
-        let free = engine.reserve.available_bytes()?.min(self.context.remote.available_bytes()?);
-        let bytes_for_headroom = if free < headroom / 2 { headroom - free } else { 0 };
+        let free = engine
+            .reserve
+            .available_bytes()?
+            .min(self.context.remote.available_bytes()?);
+        let bytes_for_headroom = if free < headroom / 2 {
+            headroom - free
+        } else {
+            0
+        };
         let bytes_over_limit = limit.map_or(0, |limit| match self.occupied_bytes() {
             occupied if occupied > limit => occupied - limit + limit / HEADROOM_DIVISOR,
             _ => 0,
@@ -125,7 +143,12 @@ impl Offloader {
     }
 
     fn offload_locked(&self, _guard: &MutexGuard<'_, ()>, bytes: u64) -> Result<u64> {
-        let BackupContext { engine, remote, progress, .. } = &*self.context;
+        let BackupContext {
+            engine,
+            remote,
+            progress,
+            ..
+        } = &*self.context;
         // Do not offload while the object store is unreachable, because the files would become unreadable.
         let is_reachable = !progress.lock().is_unreachable;
         // Read the pause count before checking whether the store is detached. A store that detaches from its
@@ -138,7 +161,8 @@ impl Offloader {
         }
         let removable_before = remote.removable_before.load(Ordering::Acquire);
         let mut numbers = engine.segments.numbers();
-        numbers.retain(|number| *number < removable_before && remote.finished_len(*number).is_some());
+        numbers
+            .retain(|number| *number < removable_before && remote.finished_len(*number).is_some());
         let last_uses = remote.usage.lock().last_used.clone();
         numbers.sort_by_key(|number| last_uses.get(number));
         if bytes < u64::MAX {
@@ -151,8 +175,10 @@ impl Offloader {
         // The second pass may also offload the segment metadata that the first pass left.
         for _ in 0..2 {
             let mut total = self.occupied_bytes();
-            let mut total_meta_bytes: u64 =
-                numbers.iter().filter_map(|number| self.offloaded_size(*number)).sum();
+            let mut total_meta_bytes: u64 = numbers
+                .iter()
+                .filter_map(|number| self.offloaded_size(*number))
+                .sum();
             for number in &numbers {
                 let meta_bytes = self.offloaded_size(*number);
                 if freed >= bytes
@@ -165,9 +191,11 @@ impl Offloader {
                 let occupied = self.segment_disk_usage(*number);
                 engine.reserve.with_reserve(|| remote.allow_holes())?;
                 // The segment may have been deleted by compaction in the meantime.
-                let remaining = existing(self.offload_segment(*number, meta_bytes.is_some()))?.unwrap_or(0);
+                let remaining =
+                    existing(self.offload_segment(*number, meta_bytes.is_some()))?.unwrap_or(0);
                 let gained = occupied.saturating_sub(remaining);
-                total_meta_bytes = (total_meta_bytes + remaining).saturating_sub(meta_bytes.unwrap_or(0));
+                total_meta_bytes =
+                    (total_meta_bytes + remaining).saturating_sub(meta_bytes.unwrap_or(0));
                 total = total.saturating_sub(gained);
                 freed += gained;
                 self.offloaded_bytes.fetch_add(gained, Ordering::Relaxed);
@@ -180,17 +208,28 @@ impl Offloader {
     /// Returns true if the object store has all objects of segment `number` right now. After a loss, returns
     /// false for every segment until the backup is being checked, because the manifests may be gone too.
     fn is_in_backup(&self, number: u32) -> Result<bool> {
-        let BackupContext { remote, progress, .. } = &*self.context;
+        let BackupContext {
+            remote, progress, ..
+        } = &*self.context;
         let local = remote.local();
-        let Some(segment) = local.manifest.segments.get(&number) else { return Ok(false) };
+        let Some(segment) = local.manifest.segments.get(&number) else {
+            return Ok(false);
+        };
         let objects: Vec<_> = segment.objects(number).collect();
         let known = progress.lock();
-        if known.is_check_wanted || objects.iter().any(|(name, _)| known.status.lost_objects.contains(name)) {
+        if known.is_check_wanted
+            || objects
+                .iter()
+                .any(|(name, _)| known.status.lost_objects.contains(name))
+        {
             return Ok(false);
         }
         drop(known);
         let lost = in_parallel(&objects, |(name, len)| {
-            Ok(remote.objects.check(name, *len, CheckDepth::Quick)?.map(|_| name.clone()))
+            Ok(remote
+                .objects
+                .check(name, *len, CheckDepth::Quick)?
+                .map(|_| name.clone()))
         });
         // Keep other writers from waiting for the same timeout.
         let lost = lost.inspect_err(|_| progress.lock().is_unreachable |= stop::check().is_ok())?;
@@ -204,7 +243,10 @@ impl Offloader {
     fn detect_offloaded(&self, number: u32) {
         let remote = &self.context.remote;
         let occupied = self.segment_disk_usage(number);
-        if remote.finished_len(number).is_some_and(|len| occupied <= u64::from(len) / META_DIVISOR) {
+        if remote
+            .finished_len(number)
+            .is_some_and(|len| occupied <= u64::from(len) / META_DIVISOR)
+        {
             remote.usage.lock().offloaded.insert(number, occupied);
         }
     }
@@ -220,15 +262,26 @@ impl Offloader {
         remote.usage.lock().offloaded.insert(number, 0);
         let offloaded = if offload_whole_segment || remote.is_meta_missing(number, &file) {
             // Punching past the end of the file tests whether the file system supports holes.
-            file.punch_hole(file.len()?, BLOCK_BYTES.into()).and_then(|()| segments.replace_with_hole(number))
+            file.punch_hole(file.len()?, BLOCK_BYTES.into())
+                .and_then(|()| segments.replace_with_hole(number))
         } else {
-            large_payloads(segments, number)?.into_iter().try_for_each(|payload| {
-                let start = payload.start.next_multiple_of(BLOCK_BYTES);
-                file.punch_hole(start.into(), (payload.end / BLOCK_BYTES * BLOCK_BYTES - start).into())
-            })
+            large_payloads(segments, number)?
+                .into_iter()
+                .try_for_each(|payload| {
+                    let start = payload.start.next_multiple_of(BLOCK_BYTES);
+                    file.punch_hole(
+                        start.into(),
+                        (payload.end / BLOCK_BYTES * BLOCK_BYTES - start).into(),
+                    )
+                })
         };
         let remaining = segments.occupied_bytes(number);
-        remote.usage.lock().offloaded.entry(number).and_modify(|bytes| *bytes = remaining);
+        remote
+            .usage
+            .lock()
+            .offloaded
+            .entry(number)
+            .and_modify(|bytes| *bytes = remaining);
         offloaded.map(|()| remaining).map_err(|error| {
             remote.usage.lock().offloaded.remove(&number);
             if error.errno() != Some(libc::EOPNOTSUPP) {
@@ -244,10 +297,17 @@ impl Offloader {
 
     /// Returns the disk usage of segment `number` if its large payloads are offloaded.
     fn offloaded_size(&self, number: u32) -> Option<u64> {
-        self.context.remote.usage.lock().offloaded.get(&number).copied()
+        self.context
+            .remote
+            .usage
+            .lock()
+            .offloaded
+            .get(&number)
+            .copied()
     }
 
     fn segment_disk_usage(&self, number: u32) -> u64 {
-        self.offloaded_size(number).unwrap_or_else(|| self.context.engine.segments.occupied_bytes(number))
+        self.offloaded_size(number)
+            .unwrap_or_else(|| self.context.engine.segments.occupied_bytes(number))
     }
 }

@@ -10,7 +10,9 @@ use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
 use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS};
-use crate::log::backup_format::{RemoteLog, TailStore, finish_salvage, in_parallel_phase, row_name};
+use crate::log::backup_format::{
+    RemoteLog, TailStore, finish_salvage, in_parallel_phase, row_name,
+};
 use crate::log::codec::Codec;
 use crate::log::disk::{Disk, DiskFile};
 use crate::log::format::position::LogPosition;
@@ -98,7 +100,16 @@ pub fn salvage(
     backup: &BackupDeps,
     mode: RestoreMode,
 ) -> Result<RestoreReport> {
-    restore_with(folder, deps, backup, mode, Losses { are_accepted: true, ..Losses::default() })
+    restore_with(
+        folder,
+        deps,
+        backup,
+        mode,
+        Losses {
+            are_accepted: true,
+            ..Losses::default()
+        },
+    )
 }
 
 fn restore_with(
@@ -113,12 +124,20 @@ fn restore_with(
     let remote = backup.remote_log(&disk, deps)?;
     let objects = &remote.objects;
     if has_drive(&disk) && !remote.local().is_partial {
-        return Err(Error::exists(format!("{} already contains a drive", folder.display())));
+        return Err(Error::exists(format!(
+            "{} already contains a drive",
+            folder.display()
+        )));
     }
     let last_epoch = primaries::last_primary(objects, 0)?.map_or(0, |(last_epoch, _)| last_epoch);
     let newest = primaries::find_newest(objects, last_epoch, None, MAX_DELTAS)?;
     // A gap does not matter for a restore point before it.
-    let is_before_gap = |at| newest.manifest.as_ref().is_some_and(|newest| at <= newest.time);
+    let is_before_gap = |at| {
+        newest
+            .manifest
+            .as_ref()
+            .is_some_and(|newest| at <= newest.time)
+    };
     if !matches!(mode, RestoreMode::Inspect { at: Some(at) } if is_before_gap(at)) {
         losses.add(&newest.lost)?;
     }
@@ -126,16 +145,23 @@ fn restore_with(
     // Check the key and format before fencing the former primary.
     restored_superblock(&target, deps)?;
     if let RestoreMode::Inspect { at: Some(at) } = mode {
-        let found = primaries::manifest_at(objects, &target, at)?.filter(|found| found.index.is_some());
-        target = found
-            .ok_or_else(|| Error::not_found("the backup has no restore point at or before that time"))?;
+        let found =
+            primaries::manifest_at(objects, &target, at)?.filter(|found| found.index.is_some());
+        target = found.ok_or_else(|| {
+            Error::not_found("the backup has no restore point at or before that time")
+        })?;
     }
-    remote.update(|local| (local.is_partial, local.is_detached) = (true, mode != RestoreMode::TakeOver))?;
+    remote.update(|local| {
+        (local.is_partial, local.is_detached) = (true, mode != RestoreMode::TakeOver)
+    })?;
     // Download before claiming the backup, so that a restore that fails leaves the primary able to repair it.
     let mut is_index_lost = download_with(&remote, &target, &losses)?;
     let as_of = if mode == RestoreMode::TakeOver {
-        let marker =
-            EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: false };
+        let marker = EpochMarker {
+            token: remote.local().token,
+            host: backup.host.clone(),
+            is_in_cluster: false,
+        };
         let epoch = primaries::unique_epoch(objects, last_epoch)?;
         primaries::claim(objects, last_epoch, epoch, &marker)?;
         let downloaded = target.entries;
@@ -147,7 +173,10 @@ fn restore_with(
         }
         append_tail(&remote, &target, None)?;
         if let Some(other) = primaries::primary(objects, epoch + 1)? {
-            return Err(Error::conflict(format!("{} is also restoring this backup", other.host)));
+            return Err(Error::conflict(format!(
+                "{} is also restoring this backup",
+                other.host
+            )));
         }
         // Once this epoch has a manifest, anything the former primary still stores is ignored.
         let as_of = target.time;
@@ -165,13 +194,20 @@ fn restore_with(
         append_empty_segment(&disk, &target)?;
     }
     finish(&remote, deps, &target)?;
-    Ok(RestoreReport { as_of, received_bytes: objects.traffic().received_bytes, lost, is_index_lost })
+    Ok(RestoreReport {
+        as_of,
+        received_bytes: objects.traffic().received_bytes,
+        lost,
+        is_index_lost,
+    })
 }
 
 /// Ends a salvaged log with a segment that holds an empty batch. Otherwise recovery would take a damaged
 /// range at the end of the log for a torn write, and would reuse its positions.
 fn append_empty_segment(disk: &Disk, target: &BackupManifest) -> Result<()> {
-    let format = Format { store_id: target.store_id };
+    let format = Format {
+        store_id: target.store_id,
+    };
     let number = target.end.position.segment() + 1;
     let commit = Header {
         kind: RecordKind::Commit,
@@ -184,7 +220,9 @@ fn append_empty_segment(disk: &Disk, target: &BackupManifest) -> Result<()> {
     };
     let file = disk.create(&segments::name(number))?;
     file.write_at(
-        &mut [IoSlice::new(&[format.encode_segment(number, 0), format.encode(&commit)].concat())],
+        &mut [IoSlice::new(
+            &[format.encode_segment(number, 0), format.encode(&commit)].concat(),
+        )],
         0,
     )?;
     file.sync()?;
@@ -199,15 +237,22 @@ fn replace_salvaged(
     epoch: u32,
     lost: &BTreeSet<String>,
 ) -> Result<Vec<(String, u64)>> {
-    let obsolete = target.objects().filter(|(name, _)| lost.contains(name)).collect();
+    let obsolete = target
+        .objects()
+        .filter(|(name, _)| lost.contains(name))
+        .collect();
     target.files.retain(|file| !lost.contains(&file.object));
     for (number, segment) in &mut target.segments {
         let parts: Vec<_> = segment.named_parts(*number).collect();
         for (part, (name, range)) in segment.parts.iter_mut().zip(parts) {
             if lost.contains(&name) {
-                let bytes =
-                    remote.disk.open(&segments::name(*number))?.read_at(range.start.into(), range.len())?;
-                remote.objects.put(&manifest::part_name(epoch, *number, &range), &bytes)?;
+                let bytes = remote
+                    .disk
+                    .open(&segments::name(*number))?
+                    .read_at(range.start.into(), range.len())?;
+                remote
+                    .objects
+                    .put(&manifest::part_name(epoch, *number, &range), &bytes)?;
                 part.epoch = epoch;
             }
         }
@@ -232,10 +277,9 @@ pub(super) fn require_complete(target: Option<BackupManifest>) -> Result<BackupM
 }
 
 fn require_index(target: &BackupManifest) -> Result<&BackedUpIndex> {
-    target
-        .index
-        .as_ref()
-        .ok_or_else(|| Error::not_found("the backup is not complete yet: its server is still uploading"))
+    target.index.as_ref().ok_or_else(|| {
+        Error::not_found("the backup is not complete yet: its server is still uploading")
+    })
 }
 
 /// Returns the superblock for a directory that was filled from `target`.
@@ -243,8 +287,11 @@ fn require_index(target: &BackupManifest) -> Result<&BackedUpIndex> {
 /// # Errors
 /// `Denied` if the drive uses a different encryption key; `Unsupported` if it has a newer format.
 pub(super) fn restored_superblock(target: &BackupManifest, deps: &LogDeps) -> Result<Superblock> {
-    let DecodedSuperblock::Valid(found) = Superblock::decode(&require_index(target)?.superblock) else {
-        return Err(Error::unsupported("the backup was written by another version of Larder"));
+    let DecodedSuperblock::Valid(found) = Superblock::decode(&require_index(target)?.superblock)
+    else {
+        return Err(Error::unsupported(
+            "the backup was written by another version of Larder",
+        ));
     };
     check_key(&found, &Codec::new(deps.key.as_ref()))?;
     Ok(Superblock {
@@ -269,8 +316,8 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     let index = require_index(target)?;
     let previous = remote.local();
     // The index matches the recorded manifest only if the directory has never been opened.
-    let has_index =
-        previous.manifest.index.as_ref() == Some(index) && !disk.path(superblock::FILE_NAME).exists();
+    let has_index = previous.manifest.index.as_ref() == Some(index)
+        && !disk.path(superblock::FILE_NAME).exists();
     let reusable = reusable_segments(&previous.manifest, target);
     // First remove the data that is about to be overwritten from the local state, so that it does not count
     // as present after a crash.
@@ -285,17 +332,28 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     let is_index_lost = !has_index && unless_lost(download_index(remote, &index.files))?.is_none();
     if is_index_lost {
         // The index is derived from the log, so opening the store rebuilds it.
-        std::fs::remove_dir_all(disk.path(index::FOLDER)).map_err(|e| Error::io("remove the index", e))?;
+        std::fs::remove_dir_all(disk.path(index::FOLDER))
+            .map_err(|e| Error::io("remove the index", e))?;
         disk.sync_folder("")?;
     }
-    for file in target.files.iter().filter(|file| !has_file(disk, &file.name, file)) {
+    for file in target
+        .files
+        .iter()
+        .filter(|file| !has_file(disk, &file.name, file))
+    {
         match unless_lost(remote.objects.get(&file.object))? {
-            Some(bytes) => disk.replace(&file.name, &manifest::decompress(&file.object, &bytes)?)?,
+            Some(bytes) => {
+                disk.replace(&file.name, &manifest::decompress(&file.object, &bytes)?)?
+            }
             None => losses.add(std::slice::from_ref(&file.object))?,
         }
     }
     remote.update(|local| local.manifest = target.clone())?;
-    let first_replayed = if is_index_lost { 0 } else { index.complete_to.segment() };
+    let first_replayed = if is_index_lost {
+        0
+    } else {
+        index.complete_to.segment()
+    };
     let replayed: Vec<_> = target.segments.range(first_replayed..).collect();
     let outcome = in_parallel_phase("Restoring metadata", &replayed, |(number, segment)| {
         let file = disk.open(&segments::name(**number))?;
@@ -309,7 +367,9 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     });
     if is_index_lost || !losses.names.lock().is_empty() {
         // If the restore is interrupted, the next attempt must come across the same losses.
-        remote.update(|local| (local.manifest.segments, local.manifest.index) = (BTreeMap::new(), None))?;
+        remote.update(|local| {
+            (local.manifest.segments, local.manifest.index) = (BTreeMap::new(), None)
+        })?;
     }
     outcome.map(|_| is_index_lost)
 }
@@ -340,21 +400,40 @@ fn salvage_parts(
             file.write_at(&mut [IoSlice::new(&bytes)], range.start.into())?;
         }
     }
-    finish_salvage(Format { store_id: target.store_id }, number, file)
+    finish_salvage(
+        Format {
+            store_id: target.store_id,
+        },
+        number,
+        file,
+    )
 }
 
 /// Returns the segment parts of `previous` that can be reused for `target`. Parts are compared by name,
 /// including the epoch, because a former primary may have uploaded bytes that its successor never saw.
-fn reusable_segments(previous: &BackupManifest, target: &BackupManifest) -> BTreeMap<u32, BackedUpSegment> {
+fn reusable_segments(
+    previous: &BackupManifest,
+    target: &BackupManifest,
+) -> BTreeMap<u32, BackedUpSegment> {
     let mut reusable = previous.segments.clone();
     reusable.retain(|number, local| {
-        let Some(wanted) = target.segments.get(number) else { return false };
-        let shared_parts =
-            local.parts.iter().zip(&wanted.parts).take_while(|(local, wanted)| local == wanted).count();
+        let Some(wanted) = target.segments.get(number) else {
+            return false;
+        };
+        let shared_parts = local
+            .parts
+            .iter()
+            .zip(&wanted.parts)
+            .take_while(|(local, wanted)| local == wanted)
+            .count();
         local.parts.truncate(shared_parts);
         // A finished segment may have holes locally, so it cannot be reused as the unfinished last segment,
         // which must have none.
-        if wanted.is_finished { shared_parts == wanted.parts.len() } else { !local.is_finished }
+        if wanted.is_finished {
+            shared_parts == wanted.parts.len()
+        } else {
+            !local.is_finished
+        }
     });
     reusable
 }
@@ -366,7 +445,10 @@ fn download_segments(
     losses: &Losses,
 ) -> Result<()> {
     let disk = &remote.disk;
-    for number in segments::numbers(disk)?.into_iter().filter(|number| !reusable.contains_key(number)) {
+    for number in segments::numbers(disk)?
+        .into_iter()
+        .filter(|number| !reusable.contains_key(number))
+    {
         disk.remove(&segments::name(number))?;
     }
     let mut changed_files = Vec::new();
@@ -375,16 +457,25 @@ fn download_segments(
         let file = existing(disk.open(&name))?.map_or_else(|| disk.create(&name), Ok)?;
         let len = file.len()?;
         let present_len = reusable.get(number).map_or(0, BackedUpSegment::len);
-        let present_len = if len >= present_len.into() { present_len } else { 0 };
+        let present_len = if len >= present_len.into() {
+            present_len
+        } else {
+            0
+        };
         if present_len == segment.len() && len == u64::from(present_len) {
             continue;
         }
         file.truncate(present_len.into())?;
         file.truncate(segment.len().into())?;
-        let parts = segment.named_parts(*number).filter(|(_, range)| range.start >= present_len);
+        let parts = segment
+            .named_parts(*number)
+            .filter(|(_, range)| range.start >= present_len);
         let parts: Vec<_> = parts.filter(|_| !segment.is_finished).collect();
         let downloaded = in_parallel_phase("Restoring the log", &parts, |(name, range)| {
-            file.write_at(&mut [IoSlice::new(&remote.objects.get(name)?)], range.start.into())
+            file.write_at(
+                &mut [IoSlice::new(&remote.objects.get(name)?)],
+                range.start.into(),
+            )
         });
         if unless_lost(downloaded)?.is_none() {
             salvage_parts(remote, target, *number, &file, &parts, losses)?;
@@ -392,7 +483,9 @@ fn download_segments(
         changed_files.push(name);
     }
     // Sync only after all writes, so that the files share one file system journal commit.
-    changed_files.iter().try_for_each(|name| disk.open(name)?.sync())?;
+    changed_files
+        .iter()
+        .try_for_each(|name| disk.open(name)?.sync())?;
     disk.sync_folder(segments::FOLDER)
 }
 
@@ -409,11 +502,16 @@ fn download_index(remote: &RemoteLog, files: &[BackedUpFile]) -> Result<()> {
         written.write_at(&mut [IoSlice::new(&content)], 0)?;
         written.sync()
     })?;
-    folders.iter().try_for_each(|folder| disk.sync_folder(folder))
+    folders
+        .iter()
+        .try_for_each(|folder| disk.sync_folder(folder))
 }
 
 fn has_file(disk: &Disk, name: &str, file: &BackedUpFile) -> bool {
-    disk.read(name).ok().flatten().is_some_and(|content| content_checksum(&content) == file.checksum)
+    disk.read(name)
+        .ok()
+        .flatten()
+        .is_some_and(|content| content_checksum(&content) == file.checksum)
 }
 
 /// Appends the bytes that follow the segment parts of `target`, from its deltas and the WAL tail, to a
@@ -433,7 +531,10 @@ pub(super) fn append_tail(
     let mut write = |end_position: LogPosition, bytes: &[u8]| {
         let name = segments::name(end_position.segment());
         let file = existing(disk.open(&name))?.map_or_else(|| disk.create(&name), Ok)?;
-        file.write_at(&mut [IoSlice::new(bytes)], u64::from(end_position.offset()) - bytes.len() as u64)?;
+        file.write_at(
+            &mut [IoSlice::new(bytes)],
+            u64::from(end_position.offset()) - bytes.len() as u64,
+        )?;
         files.insert(end_position.segment(), file);
         Ok(())
     };
@@ -451,8 +552,10 @@ pub(super) fn append_tail(
             let new = bytes.len().min(row.end.saturating_sub(end.0) as usize);
             let (overlap, new) = bytes.split_at(bytes.len() - new);
             if row.start < end.0 && !end_marks::ends_with(disk, end, overlap)? {
-                return Err(Error::conflict("another server has written to the backup without the database")
-                    .with_hint("start that server first, with --cluster"));
+                return Err(Error::conflict(
+                    "another server has written to the backup without the database",
+                )
+                .with_hint("start that server first, with --cluster"));
             }
             end = LogPosition(row.end);
             write(end, new)
@@ -469,7 +572,10 @@ pub(super) fn append_tail(
 pub(super) fn finish(remote: &RemoteLog, deps: &LogDeps, target: &BackupManifest) -> Result<()> {
     let disk = &remote.disk;
     disk.remove(segments::SYNC_FAILED)?;
-    disk.replace(superblock::FILE_NAME, &restored_superblock(target, deps)?.encode())?;
+    disk.replace(
+        superblock::FILE_NAME,
+        &restored_superblock(target, deps)?.encode(),
+    )?;
     remote.update(|local| {
         local.manifest = target.clone();
         local.is_partial = false;
@@ -479,5 +585,7 @@ pub(super) fn finish(remote: &RemoteLog, deps: &LogDeps, target: &BackupManifest
 /// Returns the error for a gap between the backup and the WAL tail.
 pub(super) fn gap_error() -> Error {
     Error::corrupt("the database is ahead of the backup, and the data in between is missing")
-        .with_hint("use the bucket and prefix that this drive was backed up to, with all of their objects")
+        .with_hint(
+            "use the bucket and prefix that this drive was backed up to, with all of their objects",
+        )
 }

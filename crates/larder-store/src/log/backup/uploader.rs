@@ -44,7 +44,8 @@ const MAX_DELTA_BYTES: usize = 1 << 20;
 /// Pairs of log growth in bytes and index age in nanoseconds. The index is uploaded once both thresholds of
 /// any pair are reached. This limits the work of a restore, which must replay the log written since the index
 /// was uploaded.
-const INDEX_UPLOAD_THRESHOLDS: [(u64, i64); 3] = [(2 << 30, 0), (32 << 20, HOUR_NS), (1, 7 * DAY_NS)];
+const INDEX_UPLOAD_THRESHOLDS: [(u64, i64); 3] =
+    [(2 << 30, 0), (32 << 20, HOUR_NS), (1, 7 * DAY_NS)];
 /// One pruning round deletes at most the size of the backup divided by this.
 const PRUNE_DIVISOR: u64 = 10;
 /// The maximum number of pending deletions processed between two ownership checks. Uploads wait in the
@@ -111,8 +112,14 @@ impl BackupContext {
         backup: BackupDeps,
         tail: Option<Arc<dyn TailStore>>,
     ) -> Self {
-        let deps =
-            Self { engine, remote, backup, tail, progress: Mutex::default(), trusted_clock: OnceLock::new() };
+        let deps = Self {
+            engine,
+            remote,
+            backup,
+            tail,
+            progress: Mutex::default(),
+            trusted_clock: OnceLock::new(),
+        };
         let local = deps.remote.local();
         deps.update_status(&local.manifest);
         if local.is_detached {
@@ -147,7 +154,13 @@ impl BackupContext {
 
     fn trusted_time(&self) -> TrustedTime {
         let now = (self.backup.now)();
-        self.trusted_clock.get().map_or(TrustedTime { earliest: now, latest: now }, |clock| clock())
+        self.trusted_clock.get().map_or(
+            TrustedTime {
+                earliest: now,
+                latest: now,
+            },
+            |clock| clock(),
+        )
     }
 
     /// Returns the number of log bytes that are not in the backup yet.
@@ -164,7 +177,9 @@ impl BackupContext {
     }
 
     fn bytes_since(&self, start: LogPosition) -> u64 {
-        self.engine.segments.bytes_in(start..self.engine.appender.end())
+        self.engine
+            .segments
+            .bytes_in(start..self.engine.appender.end())
     }
 
     /// Updates the status from a stored manifest.
@@ -176,16 +191,19 @@ impl BackupContext {
         status.is_complete = current.index.is_some();
         status.current_bytes = current.bytes();
         status.retained_bytes = current.pending_deletion_bytes();
-        let oldest = current.retained_manifests().min_by_key(|entries| entries.first_time);
+        let oldest = current
+            .retained_manifests()
+            .min_by_key(|entries| entries.first_time);
         let oldest = oldest.unwrap_or(current.entries);
         status.oldest_restore_point = status.is_complete.then_some(oldest.first_time);
     }
 
     /// Records that the object store is confirmed to have everything in the local manifest.
     fn confirm(&self, role: BackupRole) {
-        self.remote
-            .removable_before
-            .store(self.remote.local().manifest.first_unfinished_segment(), Ordering::Release);
+        self.remote.removable_before.store(
+            self.remote.local().manifest.first_unfinished_segment(),
+            Ordering::Release,
+        );
         self.engine.is_behind_backup.store(false, Ordering::Relaxed);
         self.progress.lock().status.role = role;
     }
@@ -218,7 +236,9 @@ impl Uploader {
     /// log, so that the WAL tail can start out empty regardless of what it contained.
     pub(super) fn take_over(&mut self, newest: Option<BackupManifest>) -> Result<()> {
         let context = self.context.clone();
-        let Some(tail) = &context.tail else { return Ok(()) };
+        let Some(tail) = &context.tail else {
+            return Ok(());
+        };
         self.last_epoch = tail.epoch();
         self.adopt(newest, tail.epoch())?;
         self.needs_full_manifest = true;
@@ -234,8 +254,14 @@ impl Uploader {
 
     /// Stops uploading, because the store has detached from its backup.
     pub(super) fn detach(&mut self) {
-        self.context.remote.removable_before.store(u32::MAX, Ordering::Release);
-        self.context.engine.is_behind_backup.store(false, Ordering::Relaxed);
+        self.context
+            .remote
+            .removable_before
+            .store(u32::MAX, Ordering::Release);
+        self.context
+            .engine
+            .is_behind_backup
+            .store(false, Ordering::Relaxed);
         *self.context.progress.lock() = Progress::default();
         self.context.progress.lock().status.role = BackupRole::Detached;
     }
@@ -267,7 +293,10 @@ impl Uploader {
         self.upload_next(Urgency::Now)?;
         self.is_index_wanted |= !self.compacted_segments().is_empty();
         let BackupManifest { index, files, .. } = &mut self.draft.manifest;
-        let all_files = index.iter_mut().flat_map(|index| &mut index.files).chain(files);
+        let all_files = index
+            .iter_mut()
+            .flat_map(|index| &mut index.files)
+            .chain(files);
         for file in all_files.filter(|file| lost.contains(&file.object)) {
             file.checksum = 0;
             self.is_index_wanted = true;
@@ -294,7 +323,10 @@ impl Uploader {
             return appender.end();
         }
         // The backup may already be ahead of the WAL tail.
-        appender.durable_end().max(self.draft.manifest.end.position).max(self.draft.uploaded_end())
+        appender
+            .durable_end()
+            .max(self.draft.manifest.end.position)
+            .max(self.draft.uploaded_end())
     }
 
     fn record_outcome<T>(&self, outcome: Result<T>) -> Result<T> {
@@ -316,8 +348,11 @@ impl Uploader {
         let log_end = self.uploadable_end();
         let mut progress = context.progress.lock();
         let uploaded_end = progress.end;
-        let unsent_since =
-            if log_end > uploaded_end { Some(*progress.unsent_since.get_or_insert(now)) } else { None };
+        let unsent_since = if log_end > uploaded_end {
+            Some(*progress.unsent_since.get_or_insert(now))
+        } else {
+            None
+        };
         let has_failed = progress.status.error.is_some();
         drop(progress);
         // Upload right away at startup, because data left by an earlier process may be arbitrarily old.
@@ -331,23 +366,37 @@ impl Uploader {
         }
         let interval_ns = context.backup.settings.interval_ns;
         let is_late = unsent_since.is_some_and(|unsent_since| {
-            has_elapsed(unsent_since, (interval_ns - UPLOAD_MARGIN_NS).max(interval_ns / 2), now)
+            has_elapsed(
+                unsent_since,
+                (interval_ns - UPLOAD_MARGIN_NS).max(interval_ns / 2),
+                now,
+            )
         });
         let has_backlog = log_end.segment() > uploaded_end.segment()
             || context.remote.uploads.requested_end() > uploaded_end
             || context.tail.is_some() && context.unsent_bytes() >= TAIL_UPLOAD_THRESHOLD_BYTES;
-        let is_urgent =
-            is_late || has_backlog || is_first_attempt || context.is_tail_down() || urgency == Urgency::Now;
-        let files = self.draft.changed_files(&context.remote, &context.backup.settings.files)?;
+        let is_urgent = is_late
+            || has_backlog
+            || is_first_attempt
+            || context.is_tail_down()
+            || urgency == Urgency::Now;
+        let files = self
+            .draft
+            .changed_files(&context.remote, &context.backup.settings.files)?;
         let is_log_due = is_urgent && log_end > self.draft.manifest.end.position;
-        let is_due = is_log_due || self.needs_full_manifest || !files.is_empty() || self.is_index_due(now);
+        let is_due =
+            is_log_due || self.needs_full_manifest || !files.is_empty() || self.is_index_due(now);
         // After a failure, probe with a cheap request first. A full attempt reads and encrypts data and may
         // take a checkpoint.
         if has_failed || !is_due && has_elapsed(self.last_primary_check, interval_ns, now) {
             self.check_not_fenced()?;
         }
         if urgency == Urgency::Now
-            || has_elapsed(self.last_marker_check, INTERVALS_PER_MARKER_CHECK * interval_ns, now)
+            || has_elapsed(
+                self.last_marker_check,
+                INTERVALS_PER_MARKER_CHECK * interval_ns,
+                now,
+            )
         {
             self.check_own_marker()?;
         }
@@ -382,7 +431,9 @@ impl Uploader {
         let local = remote.local();
         let known_epoch = self.last_epoch.max(local.manifest.entries.epoch);
         self.last_epoch = match primaries::last_primary(&remote.objects, known_epoch)? {
-            Some((_, Some(primary))) if primary.token != local.token => return Err(self.replaced_by(primary)),
+            Some((_, Some(primary))) if primary.token != local.token => {
+                return Err(self.replaced_by(primary));
+            }
             // The lost marker may have been another server's.
             Some((last, None)) if last > known_epoch => {
                 return Err(primaries::lost_error(&[primaries::marker_name(last)]));
@@ -400,7 +451,11 @@ impl Uploader {
         // Until the store has been reached, an empty one is more likely the wrong store than an emptied one.
         let was_confirmed = context.role() == BackupRole::Primary;
         let local = context.remote.local();
-        let own = if was_confirmed { &self.draft.manifest } else { &local.manifest };
+        let own = if was_confirmed {
+            &self.draft.manifest
+        } else {
+            &local.manifest
+        };
         let number = |manifest: &BackupManifest| (manifest.entries.epoch, manifest.entries.last);
         let is_older = newest.manifest.as_ref().map_or((0, 0), number) < number(own);
         let was_emptied = was_confirmed && is_older && self.last_epoch >= own.entries.epoch;
@@ -413,7 +468,14 @@ impl Uploader {
         {
             return Err(context.report_stale_directory());
         }
-        self.adopt(if is_older { Some(own.clone()) } else { newest.manifest }, epoch)?;
+        self.adopt(
+            if is_older {
+                Some(own.clone())
+            } else {
+                newest.manifest
+            },
+            epoch,
+        )?;
         self.needs_full_manifest = true;
         context.report_loss(&newest.lost);
         Ok(())
@@ -432,9 +494,13 @@ impl Uploader {
     /// from this directory's own manifest. The other server's objects are never deleted, because they may be
     /// the only copy of its changes.
     pub(super) fn reclaim(&mut self) -> Result<()> {
-        let Some((last_epoch, own)) = claims::plan_reclaim(&self.context.remote)? else { return Ok(()) };
+        let Some((last_epoch, own)) = claims::plan_reclaim(&self.context.remote)? else {
+            return Ok(());
+        };
         if self.context.end_mark(own.end.position)? != Some(own.end) {
-            return Err(Error::conflict("cannot reclaim the backup: this data directory is an old copy"));
+            return Err(Error::conflict(
+                "cannot reclaim the backup: this data directory is an old copy",
+            ));
         }
         self.last_epoch = last_epoch;
         let next = self.claim_next_epoch()?;
@@ -453,8 +519,17 @@ impl Uploader {
     }
 
     fn marker(&self) -> EpochMarker {
-        let BackupContext { remote, backup, tail, .. } = &*self.context;
-        EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: tail.is_some() }
+        let BackupContext {
+            remote,
+            backup,
+            tail,
+            ..
+        } = &*self.context;
+        EpochMarker {
+            token: remote.local().token,
+            host: backup.host.clone(),
+            is_in_cluster: tail.is_some(),
+        }
     }
 
     /// Adopts `newest` as the current manifest, provided that the local log extends it.
@@ -462,7 +537,10 @@ impl Uploader {
         let context = &self.context;
         let local = context.remote.local();
         let store_id = context.engine.segments.format().store_id;
-        let current = newest.unwrap_or_else(|| BackupManifest { store_id, ..BackupManifest::default() });
+        let current = newest.unwrap_or_else(|| BackupManifest {
+            store_id,
+            ..BackupManifest::default()
+        });
         let is_empty = current.segments.is_empty();
         if current.store_id != store_id {
             return Err(other_drive_error());
@@ -477,10 +555,11 @@ impl Uploader {
             return Err(context.report_stale_directory());
         }
         if current.id() != local.manifest.id() {
-            context
-                .engine
-                .reserve
-                .with_reserve(|| context.remote.update(|local| local.manifest = current.clone()))?;
+            context.engine.reserve.with_reserve(|| {
+                context
+                    .remote
+                    .update(|local| local.manifest = current.clone())
+            })?;
         }
         context.update_status(&current);
         context.confirm(BackupRole::Primary);
@@ -511,27 +590,49 @@ impl Uploader {
     /// Returns the finished segments that compaction has deleted.
     fn compacted_segments(&self) -> BTreeSet<u32> {
         let segments = &self.context.engine.segments;
-        let kept: BTreeSet<u32> = segments.numbers().into_iter().chain(segments.missing()).collect();
-        let finished = self.draft.manifest.segments.iter().filter(|(_, segment)| segment.is_finished);
-        finished.map(|(number, _)| *number).filter(|number| !kept.contains(number)).collect()
+        let kept: BTreeSet<u32> = segments
+            .numbers()
+            .into_iter()
+            .chain(segments.missing())
+            .collect();
+        let finished = self
+            .draft
+            .manifest
+            .segments
+            .iter()
+            .filter(|(_, segment)| segment.is_finished);
+        finished
+            .map(|(number, _)| *number)
+            .filter(|number| !kept.contains(number))
+            .collect()
     }
 
     fn is_index_due(&self, now: Timestamp) -> bool {
         let engine = &self.context.engine;
-        if self.context.is_tail_down() || engine.check_complete().and_then(|()| engine.check_index()).is_err()
+        if self.context.is_tail_down()
+            || engine
+                .check_complete()
+                .and_then(|()| engine.check_index())
+                .is_err()
         {
             return false;
         }
-        let Some(index) = &self.draft.manifest.index else { return true };
+        let Some(index) = &self.draft.manifest.index else {
+            return true;
+        };
         let log_growth = self.context.bytes_since(index.complete_to);
         // Also upload the index if a restore would have to replay a finished segment without a metadata
         // object, such as a segment of small files, because it would have to download that whole segment.
-        let mut replayed = self.draft.manifest.segments.range(index.complete_to.segment()..);
+        let mut replayed = self
+            .draft
+            .manifest
+            .segments
+            .range(index.complete_to.segment()..);
         self.is_index_wanted
             || replayed.any(|(_, segment)| segment.is_finished && segment.meta.is_none())
-            || INDEX_UPLOAD_THRESHOLDS
-                .iter()
-                .any(|(bytes, ns)| log_growth >= *bytes && (*ns == 0 || has_elapsed(index.time, *ns, now)))
+            || INDEX_UPLOAD_THRESHOLDS.iter().any(|(bytes, ns)| {
+                log_growth >= *bytes && (*ns == 0 || has_elapsed(index.time, *ns, now))
+            })
             || log_growth > 0
                 && has_elapsed(index.time, HOUR_NS, now)
                 && !self.compacted_segments().is_empty()
@@ -541,7 +642,9 @@ impl Uploader {
     fn prepare_entry(&mut self, files: &[(String, Vec<u8>)], now: Timestamp) -> Result<()> {
         let context = self.context.clone();
         let BackupContext { engine, remote, .. } = &*context;
-        let unsent = engine.segments.ranges(self.draft.uploaded_end()..self.uploadable_end())?;
+        let unsent = engine
+            .segments
+            .ranges(self.draft.uploaded_end()..self.uploadable_end())?;
         // When far behind, store a manifest after each segment, so that the segment can be offloaded and is
         // never uploaded twice.
         let limit = unsent.first().filter(|_| unsent.len() > 2);
@@ -549,24 +652,34 @@ impl Uploader {
         let is_index_due = limit.is_none() && self.is_index_due(now);
         // If the disk is full, skip the index but still upload the log, because that allows space to be
         // freed.
-        let snapshot =
-            match is_index_due.then(|| IndexSnapshot::take(engine, self.compacted_segments())).transpose() {
-                Err(error) if error.kind().is_full() && !unsent.is_empty() => None,
-                taken => taken?,
-            };
+        let snapshot = match is_index_due
+            .then(|| IndexSnapshot::take(engine, self.compacted_segments()))
+            .transpose()
+        {
+            Err(error) if error.kind().is_full() && !unsent.is_empty() => None,
+            taken => taken?,
+        };
         let position = limit.unwrap_or_else(|| self.uploadable_end());
         if position > engine.appender.durable_end() {
             engine.appender.wait_on_disk(position)?;
         }
         // Rewrite a zeroed header before uploading it. Otherwise the backup would store the zeros, and scrubs
         // would skip the segment as offloaded.
-        for (number, range) in engine.segments.ranges(self.draft.uploaded_end()..position)? {
+        for (number, range) in engine
+            .segments
+            .ranges(self.draft.uploaded_end()..position)?
+        {
             if range.start == 0 {
-                ensure_segment_header(engine.segments.format(), number, &*engine.segments.file(number)?)?;
+                ensure_segment_header(
+                    engine.segments.format(),
+                    number,
+                    &*engine.segments.file(number)?,
+                )?;
             }
         }
-        let end_mark =
-            context.end_mark(position)?.ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
+        let end_mark = context
+            .end_mark(position)?
+            .ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
         let current = &mut self.draft.manifest;
         let len = (position.0 - current.end.position.0) as usize;
         self.needs_full_manifest |= snapshot.is_some()
@@ -577,12 +690,20 @@ impl Uploader {
         if !self.needs_full_manifest {
             let bytes = engine.segments.read_exact(current.end.position, len)?;
             current.apply_delta(now, end_mark, &bytes);
-            self.pending_entry =
-                Some(manifest::encode(&BackupEntry::Delta { time: now, end: end_mark, bytes }));
+            self.pending_entry = Some(manifest::encode(&BackupEntry::Delta {
+                time: now,
+                end: end_mark,
+                bytes,
+            }));
             return Ok(());
         }
-        let max_part_bytes = if context.tail.is_some() { MAX_TAIL_PART_BYTES } else { MAX_PART_BYTES };
-        self.draft.upload_log(&engine.segments, remote, position, max_part_bytes)?;
+        let max_part_bytes = if context.tail.is_some() {
+            MAX_TAIL_PART_BYTES
+        } else {
+            MAX_PART_BYTES
+        };
+        self.draft
+            .upload_log(&engine.segments, remote, position, max_part_bytes)?;
         self.draft.upload_files(remote, files)?;
         if let Some(snapshot) = snapshot {
             // Trigger a rebuild if the index is damaged. Otherwise no manifest could ever be stored again.
@@ -591,27 +712,51 @@ impl Uploader {
                 .inspect_err(|error| engine.report_index_error(error))?;
             self.is_index_wanted = false;
         }
-        let ManifestDraft { manifest: current, obsolete, epoch, .. } = &mut self.draft;
+        let ManifestDraft {
+            manifest: current,
+            obsolete,
+            epoch,
+            ..
+        } = &mut self.draft;
         current.end = end_mark;
-        current.advance(*epoch, now, context.trusted_time().latest, std::mem::take(obsolete));
+        current.advance(
+            *epoch,
+            now,
+            context.trusted_time().latest,
+            std::mem::take(obsolete),
+        );
         current.delta_bytes.clear();
-        self.pending_entry = Some(manifest::encode(&BackupEntry::Manifest(Box::new(current.clone()))));
+        self.pending_entry = Some(manifest::encode(&BackupEntry::Manifest(Box::new(
+            current.clone(),
+        ))));
         self.needs_full_manifest = false;
         Ok(())
     }
 
     /// Stores the pending entry.
     fn store_entry(&mut self) -> Result<()> {
-        let is_full_manifest = self.draft.manifest.entries.first == self.draft.manifest.entries.last;
+        let is_full_manifest =
+            self.draft.manifest.entries.first == self.draft.manifest.entries.last;
         if is_full_manifest {
             self.check_own_marker()?;
         }
         self.check_not_fenced()?;
-        let BackupContext { engine, remote, tail, .. } = &*self.context;
+        let BackupContext {
+            engine,
+            remote,
+            tail,
+            ..
+        } = &*self.context;
         let current = &self.draft.manifest;
-        primaries::store_entry(&remote.objects, current, self.pending_entry.as_deref().unwrap_or_default())?;
+        primaries::store_entry(
+            &remote.objects,
+            current,
+            self.pending_entry.as_deref().unwrap_or_default(),
+        )?;
         if is_full_manifest {
-            engine.reserve.with_reserve(|| remote.update(|local| local.manifest = current.clone()))?;
+            engine
+                .reserve
+                .with_reserve(|| remote.update(|local| local.manifest = current.clone()))?;
         }
         self.pending_entry = None;
         self.context.update_status(current);
@@ -629,7 +774,11 @@ impl Uploader {
             return Ok(());
         }
         if self.left_to_prune == 0
-            && has_elapsed(self.draft.manifest.last_pruned, DAY_NS, (self.context.backup.now)())
+            && has_elapsed(
+                self.draft.manifest.last_pruned,
+                DAY_NS,
+                (self.context.backup.now)(),
+            )
         {
             self.begin_pruning(false)?;
         }
@@ -665,7 +814,8 @@ impl Uploader {
             }
         }
         for batch in names.chunks(PRUNE_BATCH_SIZE) {
-            self.check_own_marker().and_then(|()| self.check_not_fenced())?;
+            self.check_own_marker()
+                .and_then(|()| self.check_not_fenced())?;
             in_parallel(batch, |name| self.context.remote.objects.delete(name))?;
         }
         Ok(!names.is_empty())
@@ -678,15 +828,25 @@ impl Uploader {
         let trusted_now = self.context.trusted_time().earliest;
         let retention_ns = self.context.backup.settings.retention_ns;
         let age_ns = |deletion: &PendingDeletion| trusted_now.0.saturating_sub(deletion.time.0);
-        let is_thinned =
-            |deletion: &PendingDeletion| deletion.is_interim() && age_ns(deletion) >= THINNING_AGE_NS;
+        let is_thinned = |deletion: &PendingDeletion| {
+            deletion.is_interim() && age_ns(deletion) >= THINNING_AGE_NS
+        };
         let is_expired =
             |deletion: &&PendingDeletion| age_ns(deletion) >= retention_ns || is_thinned(deletion);
         self.left_to_prune = 0;
         let pending = &self.draft.manifest.pending_deletions;
-        let oldest = pending.iter().find(|deletion| !is_thinned(deletion)).or(pending.first());
+        let oldest = pending
+            .iter()
+            .find(|deletion| !is_thinned(deletion))
+            .or(pending.first());
         let has_expired = oldest.is_some_and(|deletion| age_ns(deletion) >= retention_ns);
-        if !has_expired && pending.iter().filter(|deletion| is_thinned(deletion)).count() < MIN_THINNED {
+        if !has_expired
+            && pending
+                .iter()
+                .filter(|deletion| is_thinned(deletion))
+                .count()
+                < MIN_THINNED
+        {
             return Ok(());
         }
         if self.draft.epoch == 0 {
@@ -694,7 +854,10 @@ impl Uploader {
             self.upload_next(Urgency::Now)?;
         }
         self.draft.manifest.last_pruned = now;
-        self.draft.manifest.pending_deletions.sort_by_key(|deletion| !is_thinned(deletion));
+        self.draft
+            .manifest
+            .pending_deletions
+            .sort_by_key(|deletion| !is_thinned(deletion));
         self.needs_full_manifest = true;
         self.upload_next(Urgency::Now)?;
         let current = &self.draft.manifest;
@@ -708,7 +871,11 @@ impl Uploader {
             if bytes > limit {
                 break;
             }
-            bytes += if is_thinned(deletion) { 0 } else { deletion.bytes };
+            bytes += if is_thinned(deletion) {
+                0
+            } else {
+                deletion.bytes
+            };
             self.left_to_prune += 1;
         }
         Ok(())
@@ -724,9 +891,12 @@ impl Uploader {
             .iter()
             .flat_map(|deletion| deletion.names())
             .collect();
-        let ownership_check = self.check_own_marker().and_then(|()| self.check_not_fenced());
+        let ownership_check = self
+            .check_own_marker()
+            .and_then(|()| self.check_not_fenced());
         let objects = &self.context.remote.objects;
-        let deleted = ownership_check.and_then(|()| in_parallel(&names, |name| objects.delete(name)));
+        let deleted =
+            ownership_check.and_then(|()| in_parallel(&names, |name| objects.delete(name)));
         // This error is not shown in the status, because a bucket that forbids deletion is still a valid
         // backup. The next round retries.
         deleted.inspect_err(|_| self.left_to_prune = 0)?;
@@ -739,7 +909,12 @@ impl Uploader {
     /// Checks that this epoch's marker still exists. If it is lost, writes it again and requests a check of
     /// all objects, because the whole bucket may have been emptied.
     fn check_own_marker(&mut self) -> Result<()> {
-        let BackupContext { engine, remote, backup, .. } = &*self.context.clone();
+        let BackupContext {
+            engine,
+            remote,
+            backup,
+            ..
+        } = &*self.context.clone();
         let name = primaries::marker_name(self.last_epoch);
         if self.last_epoch == 0 {
             return Ok(());
@@ -756,7 +931,12 @@ impl Uploader {
                     return Err(other_drive_error());
                 }
                 self.context.report_loss(&[name]);
-                primaries::claim(&remote.objects, self.last_epoch - 1, self.last_epoch, &self.marker())?;
+                primaries::claim(
+                    &remote.objects,
+                    self.last_epoch - 1,
+                    self.last_epoch,
+                    &self.marker(),
+                )?;
             }
         }
         self.last_marker_check = (backup.now)();

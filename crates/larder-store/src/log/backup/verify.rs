@@ -54,7 +54,11 @@ struct LostPart {
 
 impl LostPart {
     fn new(number: u32, (name, range): (String, Range<u32>), loss: Loss) -> Self {
-        Self { name, span: LogPosition::new(number, range.start)..LogPosition::new(number, range.end), loss }
+        Self {
+            name,
+            span: LogPosition::new(number, range.start)..LogPosition::new(number, range.end),
+            loss,
+        }
     }
 }
 
@@ -69,29 +73,60 @@ impl Check {
         if context.role() == BackupRole::Primary {
             report.repaired = uploader.lock().repair_entries()?;
         }
-        let remaining = context.remote.local().manifest.segments.keys().copied().collect();
+        let remaining = context
+            .remote
+            .local()
+            .manifest
+            .segments
+            .keys()
+            .copied()
+            .collect();
         let mut progress = context.progress.lock();
         progress.is_check_wanted = false;
         let suspects = progress.status.lost_objects.clone();
-        Ok(Self { depth, suspects, remaining, lost_parts: Vec::new(), report })
+        Ok(Self {
+            depth,
+            suspects,
+            remaining,
+            lost_parts: Vec::new(),
+            report,
+        })
     }
 
     /// Checks and repairs the next segment. Returns its size in bytes, or `None` if no segments are left.
-    pub(super) fn step(&mut self, context: &BackupContext, offloader: &Offloader) -> Result<Option<u64>> {
-        let Some(number) = self.remaining.last().copied() else { return Ok(None) };
-        let segment = context.remote.local().manifest.segments.get(&number).cloned().unwrap_or_default();
+    pub(super) fn step(
+        &mut self,
+        context: &BackupContext,
+        offloader: &Offloader,
+    ) -> Result<Option<u64>> {
+        let Some(number) = self.remaining.last().copied() else {
+            return Ok(None);
+        };
+        let segment = context
+            .remote
+            .local()
+            .manifest
+            .segments
+            .get(&number)
+            .cloned()
+            .unwrap_or_default();
         let lost = self.find_lost(context, segment.objects(number).collect())?;
         if !lost.is_empty() {
             let _pause = offloader.pause();
             // Compaction may have deleted the segment.
             let repaired = existing(repair(context, number, &segment, &lost))?.unwrap_or_default();
-            for part in segment.named_parts(number).filter(|(name, _)| !repaired.contains(name)) {
+            for part in segment
+                .named_parts(number)
+                .filter(|(name, _)| !repaired.contains(name))
+            {
                 if let Some(loss) = lost.get(&part.0) {
                     self.lost_parts.push(LostPart::new(number, part, *loss));
                 }
             }
             self.report.repaired += repaired.len() as u64;
-            self.report.damaged.extend(lost.into_keys().filter(|name| !repaired.contains(name)));
+            self.report
+                .damaged
+                .extend(lost.into_keys().filter(|name| !repaired.contains(name)));
         }
         self.remaining.pop();
         Ok(Some(segment.len().into()))
@@ -105,22 +140,36 @@ impl Check {
     ) -> Result<VerifyReport> {
         let remote = &context.remote;
         quarantine(context, &self.lost_parts)?;
-        let files =
-            remote.local().manifest.all_files().map(|file| (file.object.clone(), file.bytes)).collect();
+        let files = remote
+            .local()
+            .manifest
+            .all_files()
+            .map(|file| (file.object.clone(), file.bytes))
+            .collect();
         let lost_files = self.find_lost(context, files)?;
         let mut report = self.report.clone();
         report.damaged.extend(lost_files.into_keys());
         let is_primary = context.role() == BackupRole::Primary;
         if is_primary && !report.damaged.is_empty() {
             uploader.lock().replace_objects(&report.damaged)?;
-            let needed: BTreeSet<String> = remote.local().manifest.objects().map(|(name, _)| name).collect();
-            report.repaired += report.damaged.extract_if(.., |name| !needed.contains(name)).count() as u64;
+            let needed: BTreeSet<String> = remote
+                .local()
+                .manifest
+                .objects()
+                .map(|(name, _)| name)
+                .collect();
+            report.repaired += report
+                .damaged
+                .extract_if(.., |name| !needed.contains(name))
+                .count() as u64;
         }
         if is_primary {
             // A damaged backup is checked again after a restart, which brings the damage back into the
             // status.
             let time = report.damaged.is_empty().then(|| (context.backup.now)());
-            remote.objects.put(LAST_CHECK, &manifest::encode(&(remote.local().token, time)))?;
+            remote
+                .objects
+                .put(LAST_CHECK, &manifest::encode(&(remote.local().token, time)))?;
         }
         report.damaged.sort();
         let lost_objects = &mut context.progress.lock().status.lost_objects;
@@ -136,7 +185,11 @@ impl Check {
         objects: Vec<(String, u64)>,
     ) -> Result<BTreeMap<String, Loss>> {
         let losses = in_parallel(&objects, |(name, len)| {
-            let depth = if self.suspects.contains(name) { CheckDepth::Full } else { self.depth };
+            let depth = if self.suspects.contains(name) {
+                CheckDepth::Full
+            } else {
+                self.depth
+            };
             context.remote.objects.check(name, *len, depth)
         })?;
         let mut lost = BTreeMap::new();
@@ -144,7 +197,12 @@ impl Check {
             self.report.objects += 1;
             self.report.bytes += len;
             if let Some(loss) = loss {
-                context.progress.lock().status.lost_objects.insert(name.clone());
+                context
+                    .progress
+                    .lock()
+                    .status
+                    .lost_objects
+                    .insert(name.clone());
                 self.suspects.insert(name.clone());
                 lost.insert(name, loss);
             }
@@ -155,15 +213,21 @@ impl Check {
 
 /// Returns the time at which this data directory last found the backup intact.
 pub(super) fn last_check(context: &BackupContext) -> Result<Option<Timestamp>> {
-    let found = primaries::look_up::<([u8; 16], Option<Timestamp>)>(&context.remote.objects, LAST_CHECK)?;
-    Ok(found.ok().filter(|(token, _)| *token == context.remote.local().token).and_then(|(_, time)| time))
+    let found =
+        primaries::look_up::<([u8; 16], Option<Timestamp>)>(&context.remote.objects, LAST_CHECK)?;
+    Ok(found
+        .ok()
+        .filter(|(token, _)| *token == context.remote.local().token)
+        .and_then(|(_, time)| time))
 }
 
 /// If chunk `id` is unreadable because the backup has lost an object, quarantines all chunks that were lost
 /// with that object.
 pub(super) fn quarantine_lost_with(context: &BackupContext, id: &ChunkId) -> Result<()> {
     let BackupContext { engine, remote, .. } = context;
-    let Some(location) = engine.location(id)? else { return Ok(()) };
+    let Some(location) = engine.location(id)? else {
+        return Ok(());
+    };
     let (start, len) = (location.position, location.record_bytes() as u32);
     // Rule out other causes with a small request, before reading whole objects.
     match remote.read(start, len) {
@@ -171,12 +235,20 @@ pub(super) fn quarantine_lost_with(context: &BackupContext, id: &ChunkId) -> Res
         read => return read.map(drop),
     }
     let number = start.segment();
-    let segment = remote.local().manifest.segments.get(&number).cloned().unwrap_or_default();
+    let segment = remote
+        .local()
+        .manifest
+        .segments
+        .get(&number)
+        .cloned()
+        .unwrap_or_default();
     let mut lost = Vec::new();
     for (name, range) in segment.named_parts(number) {
         if range.start < start.offset() + len
             && start.offset() < range.end
-            && let Some(loss) = remote.objects.check(&name, range.len() as u64, CheckDepth::Full)?
+            && let Some(loss) = remote
+                .objects
+                .check(&name, range.len() as u64, CheckDepth::Full)?
         {
             context.report_loss(std::slice::from_ref(&name));
             lost.push(LostPart::new(number, (name, range), loss));
@@ -192,22 +264,38 @@ fn quarantine(context: &BackupContext, lost: &[LostPart]) -> Result<()> {
     if lost.is_empty() {
         return Ok(());
     }
-    for number in lost.iter().map(|part| part.span.start.segment()).collect::<BTreeSet<u32>>() {
-        existing(engine.segments.file(number).and_then(|file| remote.salvage_meta(number, &file)))?;
+    for number in lost
+        .iter()
+        .map(|part| part.span.start.segment())
+        .collect::<BTreeSet<u32>>()
+    {
+        existing(
+            engine
+                .segments
+                .file(number)
+                .and_then(|file| remote.salvage_meta(number, &file)),
+        )?;
     }
     let by_start: BTreeMap<LogPosition, &LostPart> =
         lost.iter().map(|part| (part.span.start, part)).collect();
     let log = Maintenance::for_quarantine(engine);
     log.for_each_chunk(CHUNK, |(id, _, slot)| {
-        let Slot::Chunk(location) = Slot::decode(&slot)? else { return Ok(()) };
+        let Slot::Chunk(location) = Slot::decode(&slot)? else {
+            return Ok(());
+        };
         let end = LogPosition(location.position.0 + location.record_bytes());
-        let part = by_start.range(..end).next_back().filter(|(_, part)| part.span.end > location.position);
+        let part = by_start
+            .range(..end)
+            .next_back()
+            .filter(|(_, part)| part.span.end > location.position);
         let Some((_, part)) = part else { return Ok(()) };
         // An emptied bucket must not cost one request per chunk.
         let is_gone = part.loss == Loss::Missing
             && part.span.start <= location.position
             && end <= part.span.end
-            && engine.segments.is_offloaded(location.position, location.stored_len);
+            && engine
+                .segments
+                .is_offloaded(location.position, location.stored_len);
         let read = if is_gone {
             Err(primaries::lost_error(std::slice::from_ref(&part.name)))
         } else {
@@ -239,7 +327,9 @@ fn repair(
         return Ok(repaired);
     }
     for part in segment.named_parts(number) {
-        let Some(loss) = lost.get(&part.0) else { continue };
+        let Some(loss) = lost.get(&part.0) else {
+            continue;
+        };
         // The intact frames of a damaged object may be the only copy of offloaded chunks, including chunks
         // that only older restore points need.
         if *loss == Loss::Damaged && segment.is_finished && remote.local().has_holes {
@@ -255,7 +345,9 @@ fn repair(
             repaired.push(name);
         }
     }
-    let meta = segment.meta.map(|(epoch, _)| manifest::meta_name(epoch, number));
+    let meta = segment
+        .meta
+        .map(|(epoch, _)| manifest::meta_name(epoch, number));
     if let Some(name) = meta.filter(|name| lost.contains_key(name))
         && let Some(meta) = encode_segment_meta(segments, number).ok().flatten()
     {
@@ -272,7 +364,9 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
     let local = remote.local();
     let mut lost = Vec::new();
     for (number, segment) in local.manifest.segments.iter().filter(|_| local.has_holes) {
-        let Some(file) = existing(engine.segments.file(*number))? else { continue };
+        let Some(file) = existing(engine.segments.file(*number))? else {
+            continue;
+        };
         let has_meta = remote.salvage_meta(*number, &file)?;
         let parts: Vec<_> = segment.named_parts(*number).collect();
         let losses = in_parallel(&parts, |part| {
@@ -303,10 +397,15 @@ fn is_intact(context: &BackupContext, number: u32, range: &Range<u32>) -> Result
     let is_needed = |header: &Header| {
         header.kind != RecordKind::Chunk
             || engine.check_complete().is_err()
-            || existing(engine.require_location(&header.id))
-                .map_or(true, |location| location == Some(RecordLocation::from_header(header)))
+            || existing(engine.require_location(&header.id)).map_or(true, |location| {
+                location == Some(RecordLocation::from_header(header))
+            })
     };
-    let mut records =
-        RecordReader::open(&engine.segments, LogPosition::first_in(number)..engine.appender.end())?;
-    Ok(records.is_intact(Some(range.end), |header| header.end().offset() > range.start && is_needed(header)))
+    let mut records = RecordReader::open(
+        &engine.segments,
+        LogPosition::first_in(number)..engine.appender.end(),
+    )?;
+    Ok(records.is_intact(Some(range.end), |header| {
+        header.end().offset() > range.start && is_needed(header)
+    }))
 }

@@ -59,7 +59,11 @@ pub trait TailStore: Send + Sync {
     fn is_available(&self) -> bool;
 
     /// Calls `visit` for each row that ends after `position`, in order.
-    fn for_each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()>;
+    fn for_each_row(
+        &self,
+        position: u64,
+        visit: &mut dyn FnMut(TailRow) -> Result<()>,
+    ) -> Result<()>;
 
     /// Deletes all rows, once the backup contains everything. The next row starts at `position`.
     fn reset(&self, position: u64) -> Result<()>;

@@ -57,9 +57,19 @@ pub(crate) struct EncryptedObjects {
 }
 
 impl EncryptedObjects {
-    pub(crate) fn new(objects: Arc<dyn ObjectStore>, key: &[u8; 32], random: fn(&mut [u8])) -> Self {
+    pub(crate) fn new(
+        objects: Arc<dyn ObjectStore>,
+        key: &[u8; 32],
+        random: fn(&mut [u8]),
+    ) -> Self {
         let cipher = PartCipher(blake3::derive_key("larder 2026 copy of the log", key));
-        Self { objects, cipher, random, traffic: Mutex::default(), is_abandoned: AtomicBool::new(false) }
+        Self {
+            objects,
+            cipher,
+            random,
+            traffic: Mutex::default(),
+            is_abandoned: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn traffic(&self) -> TrafficStats {
@@ -111,15 +121,20 @@ impl EncryptedObjects {
     /// Like [`EncryptedObjects::get`], but reads only the given non-empty range of an object with `len`
     /// plaintext bytes.
     pub(crate) fn get_range(&self, name: &str, len: usize, part: Range<usize>) -> Result<Vec<u8>> {
-        self.find_range(name, len, part)?.ok_or_else(|| missing_error(name))
+        self.find_range(name, len, part)?
+            .ok_or_else(|| missing_error(name))
     }
 
     /// Checks an object that should have `len` plaintext bytes. Returns `None` if it is intact.
     pub(crate) fn check(&self, name: &str, len: u64, depth: CheckDepth) -> Result<Option<Loss>> {
         let len = len as usize;
         let is_complete = match depth {
-            CheckDepth::Quick => self.find_range(name, len, len - 1..len).map(|found| found.map(|_| true)),
-            CheckDepth::Full => self.find(name).map(|found| found.map(|bytes| bytes.len() == len)),
+            CheckDepth::Quick => self
+                .find_range(name, len, len - 1..len)
+                .map(|found| found.map(|_| true)),
+            CheckDepth::Full => self
+                .find(name)
+                .map(|found| found.map(|bytes| bytes.len() == len)),
         };
         match is_complete {
             Ok(Some(true)) => Ok(None),
@@ -160,7 +175,9 @@ impl EncryptedObjects {
         let wanted = part.start - first_frame * FRAME_BYTES..part.end - first_frame * FRAME_BYTES;
         self.get_with_retry(name, Some(range), |ciphertext| {
             let mut plaintext = self.decrypt_frames(name, len, first_frame, ciphertext)?;
-            plaintext.get(wanted.clone()).ok_or_else(|| damaged_error(name))?;
+            plaintext
+                .get(wanted.clone())
+                .ok_or_else(|| damaged_error(name))?;
             plaintext.truncate(wanted.end);
             plaintext.drain(..wanted.start);
             Ok(plaintext)
@@ -170,17 +187,22 @@ impl EncryptedObjects {
     /// Encrypts `plaintext` into frames.
     pub(crate) fn encrypt(&self, name: &str, plaintext: &[u8]) -> Vec<u8> {
         let frames = plaintext.len().div_ceil(FRAME_BYTES).max(1);
-        let mut ciphertext = Vec::with_capacity(plaintext.len() + frames * PartCipher::OVERHEAD_BYTES);
+        let mut ciphertext =
+            Vec::with_capacity(plaintext.len() + frames * PartCipher::OVERHEAD_BYTES);
         // Each frame's salt is this random value with its first four bytes replaced by the frame number.
         let mut salt = self.random_bytes();
         for frame in 0..frames {
             let start = ciphertext.len();
-            let body = &plaintext[frame * FRAME_BYTES..plaintext.len().min((frame + 1) * FRAME_BYTES)];
+            let body =
+                &plaintext[frame * FRAME_BYTES..plaintext.len().min((frame + 1) * FRAME_BYTES)];
             salt[..4].copy_from_slice(&(frame as u32).to_le_bytes());
             ciphertext.extend_from_slice(&salt);
             ciphertext.extend_from_slice(body);
             ciphertext.resize(start + body.len() + PartCipher::OVERHEAD_BYTES, 0);
-            self.cipher.encrypt(&context(name, plaintext.len(), frame), &mut ciphertext[start..]);
+            self.cipher.encrypt(
+                &context(name, plaintext.len(), frame),
+                &mut ciphertext[start..],
+            );
         }
         ciphertext
     }
@@ -229,12 +251,20 @@ impl EncryptedObjects {
             let mut traffic = self.traffic.lock();
             traffic.gets += 1;
             traffic.failures += u64::from(found.is_err());
-            let Some(ciphertext) = found? else { return Ok(None) };
+            let Some(ciphertext) = found? else {
+                return Ok(None);
+            };
             traffic.received_bytes += ciphertext.len() as u64;
             drop(traffic);
             decrypt(ciphertext.into()).map(Some)
         };
-        attempt().or_else(|error| if error.kind() == ErrorKind::Corrupt { attempt() } else { Err(error) })
+        attempt().or_else(|error| {
+            if error.kind() == ErrorKind::Corrupt {
+                attempt()
+            } else {
+                Err(error)
+            }
+        })
     }
 }
 
@@ -243,9 +273,11 @@ fn context(name: &str, len: usize, frame: usize) -> String {
 }
 
 fn missing_error(name: &str) -> Error {
-    Error::corrupt(format!("backup object {name} is missing")).with_hint("run `larder backup verify`")
+    Error::corrupt(format!("backup object {name} is missing"))
+        .with_hint("run `larder backup verify`")
 }
 
 pub(super) fn damaged_error(name: &str) -> Error {
-    Error::corrupt(format!("backup object {name} is damaged")).with_hint("run `larder backup verify`")
+    Error::corrupt(format!("backup object {name} is damaged"))
+        .with_hint("run `larder backup verify`")
 }

@@ -44,7 +44,9 @@ impl LocalState {
     /// # Errors
     /// `Corrupt` if it is damaged, and errors of the disk.
     pub(crate) fn load(disk: &Disk) -> Result<Option<Self>> {
-        let Some(bytes) = disk.read(FILE_NAME)? else { return Ok(None) };
+        let Some(bytes) = disk.read(FILE_NAME)? else {
+            return Ok(None);
+        };
         match bytes.split_last_chunk() {
             Some((content, crc)) if crc32c::crc32c(content) == u32::from_le_bytes(*crc) => {
                 manifest::decode(FILE_NAME, content).map(Some)
@@ -62,6 +64,8 @@ impl LocalState {
 
 /// Returns the error for an unusable state file. `problem` is a word such as "damaged" or "missing".
 pub(crate) fn unusable_error(problem: &str) -> Error {
-    Error::corrupt(format!("{FILE_NAME} is {problem}, so offloaded files cannot be found"))
-        .with_hint("restore the drive into an empty folder with `larder up --restore-from`")
+    Error::corrupt(format!(
+        "{FILE_NAME} is {problem}, so offloaded files cannot be found"
+    ))
+    .with_hint("restore the drive into an empty folder with `larder up --restore-from`")
 }

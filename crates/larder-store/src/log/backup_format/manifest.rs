@@ -21,7 +21,11 @@ pub(crate) enum BackupEntry {
     Manifest(Box<BackupManifest>),
     /// A delta that appends a few bytes to the last segment. It takes one request, and its size is
     /// independent of the size of the drive.
-    Delta { time: Timestamp, end: EndMark, bytes: Vec<u8> },
+    Delta {
+        time: Timestamp,
+        end: EndMark,
+        bytes: Vec<u8>,
+    },
 }
 
 /// A backup manifest, which lists everything the backup contains at one point in time.
@@ -131,34 +135,58 @@ impl BackupManifest {
     /// Returns the number of the first segment that is not finished. Earlier segments may have been
     /// offloaded, and so may have holes on disk.
     pub(crate) fn first_unfinished_segment(&self) -> u32 {
-        let finished = self.segments.iter().rev().find(|(_, segment)| segment.is_finished);
+        let finished = self
+            .segments
+            .iter()
+            .rev()
+            .find(|(_, segment)| segment.is_finished);
         finished.map_or(0, |(number, _)| number + 1)
     }
 
     /// Returns the name and length of each object that this manifest references, excluding its own entries.
     pub(crate) fn objects(&self) -> impl Iterator<Item = (String, u64)> {
-        let log = self.segments.iter().flat_map(|(number, segment)| segment.objects(*number));
-        log.chain(self.all_files().map(|file| (file.object.clone(), file.bytes)))
+        let log = self
+            .segments
+            .iter()
+            .flat_map(|(number, segment)| segment.objects(*number));
+        log.chain(
+            self.all_files()
+                .map(|file| (file.object.clone(), file.bytes)),
+        )
     }
 
     /// Returns the total length of [`BackupManifest::objects`].
     pub(crate) fn bytes(&self) -> u64 {
-        let metas = self.segments.values().filter_map(|segment| segment.meta).map(|(_, bytes)| bytes);
-        let log = self.segments.values().map(|segment| u64::from(segment.len()));
-        log.chain(metas).chain(self.all_files().map(|file| file.bytes)).sum()
+        let metas = self
+            .segments
+            .values()
+            .filter_map(|segment| segment.meta)
+            .map(|(_, bytes)| bytes);
+        let log = self
+            .segments
+            .values()
+            .map(|segment| u64::from(segment.len()));
+        log.chain(metas)
+            .chain(self.all_files().map(|file| file.bytes))
+            .sum()
     }
 
     /// Returns the total size of the pending deletions.
     pub(crate) fn pending_deletion_bytes(&self) -> u64 {
-        self.pending_deletions.iter().map(|deletion| deletion.bytes).sum()
+        self.pending_deletions
+            .iter()
+            .map(|deletion| deletion.bytes)
+            .sum()
     }
 
     /// Returns the entries of the earlier manifests that are still retained, oldest first.
     pub(crate) fn retained_manifests(&self) -> impl Iterator<Item = EntryRange> {
-        self.pending_deletions.iter().filter_map(|deletion| match deletion.objects {
-            PendingObjects::EntryRange(entries) => Some(entries),
-            PendingObjects::Object(_) => None,
-        })
+        self.pending_deletions
+            .iter()
+            .filter_map(|deletion| match deletion.objects {
+                PendingObjects::EntryRange(entries) => Some(entries),
+                PendingObjects::Object(_) => None,
+            })
     }
 
     /// Turns this manifest into the next [`BackupEntry::Manifest`] of the epoch `epoch`. Its previous entries
@@ -187,8 +215,17 @@ impl BackupManifest {
             objects: PendingObjects::Object(name),
         });
         self.pending_deletions.extend(obsolete);
-        let first = if previous.epoch == epoch { previous.last + 1 } else { 0 };
-        self.entries = EntryRange { epoch, first, last: first, first_time: time };
+        let first = if previous.epoch == epoch {
+            previous.last + 1
+        } else {
+            0
+        };
+        self.entries = EntryRange {
+            epoch,
+            first,
+            last: first,
+            first_time: time,
+        };
         self.time = time;
     }
 
@@ -202,7 +239,10 @@ impl BackupManifest {
 
     /// Returns the files of the index, and the other files.
     pub(crate) fn all_files(&self) -> impl Iterator<Item = &BackedUpFile> {
-        self.index.iter().flat_map(|index| &index.files).chain(&self.files)
+        self.index
+            .iter()
+            .flat_map(|index| &index.files)
+            .chain(&self.files)
     }
 }
 
@@ -222,8 +262,12 @@ impl BackedUpSegment {
 
     /// Returns the name and the length of each object of segment `number`.
     pub(crate) fn objects(&self, number: u32) -> impl Iterator<Item = (String, u64)> {
-        let meta = self.meta.map(|(epoch, bytes)| (meta_name(epoch, number), bytes));
-        self.named_parts(number).map(|(name, range)| (name, range.len() as u64)).chain(meta)
+        let meta = self
+            .meta
+            .map(|(epoch, bytes)| (meta_name(epoch, number), bytes));
+        self.named_parts(number)
+            .map(|(name, range)| (name, range.len() as u64))
+            .chain(meta)
     }
 }
 
@@ -238,9 +282,11 @@ impl PendingDeletion {
     /// Returns the names of its objects.
     pub(crate) fn names(&self) -> Vec<String> {
         match &self.objects {
-            PendingObjects::EntryRange(EntryRange { epoch, first, last, .. }) => {
-                (*first..=*last).map(|number| entry_name(*epoch, number)).collect()
-            }
+            PendingObjects::EntryRange(EntryRange {
+                epoch, first, last, ..
+            }) => (*first..=*last)
+                .map(|number| entry_name(*epoch, number))
+                .collect(),
             PendingObjects::Object(name) => vec![name.clone()],
         }
     }
@@ -251,7 +297,10 @@ pub(crate) fn entry_name(epoch: u32, number: u32) -> String {
 }
 
 pub(crate) fn part_name(epoch: u32, segment: u32, range: &Range<u32>) -> String {
-    format!("log/{epoch:08x}/{segment:08x}/{:08x}-{:08x}", range.start, range.end)
+    format!(
+        "log/{epoch:08x}/{segment:08x}/{:08x}-{:08x}",
+        range.start, range.end
+    )
 }
 
 pub(crate) fn meta_name(epoch: u32, segment: u32) -> String {

@@ -47,7 +47,11 @@ const MAX_MISSED_REGIONS: usize = 64;
 /// Returns how many bytes a read of an offloaded chunk of `len_bytes` can fetch from the backup, on average.
 pub fn fetch_cost_bytes(len_bytes: u64) -> u64 {
     // Every second small read can fetch a whole region.
-    if len_bytes <= SMALL_READ_BYTES.into() { u64::from(REGION_BYTES) / 2 } else { len_bytes }
+    if len_bytes <= SMALL_READ_BYTES.into() {
+        u64::from(REGION_BYTES) / 2
+    } else {
+        len_bytes
+    }
 }
 
 /// The outcome of fetching a region, shared by all readers that wait for it.
@@ -119,7 +123,11 @@ impl RemoteLog {
 
     /// Records that some bytes may exist only in the backup. Must be called before the first hole is made.
     pub(crate) fn allow_holes(&self) -> Result<()> {
-        if self.local().has_holes { Ok(()) } else { self.update(|local| local.has_holes = true) }
+        if self.local().has_holes {
+            Ok(())
+        } else {
+            self.update(|local| local.has_holes = true)
+        }
     }
 
     /// Returns the length of segment `number` if it is finished.
@@ -149,18 +157,24 @@ impl RemoteLog {
         let local = self.local();
         let wanted = start.offset()..start.offset().saturating_add(len);
         let segment = local.manifest.segments.get(&start.segment());
-        let Some(segment) = segment.filter(|segment| wanted.end <= segment.len()) else { return Ok(None) };
+        let Some(segment) = segment.filter(|segment| wanted.end <= segment.len()) else {
+            return Ok(None);
+        };
         let mut bytes = Vec::new();
         for (name, part_range) in segment.named_parts(start.segment()) {
             let part = wanted.start.max(part_range.start)..wanted.end.min(part_range.end);
             if !part.is_empty() {
-                let range_in_part =
-                    (part.start - part_range.start) as usize..(part.end - part_range.start) as usize;
+                let range_in_part = (part.start - part_range.start) as usize
+                    ..(part.end - part_range.start) as usize;
                 let part = self
                     .objects
                     .get_range(&name, part_range.len(), range_in_part)
                     .map_err(to_client_error)?;
-                if bytes.is_empty() { bytes = part } else { bytes.extend_from_slice(&part) }
+                if bytes.is_empty() {
+                    bytes = part
+                } else {
+                    bytes.extend_from_slice(&part)
+                }
             }
         }
         Ok(Some(bytes))
@@ -178,8 +192,13 @@ impl RemoteLog {
         len: u32,
         write_back: impl FnOnce(LogPosition, &[u8]) -> Result<()>,
     ) -> Result<bool> {
-        let Some(segment_len) = self.finished_len(start.segment()) else { return Ok(false) };
-        if len > SMALL_READ_BYTES || start.offset() >= segment_len || !self.has_space(REGION_BYTES.into()) {
+        let Some(segment_len) = self.finished_len(start.segment()) else {
+            return Ok(false);
+        };
+        if len > SMALL_READ_BYTES
+            || start.offset() >= segment_len
+            || !self.has_space(REGION_BYTES.into())
+        {
             return Ok(false);
         }
         let aligned = start.offset() / REGION_BYTES * REGION_BYTES;
@@ -200,7 +219,9 @@ impl RemoteLog {
             let bytes = self.read(region, end.saturating_sub(region.offset()))?;
             Ok(bytes.is_some_and(|bytes| write_back(region, &bytes).is_ok()))
         });
-        self.missed_regions.lock().retain(|(_, other)| !Arc::ptr_eq(other, &fetch));
+        self.missed_regions
+            .lock()
+            .retain(|(_, other)| !Arc::ptr_eq(other, &fetch));
         match outcome {
             Err(error) if error.kind() == ErrorKind::Unavailable => {
                 Err(Error::unavailable(error.message()).with_source(error.to_string()))
@@ -211,7 +232,8 @@ impl RemoteLog {
 
     /// Returns true if `len` fetched bytes may be written back.
     pub(crate) fn has_space(&self, len: u64) -> bool {
-        self.available_bytes().is_ok_and(|available| available >= len)
+        self.available_bytes()
+            .is_ok_and(|available| available >= len)
     }
 
     /// Returns how many fetched bytes may still be written back.
@@ -233,7 +255,9 @@ impl RemoteLog {
     /// header.
     pub(crate) fn is_meta_missing(&self, number: u32, file: &DiskFile) -> bool {
         self.finished_len(number).is_some()
-            && file.read_at(0, HEADER_BYTES).is_ok_and(|bytes| bytes == [0; HEADER_BYTES])
+            && file
+                .read_at(0, HEADER_BYTES)
+                .is_ok_and(|bytes| bytes == [0; HEADER_BYTES])
     }
 
     /// Fetches the metadata of segment `number` if `file` lacks it.
@@ -243,7 +267,9 @@ impl RemoteLog {
         }
         let _filling = self.meta_fetch_lock.lock();
         if self.is_meta_missing(number, file) {
-            self.write_meta(number, file).map(drop).map_err(to_client_error)
+            self.write_meta(number, file)
+                .map(drop)
+                .map_err(to_client_error)
         } else {
             Ok(())
         }
@@ -252,7 +278,12 @@ impl RemoteLog {
     /// Like [`RemoteLog::fetch_meta`], for a segment that has lost a part, so that only its metadata object
     /// can help. Returns true if the metadata is on disk.
     pub(crate) fn salvage_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
-        if self.local().manifest.segments.get(&number).is_some_and(|segment| segment.meta.is_some())
+        if self
+            .local()
+            .manifest
+            .segments
+            .get(&number)
+            .is_some_and(|segment| segment.meta.is_some())
             && let Err(error) = self.fetch_meta(number, file)
             && error.kind() != ErrorKind::Corrupt
         {
@@ -272,7 +303,11 @@ impl RemoteLog {
         self.objects.salvage(name, range.len(), |offset, bytes| {
             let offset = range.start as usize + offset;
             let skip = HEADER_BYTES.saturating_sub(offset).min(bytes.len());
-            self.write_back(file, LogPosition::new(number, (offset + skip) as u32), &bytes[skip..])
+            self.write_back(
+                file,
+                LogPosition::new(number, (offset + skip) as u32),
+                &bytes[skip..],
+            )
         })
     }
 
@@ -280,21 +315,38 @@ impl RemoteLog {
     /// backup.
     pub(crate) fn write_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
         let local = self.local();
-        let Some(segment) = local.manifest.segments.get(&number) else { return Ok(false) };
+        let Some(segment) = local.manifest.segments.get(&number) else {
+            return Ok(false);
+        };
         // Write the segment header last, because its presence signals that the rest of the metadata is on
         // disk.
         let header = Mutex::new(Vec::new());
         let write = |offset: u32, bytes: &[u8]| {
-            let skip = if offset == 0 { HEADER_BYTES.min(bytes.len()) } else { 0 };
+            let skip = if offset == 0 {
+                HEADER_BYTES.min(bytes.len())
+            } else {
+                0
+            };
             header.lock().extend_from_slice(&bytes[..skip]);
-            self.write_back(file, LogPosition::new(number, offset + skip as u32), &bytes[skip..])
+            self.write_back(
+                file,
+                LogPosition::new(number, offset + skip as u32),
+                &bytes[skip..],
+            )
         };
-        match segment.meta.map(|(epoch, _)| self.download_meta(epoch, number)) {
-            Some(Ok(meta)) => meta.iter().try_for_each(|(offset, bytes)| write(*offset, bytes))?,
+        match segment
+            .meta
+            .map(|(epoch, _)| self.download_meta(epoch, number))
+        {
+            Some(Ok(meta)) => meta
+                .iter()
+                .try_for_each(|(offset, bytes)| write(*offset, bytes))?,
             Some(Err(error)) if error.kind() != ErrorKind::Corrupt => return Err(error),
             _ => {
                 let parts: Vec<_> = segment.named_parts(number).collect();
-                in_parallel(&parts, |(name, range)| write(range.start, &self.objects.get(name)?))?;
+                in_parallel(&parts, |(name, range)| {
+                    write(range.start, &self.objects.get(name)?)
+                })?;
             }
         }
         file.sync()?;
@@ -339,7 +391,8 @@ pub(crate) fn ensure_segment_header(format: Format, number: u32, file: &DiskFile
 fn to_client_error(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Unavailable | ErrorKind::Denied => {
-            Error::unavailable("the content cannot be fetched from the backup right now").with_source(error)
+            Error::unavailable("the content cannot be fetched from the backup right now")
+                .with_source(error)
         }
         _ => error,
     }
@@ -394,7 +447,10 @@ fn run_requests<T: Sync, R: Send>(
             let worker_done = done.clone();
             let cancel = &cancel;
             let thread = std::thread::Builder::new().name("larder-backup".into());
-            if thread.spawn_scoped(scope, move || cancel.scope(|| work(worker_done))).is_err() {
+            if thread
+                .spawn_scoped(scope, move || cancel.scope(|| work(worker_done)))
+                .is_err()
+            {
                 work(done.clone());
             }
         }
@@ -420,7 +476,9 @@ fn run_requests<T: Sync, R: Send>(
 /// Splits `range` into parts of at most `max_bytes`.
 pub(crate) fn split(range: Range<u32>, max_bytes: u32) -> impl Iterator<Item = Range<u32>> {
     let end = range.end;
-    range.step_by(max_bytes as usize).map(move |start| start..end.min(start.saturating_add(max_bytes)))
+    range
+        .step_by(max_bytes as usize)
+        .map(move |start| start..end.min(start.saturating_add(max_bytes)))
 }
 
 /// Returns the name used as the encryption context for the WAL tail row that ends at `end`.

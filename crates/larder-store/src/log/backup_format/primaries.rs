@@ -35,7 +35,9 @@ pub(crate) struct EpochMarker {
 }
 
 /// Reads a flag at the end of an object. Objects from earlier releases end before it.
-fn false_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<bool, D::Error> {
+fn false_if_absent<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<bool, D::Error> {
     Ok(bool::deserialize(deserializer).unwrap_or(false))
 }
 
@@ -63,7 +65,9 @@ pub(crate) fn primary(objects: &EncryptedObjects, epoch: u32) -> Result<Option<E
         ErrorKind::Corrupt if epoch == 1 => wrong_key_error(),
         _ => error,
     })?;
-    found.map(|bytes| manifest::decode(&name, &bytes)).transpose()
+    found
+        .map(|bytes| manifest::decode(&name, &bytes))
+        .transpose()
 }
 
 /// Returns the latest epoch, if any, and its primary, unless the marker is lost. The search starts at
@@ -86,7 +90,9 @@ pub(crate) fn last_primary(
         damaged += usize::from(matches!(next, Err(Loss::Damaged)));
         match next {
             _ if damaged > MAX_DAMAGED => return Err(wrong_key_error()),
-            Err(Loss::Missing) if (step == 1 || epoch == known_epoch) && has_traces(objects, epoch)? => {
+            Err(Loss::Missing)
+                if (step == 1 || epoch == known_epoch) && has_traces(objects, epoch)? =>
+            {
                 // Read the marker again, because it may have been written in the meantime.
                 (last, found, step) = (epoch, marker(epoch)?.ok(), 1);
             }
@@ -109,7 +115,11 @@ pub(crate) fn last_primary(
 
 /// Returns true if other objects show that `epoch` had a marker.
 fn has_traces(objects: &EncryptedObjects, epoch: u32) -> Result<bool> {
-    for name in [marker_name(epoch + 1), hint_name(epoch), entry_name(epoch, 0)] {
+    for name in [
+        marker_name(epoch + 1),
+        hint_name(epoch),
+        entry_name(epoch, 0),
+    ] {
         if exists(objects, &name)? {
             return Ok(true);
         }
@@ -121,7 +131,9 @@ fn has_traces(objects: &EncryptedObjects, epoch: u32) -> Result<bool> {
 pub(crate) fn lost_markers(objects: &EncryptedObjects, last: u32) -> Result<Vec<u32>> {
     let epochs: Vec<u32> = (1..=last).collect();
     let lost = in_parallel(&epochs, |epoch| {
-        Ok(look_up_bytes(objects, &marker_name(*epoch))?.is_err().then_some(*epoch))
+        Ok(look_up_bytes(objects, &marker_name(*epoch))?
+            .is_err()
+            .then_some(*epoch))
     })?;
     Ok(lost.into_iter().flatten().collect())
 }
@@ -144,13 +156,21 @@ pub(crate) fn unique_epoch(objects: &EncryptedObjects, last: u32) -> Result<u32>
             }
         }
     }
-    Err(Error::conflict("other servers are also claiming this backup"))
+    Err(Error::conflict(
+        "other servers are also claiming this backup",
+    ))
 }
 
 /// Writes a marker for every epoch after `last` up to `epoch`, because each former primary checks only
 /// the marker directly after its own.
-pub(crate) fn claim(objects: &EncryptedObjects, last: u32, epoch: u32, primary: &EpochMarker) -> Result<()> {
-    (last + 1..=epoch).try_for_each(|next| objects.put(&marker_name(next), &manifest::encode(primary)))
+pub(crate) fn claim(
+    objects: &EncryptedObjects,
+    last: u32,
+    epoch: u32,
+    primary: &EpochMarker,
+) -> Result<()> {
+    (last + 1..=epoch)
+        .try_for_each(|next| objects.put(&marker_name(next), &manifest::encode(primary)))
 }
 
 /// Like [`find_newest`], for callers that cannot continue from an older state.
@@ -163,7 +183,11 @@ pub(crate) fn newest_manifest(
     cached: Option<BackupManifest>,
 ) -> Result<Option<BackupManifest>> {
     let newest = find_newest(objects, last_epoch, cached, 0)?;
-    if newest.lost.is_empty() { Ok(newest.manifest) } else { Err(lost_error(&newest.lost)) }
+    if newest.lost.is_empty() {
+        Ok(newest.manifest)
+    } else {
+        Err(lost_error(&newest.lost))
+    }
 }
 
 /// Finds the newest backup manifest, searching backwards from `last_epoch` for an epoch that has one. If
@@ -182,7 +206,9 @@ pub(crate) fn find_newest(
         let mut first = last.map_or(0, |(entries, _)| entries.first);
         // The highest number that is known to have been stored.
         let mut stored = last.map(|(entries, _)| entries.last);
-        let mut found = cached.clone().filter(|cached| cached.id().0 == epoch && cached.id().1 >= first);
+        let mut found = cached
+            .clone()
+            .filter(|cached| cached.id().0 == epoch && cached.id().1 >= first);
         if found.is_none()
             && let Ok((number, copy)) = hint(objects, epoch)?
         {
@@ -195,13 +221,19 @@ pub(crate) fn find_newest(
         let mut gap = Vec::new();
         loop {
             let name = entry_name(epoch, number);
-            match (look_up(objects, &name)?, found.as_mut().filter(|_| gap.is_empty())) {
+            match (
+                look_up(objects, &name)?,
+                found.as_mut().filter(|_| gap.is_empty()),
+            ) {
                 (Ok(BackupEntry::Manifest(next)), _) => (found, gap) = (Some(*next), Vec::new()),
                 (Ok(BackupEntry::Delta { time, end, bytes }), Some(found)) => {
                     found.apply_delta(time, end, &bytes);
                 }
                 (Ok(BackupEntry::Delta { end, .. }), None) => {
-                    newest.end = newest.end.filter(|known| known.position > end.position).or(Some(end));
+                    newest.end = newest
+                        .end
+                        .filter(|known| known.position > end.position)
+                        .or(Some(end));
                 }
                 (Err(Loss::Missing), _) if stored < Some(number) => {
                     let later: Vec<u32> = (number + 1..=number + lookahead).collect();
@@ -231,7 +263,10 @@ pub(crate) fn find_newest(
 
 /// Returns `first` if that entry is a readable manifest, and otherwise the previous manifest if possible.
 fn readable_manifest_before(objects: &EncryptedObjects, epoch: u32, first: u32) -> Result<u32> {
-    for number in (first.saturating_sub(MAX_DELTAS + 1)..=first).rev().filter(|_| first > 0) {
+    for number in (first.saturating_sub(MAX_DELTAS + 1)..=first)
+        .rev()
+        .filter(|_| first > 0)
+    {
         if let Ok(BackupEntry::Manifest(_)) = look_up(objects, &entry_name(epoch, number))? {
             return Ok(number);
         }
@@ -241,9 +276,13 @@ fn readable_manifest_before(objects: &EncryptedObjects, epoch: u32, first: u32) 
 
 /// Returns true if `entries` and the objects that point to them are all intact.
 pub(crate) fn are_entries_intact(objects: &EncryptedObjects, entries: EntryRange) -> Result<bool> {
-    let EntryRange { epoch, first, last, .. } = entries;
-    let names: Vec<String> =
-        (first..=last).map(|number| entry_name(epoch, number)).chain([hint_name(epoch)]).collect();
+    let EntryRange {
+        epoch, first, last, ..
+    } = entries;
+    let names: Vec<String> = (first..=last)
+        .map(|number| entry_name(epoch, number))
+        .chain([hint_name(epoch)])
+        .collect();
     let intact = in_parallel(&names, |name| Ok(look_up_bytes(objects, name)?.is_ok()))?;
     Ok(!intact.contains(&false))
 }
@@ -255,15 +294,20 @@ pub(crate) fn manifest_at(
     time: Timestamp,
 ) -> Result<Option<BackupManifest>> {
     let entry_ranges = newest.retained_manifests().chain([newest.entries]);
-    let Some(EntryRange { epoch, first, last, .. }) =
-        entry_ranges.filter(|entries| entries.first_time <= time).last()
+    let Some(EntryRange {
+        epoch, first, last, ..
+    }) = entry_ranges
+        .filter(|entries| entries.first_time <= time)
+        .last()
     else {
         return Ok(None);
     };
     let mut found = None;
     for number in first..=last {
         match entry(objects, epoch, number)? {
-            Some(BackupEntry::Delta { time: delta_time, .. }) if delta_time > time => break,
+            Some(BackupEntry::Delta {
+                time: delta_time, ..
+            }) if delta_time > time => break,
             Some(entry) => found = Some(apply_entry(found, entry)?),
             // The manifest is being deleted.
             None => return Ok(None),
@@ -273,8 +317,14 @@ pub(crate) fn manifest_at(
 }
 
 /// Stores the encoded `entry`, which is the last entry of `current`.
-pub(crate) fn store_entry(objects: &EncryptedObjects, current: &BackupManifest, entry: &[u8]) -> Result<()> {
-    let EntryRange { epoch, first, last, .. } = current.entries;
+pub(crate) fn store_entry(
+    objects: &EncryptedObjects,
+    current: &BackupManifest,
+    entry: &[u8],
+) -> Result<()> {
+    let EntryRange {
+        epoch, first, last, ..
+    } = current.entries;
     objects.put(&entry_name(epoch, last), entry)?;
     if first == last {
         objects.put(&hint_name(epoch), &manifest::encode(&(first, current)))?;
@@ -284,13 +334,19 @@ pub(crate) fn store_entry(objects: &EncryptedObjects, current: &BackupManifest, 
 
 /// Records how far the entries of `current` go. Otherwise nothing would reveal the loss of the last entry.
 pub(crate) fn store_last(objects: &EncryptedObjects, current: &BackupManifest) -> Result<()> {
-    objects.put(&last_name(current.entries.epoch), &manifest::encode(&(current.entries, current.end)))
+    objects.put(
+        &last_name(current.entries.epoch),
+        &manifest::encode(&(current.entries, current.end)),
+    )
 }
 
 /// Returns the error for objects that are missing or damaged.
 pub(crate) fn lost_error(names: &[String]) -> Error {
     Error::corrupt(match names {
-        [first, _, ..] => format!("{} backup objects are missing or damaged, including {first}", names.len()),
+        [first, _, ..] => format!(
+            "{} backup objects are missing or damaged, including {first}",
+            names.len()
+        ),
         _ => format!("backup object {} is missing or damaged", names.concat()),
     })
 }
@@ -309,7 +365,10 @@ fn hint(objects: &EncryptedObjects, epoch: u32) -> Result<Lookup<(u32, Option<Ba
 }
 
 /// Reads and decodes an object that may be lost.
-pub(crate) fn look_up<T: DeserializeOwned>(objects: &EncryptedObjects, name: &str) -> Result<Lookup<T>> {
+pub(crate) fn look_up<T: DeserializeOwned>(
+    objects: &EncryptedObjects,
+    name: &str,
+) -> Result<Lookup<T>> {
     match look_up_bytes(objects, name)? {
         Ok(bytes) => manifest::decode(name, &bytes).map(Ok),
         Err(loss) => Ok(Err(loss)),
@@ -335,7 +394,10 @@ fn wrong_key_error() -> Error {
 
 fn entry(objects: &EncryptedObjects, epoch: u32, number: u32) -> Result<Option<BackupEntry>> {
     let name = entry_name(epoch, number);
-    objects.find(&name)?.map(|bytes| manifest::decode(&name, &bytes)).transpose()
+    objects
+        .find(&name)?
+        .map(|bytes| manifest::decode(&name, &bytes))
+        .transpose()
 }
 
 fn apply_entry(previous: Option<BackupManifest>, entry: BackupEntry) -> Result<BackupManifest> {
@@ -345,7 +407,9 @@ fn apply_entry(previous: Option<BackupManifest>, entry: BackupEntry) -> Result<B
             current.apply_delta(time, end, &bytes);
             Ok(current)
         }
-        (None, BackupEntry::Delta { .. }) => Err(Error::corrupt("the backup has a delta without a manifest")),
+        (None, BackupEntry::Delta { .. }) => {
+            Err(Error::corrupt("the backup has a delta without a manifest"))
+        }
     }
 }
 
@@ -370,6 +434,9 @@ mod tests {
     fn marker_without_the_cluster_flag_can_be_read() {
         let bytes = manifest::encode(&([7_u8; 16], "attic"));
         let marker: EpochMarker = manifest::decode("marker", &bytes).expect("the marker is valid");
-        assert_eq!((marker.token, marker.host.as_str(), marker.is_in_cluster), ([7; 16], "attic", false));
+        assert_eq!(
+            (marker.token, marker.host.as_str(), marker.is_in_cluster),
+            ([7; 16], "attic", false)
+        );
     }
 }

@@ -46,7 +46,8 @@ impl UploadSignal {
     /// Waits until the backup extends beyond `position`. Returns false after `timeout`.
     pub(crate) fn wait_stored_beyond(&self, position: LogPosition, timeout: Duration) -> bool {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, |state| state.stored_end <= position, timeout);
+        self.changed
+            .wait_while_for(&mut state, |state| state.stored_end <= position, timeout);
         state.stored_end > position
     }
 
@@ -59,7 +60,8 @@ impl UploadSignal {
     /// Waits for a request or a wakeup, for at most `timeout`.
     pub(crate) fn sleep(&self, timeout: Duration) {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, |state| !state.should_wake, timeout);
+        self.changed
+            .wait_while_for(&mut state, |state| !state.should_wake, timeout);
         state.should_wake = false;
     }
 }

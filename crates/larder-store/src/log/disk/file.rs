@@ -28,7 +28,9 @@ impl DiskFile {
     /// `NoSpace` and other errors from pwritev(2).
     pub(crate) fn write_at(&self, mut parts: &mut [IoSlice<'_>], mut offset: u64) -> Result<()> {
         if let Some(trace) = &self.trace {
-            trace.check(IoOperation::Write).map_err(|e| self.io_error("write", e))?;
+            trace
+                .check(IoOperation::Write)
+                .map_err(|e| self.io_error("write", e))?;
             let bytes = parts.iter().flat_map(|part| part.iter().copied()).collect();
             trace.record(|| IoEvent::Write(self.name.clone(), offset, bytes));
         }
@@ -51,7 +53,9 @@ impl DiskFile {
     /// Returns `len` bytes at `offset`, or fewer at the end of the file.
     pub(crate) fn read_at(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
         if let Some(trace) = &self.trace {
-            trace.check(IoOperation::Read).map_err(|e| self.io_error("read", e))?;
+            trace
+                .check(IoOperation::Read)
+                .map_err(|e| self.io_error("read", e))?;
         }
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
@@ -76,7 +80,10 @@ impl DiskFile {
     /// Returns `len` bytes at `offset` if they are all in the page cache. Source: preadv2(2), RWF_NOWAIT.
     pub(crate) fn read_cached(&self, offset: u64, len: usize) -> Option<Vec<u8>> {
         let mut bytes: Vec<u8> = Vec::with_capacity(len);
-        let part = libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: len };
+        let part = libc::iovec {
+            iov_base: bytes.as_mut_ptr().cast(),
+            iov_len: len,
+        };
         let fd = self.file.as_raw_fd();
         let offset = i64::try_from(offset).ok()?;
         // SAFETY: the descriptor is open, and the single iovec points to `len` bytes of capacity owned by
@@ -106,9 +113,13 @@ impl DiskFile {
     /// succeeds.
     pub(crate) fn sync(&self) -> Result<()> {
         if let Some(trace) = &self.trace {
-            trace.check(IoOperation::Sync).map_err(|e| self.io_error("sync", e))?;
+            trace
+                .check(IoOperation::Sync)
+                .map_err(|e| self.io_error("sync", e))?;
         }
-        self.file.sync_data().map_err(|e| self.io_error("sync", e))?;
+        self.file
+            .sync_data()
+            .map_err(|e| self.io_error("sync", e))?;
         if let Some(trace) = &self.trace {
             trace.record(|| IoEvent::Sync(self.name.clone()));
         }
@@ -178,8 +189,13 @@ impl DiskFile {
     /// `Unsupported` if the file system does not support holes; other errors from fallocate(2).
     pub(crate) fn punch_hole(&self, offset: u64, len: u64) -> Result<()> {
         let flags = fs::FallocateFlags::PUNCH_HOLE | fs::FallocateFlags::KEEP_SIZE;
-        fs::fallocate(&self.file, flags, offset, len).map_err(|e| self.io_error("offload from", e.into()))?;
-        if let Some(trace) = self.trace.as_ref().filter(|_| self.len().is_ok_and(|end| offset < end)) {
+        fs::fallocate(&self.file, flags, offset, len)
+            .map_err(|e| self.io_error("offload from", e.into()))?;
+        if let Some(trace) = self
+            .trace
+            .as_ref()
+            .filter(|_| self.len().is_ok_and(|end| offset < end))
+        {
             trace.record(|| IoEvent::Write(self.name.clone(), offset, vec![0; len as usize]));
         }
         Ok(())
@@ -201,7 +217,9 @@ impl DiskFile {
 
     /// Truncates or extends the file to `len` bytes.
     pub(crate) fn truncate(&self, len: u64) -> Result<()> {
-        self.file.set_len(len).map_err(|e| self.io_error("truncate", e))?;
+        self.file
+            .set_len(len)
+            .map_err(|e| self.io_error("truncate", e))?;
         if let Some(trace) = &self.trace {
             trace.record(|| IoEvent::Truncate(self.name.clone(), len));
         }
@@ -210,7 +228,11 @@ impl DiskFile {
 
     /// Returns the length of the file in bytes.
     pub(crate) fn len(&self) -> Result<u64> {
-        Ok(self.file.metadata().map_err(|e| self.io_error("stat", e))?.len())
+        Ok(self
+            .file
+            .metadata()
+            .map_err(|e| self.io_error("stat", e))?
+            .len())
     }
 
     fn io_error(&self, action: &str, e: io::Error) -> Error {

@@ -35,7 +35,9 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<(u64, u64)> {
 /// that a user's file does not exist.
 fn unavailable_if_missing(error: Error) -> Error {
     match error.kind() {
-        ErrorKind::NotFound => Error::unavailable("the data directory is missing").with_source(error),
+        ErrorKind::NotFound => {
+            Error::unavailable("the data directory is missing").with_source(error)
+        }
         _ => error,
     }
 }
@@ -43,13 +45,21 @@ fn unavailable_if_missing(error: Error) -> Error {
 impl Disk {
     /// Creates a handle for the data directory `root`.
     pub fn new(root: PathBuf, trace: Option<Arc<IoTrace>>) -> Self {
-        Self { root, base: None, trace }
+        Self {
+            root,
+            base: None,
+            trace,
+        }
     }
 
     /// Creates a handle that reads the data directory `base`, and directs all writes to `scratch`. Files in
     /// `base` can be shadowed, but not modified or removed.
     pub(crate) fn overlay(base: PathBuf, scratch: PathBuf) -> Self {
-        Self { root: scratch, base: Some(base), trace: None }
+        Self {
+            root: scratch,
+            base: Some(base),
+            trace: None,
+        }
     }
 
     /// Returns the directory that an overlay reads, or `None` if this is not an overlay.
@@ -59,7 +69,9 @@ impl Disk {
 
     /// Returns the path of `name` in the base, if this is an overlay that does not shadow `name`.
     fn path_in_base(&self, name: &str) -> Option<PathBuf> {
-        self.base().filter(|_| !self.path(name).exists()).map(|base| base.join(name))
+        self.base()
+            .filter(|_| !self.path(name).exists())
+            .map(|base| base.join(name))
     }
 
     /// Returns the full path of `name`.
@@ -77,7 +89,10 @@ impl Disk {
     pub fn create_root(&self) -> Result<()> {
         let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
         let missing = self.root.ancestors().take_while(is_missing).count();
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.root);
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.root);
         created.map_err(|e| self.io_error("create", "", e))?;
         (1..=missing).try_for_each(|levels| match self.sync_folder(&"../".repeat(levels)) {
             // The user may be allowed to create directories there, but not to read the parent.
@@ -97,13 +112,17 @@ impl Disk {
     /// # Errors
     /// `NoSpace` and other errors of open(2); `Unavailable` if the folder is missing.
     pub(crate) fn create(&self, name: &str) -> Result<DiskFile> {
-        self.create_with(name, OFlags::TRUNC).map_err(unavailable_if_missing)
+        self.create_with(name, OFlags::TRUNC)
+            .map_err(unavailable_if_missing)
     }
 
     fn create_with(&self, name: &str, extra_flags: OFlags) -> Result<DiskFile> {
-        self.check_injected_fault(IoOperation::Create).map_err(|e| self.io_error("create", name, e))?;
+        self.check_injected_fault(IoOperation::Create)
+            .map_err(|e| self.io_error("create", name, e))?;
         let flags = OFlags::RDWR | OFlags::CREATE | extra_flags;
-        let file = self.open_with(name, flags).map_err(|e| self.io_error("create", name, e))?;
+        let file = self
+            .open_with(name, flags)
+            .map_err(|e| self.io_error("create", name, e))?;
         self.record(|| IoEvent::Create(name.to_owned()));
         Ok(file)
     }
@@ -114,9 +133,12 @@ impl Disk {
     /// `NotFound` and other errors of open(2).
     pub(crate) fn open(&self, name: &str) -> Result<DiskFile> {
         let opened = match self.path_in_base(name) {
-            Some(path) => {
-                File::open(&path).map(|file| DiskFile { file, name: name.to_owned(), path, trace: None })
-            }
+            Some(path) => File::open(&path).map(|file| DiskFile {
+                file,
+                name: name.to_owned(),
+                path,
+                trace: None,
+            }),
             None => self.open_with(name, OFlags::RDWR),
         };
         opened.map_err(|e| self.io_error("open", name, e))
@@ -133,10 +155,15 @@ impl Disk {
 
     /// Returns the superblock, if it exists, is intact and has a supported format.
     pub(crate) fn superblock(&self) -> Result<Option<Superblock>> {
-        Ok(match self.read(superblock::FILE_NAME)?.map(|bytes| Superblock::decode(&bytes)) {
-            Some(DecodedSuperblock::Valid(found)) => Some(found),
-            _ => None,
-        })
+        Ok(
+            match self
+                .read(superblock::FILE_NAME)?
+                .map(|bytes| Superblock::decode(&bytes))
+            {
+                Some(DecodedSuperblock::Valid(found)) => Some(found),
+                _ => None,
+            },
+        )
     }
 
     /// Replaces the content of the file `name` atomically: after a power cut the file has the old or the new
@@ -158,7 +185,8 @@ impl Disk {
 
     /// Renames `from` to `to`.
     pub(crate) fn rename(&self, from: &str, to: &str) -> Result<()> {
-        std::fs::rename(self.path(from), self.path(to)).map_err(|e| self.io_error("rename", from, e))?;
+        std::fs::rename(self.path(from), self.path(to))
+            .map_err(|e| self.io_error("rename", from, e))?;
         self.record(|| IoEvent::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
@@ -217,7 +245,10 @@ impl Disk {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
                 let other = std::fs::read_to_string(self.path(name)).unwrap_or_default();
-                return Err(Error::conflict(format!("in use by process {}", other.trim())));
+                return Err(Error::conflict(format!(
+                    "in use by process {}",
+                    other.trim()
+                )));
             }
             Err(e) => return Err(self.io_error("lock", name, e.into())),
         }
@@ -237,7 +268,8 @@ impl Disk {
     /// # Errors
     /// `Unavailable` if the data directory is missing; any error from statvfs(2).
     pub(crate) fn free_bytes(&self) -> Result<(u64, u64)> {
-        let free = free_bytes(&self.root).map_err(|e| self.io_error("measure the free space of", "", e));
+        let free =
+            free_bytes(&self.root).map_err(|e| self.io_error("measure the free space of", "", e));
         free.map_err(unavailable_if_missing)
     }
 
@@ -245,12 +277,21 @@ impl Disk {
         let mode = Mode::RUSR | Mode::WUSR;
         let path = self.path(name);
         let file = fs::open(&path, flags | OFlags::CLOEXEC | OFlags::NOFOLLOW, mode)?.into();
-        Ok(DiskFile { file, name: name.to_owned(), path, trace: self.trace.clone() })
+        Ok(DiskFile {
+            file,
+            name: name.to_owned(),
+            path,
+            trace: self.trace.clone(),
+        })
     }
 
     /// Creates an error without the path of the data directory, because errors are also sent to clients.
     fn io_error(&self, action: &str, name: &str, e: io::Error) -> Error {
-        let name = if name.is_empty() { "the data directory" } else { name };
+        let name = if name.is_empty() {
+            "the data directory"
+        } else {
+            name
+        };
         Error::io(format!("{action} {name}"), e)
     }
 
@@ -261,7 +302,9 @@ impl Disk {
     }
 
     fn check_injected_fault(&self, action: IoOperation) -> io::Result<()> {
-        self.trace.as_ref().map_or(Ok(()), |trace| trace.check(action))
+        self.trace
+            .as_ref()
+            .map_or(Ok(()), |trace| trace.check(action))
     }
 }
 

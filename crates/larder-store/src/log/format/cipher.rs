@@ -51,7 +51,9 @@ impl LogCipher {
         ciphertext.extend_from_slice(nonce);
         ciphertext.extend_from_slice(plaintext);
         let body = &mut ciphertext[NONCE_BYTES..];
-        let tag = self.cipher.encrypt_inout_detached(nonce.into(), b"", body.into());
+        let tag = self
+            .cipher
+            .encrypt_inout_detached(nonce.into(), b"", body.into());
         ciphertext.extend_from_slice(&tag.expect("payloads are far smaller than 256 GiB"));
         ciphertext
     }
@@ -63,9 +65,15 @@ impl LogCipher {
     /// since.
     pub(crate) fn decrypt(&self, mut ciphertext: Vec<u8>) -> Result<Vec<u8>> {
         let corrupt = || decrypt_error("cannot decrypt record");
-        let (nonce, rest) = ciphertext.split_first_chunk_mut::<NONCE_BYTES>().ok_or_else(corrupt)?;
-        let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>().ok_or_else(corrupt)?;
-        let result = self.cipher.decrypt_inout_detached((&*nonce).into(), b"", body.into(), (&*tag).into());
+        let (nonce, rest) = ciphertext
+            .split_first_chunk_mut::<NONCE_BYTES>()
+            .ok_or_else(corrupt)?;
+        let (body, tag) = rest
+            .split_last_chunk_mut::<TAG_BYTES>()
+            .ok_or_else(corrupt)?;
+        let result =
+            self.cipher
+                .decrypt_inout_detached((&*nonce).into(), b"", body.into(), (&*tag).into());
         result.map_err(|_| corrupt())?;
         ciphertext.truncate(ciphertext.len() - TAG_BYTES);
         ciphertext.drain(..NONCE_BYTES);
@@ -92,8 +100,15 @@ mod tests {
             let plaintext = vec![7; len];
             let ciphertext = cipher.encrypt(&plaintext);
             assert_eq!(ciphertext.len(), len + CIPHER_OVERHEAD_BYTES);
-            assert_eq!(cipher.decrypt(ciphertext.clone()).expect("the key matches"), plaintext);
-            assert!(LogCipher::new(&[2; 32]).decrypt(ciphertext.clone()).is_err());
+            assert_eq!(
+                cipher.decrypt(ciphertext.clone()).expect("the key matches"),
+                plaintext
+            );
+            assert!(
+                LogCipher::new(&[2; 32])
+                    .decrypt(ciphertext.clone())
+                    .is_err()
+            );
             for byte in 0..ciphertext.len() {
                 let mut bad = ciphertext.clone();
                 bad[byte] ^= 1;

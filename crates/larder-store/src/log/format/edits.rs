@@ -86,8 +86,13 @@ struct BatchPart {
 
 impl BatchPart {
     fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        let too_long =
-            |_| Error::invalid(format!("key is too long: {} bytes, at most {}", key.len(), u16::MAX));
+        let too_long = |_| {
+            Error::invalid(format!(
+                "key is too long: {} bytes, at most {}",
+                key.len(),
+                u16::MAX
+            ))
+        };
         let key_len = u16::try_from(key.len()).map_err(too_long)?;
         if self.bytes.is_empty() {
             self.bytes.reserve(INITIAL_CAPACITY);
@@ -96,14 +101,26 @@ impl BatchPart {
         self.edit_count += 1;
         self.is_format_2 |= !is_format_1_key(key);
         self.bytes.extend_from_slice(&key_len.to_le_bytes());
-        self.bytes.extend_from_slice(&value.map_or(NO_VALUE, |value| value.len() as u32).to_le_bytes());
+        self.bytes.extend_from_slice(
+            &value
+                .map_or(NO_VALUE, |value| value.len() as u32)
+                .to_le_bytes(),
+        );
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value.unwrap_or_default());
         Ok(())
     }
 
-    fn close(&mut self, project: ProjectNumber, changes: &[CatalogChange]) -> Option<EncodedPayload> {
-        let BatchPart { edit_count, mut bytes, mut is_format_2 } = std::mem::take(self);
+    fn close(
+        &mut self,
+        project: ProjectNumber,
+        changes: &[CatalogChange],
+    ) -> Option<EncodedPayload> {
+        let BatchPart {
+            edit_count,
+            mut bytes,
+            mut is_format_2,
+        } = std::mem::take(self);
         if edit_count == 0 && changes.is_empty() {
             return None;
         }
@@ -119,7 +136,11 @@ impl BatchPart {
             }
             bytes = postcard::to_extend(changes, bytes).expect("plain records always encode");
         }
-        Some(EncodedPayload { bytes, edit_count: edit_count as usize, is_format_2 })
+        Some(EncodedPayload {
+            bytes,
+            edit_count: edit_count as usize,
+            is_format_2,
+        })
     }
 }
 
@@ -168,9 +189,15 @@ pub(crate) fn decode(payload: &[u8]) -> Result<DecodedPayload<'_>> {
     let mut project = ProjectNumber::HOME;
     if let Some((&PROJECT_TAG, tagged)) = rest.split_first() {
         rest = tagged;
-        project = ProjectNumber(u32::from_le_bytes(*take::<4>(&mut rest).ok_or_else(corrupt)?));
+        project = ProjectNumber(u32::from_le_bytes(
+            *take::<4>(&mut rest).ok_or_else(corrupt)?,
+        ));
     }
-    Ok(DecodedPayload { edits, project, changes: rest })
+    Ok(DecodedPayload {
+        edits,
+        project,
+        changes: rest,
+    })
 }
 
 fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Option<&'a [u8; N]> {
@@ -190,15 +217,27 @@ mod tests {
     #[test]
     fn payload_encoding_is_stable() {
         let batch = WriteBatch {
-            edits: vec![(b"ab".to_vec(), Some(b"xyz".to_vec())), (b"c".to_vec(), None)],
+            edits: vec![
+                (b"ab".to_vec(), Some(b"xyz".to_vec())),
+                (b"c".to_vec(), None),
+            ],
             changes: vec![CatalogChange::Content(NodeId(5))],
         };
         let parts = encode(HOME, &batch).expect("the keys are short");
-        assert_eq!(parts[0].bytes, *b"\x02\0\0\0\x02\0\x03\0\0\0abxyz\x01\0\xff\xff\xff\xffc\x01\x02\x05");
+        assert_eq!(
+            parts[0].bytes,
+            *b"\x02\0\0\0\x02\0\x03\0\0\0abxyz\x01\0\xff\xff\xff\xffc\x01\x02\x05"
+        );
         assert_eq!((parts.len(), parts[0].edit_count), (1, 2));
         let round_tripped = decode(&parts[0].bytes).expect("payload is valid");
-        assert_eq!(round_tripped.edits, [(&b"ab"[..], Some(&b"xyz"[..])), (b"c", None)]);
-        assert_eq!(round_tripped.changes_for(HOME).expect("payload is valid"), batch.changes);
+        assert_eq!(
+            round_tripped.edits,
+            [(&b"ab"[..], Some(&b"xyz"[..])), (b"c", None)]
+        );
+        assert_eq!(
+            round_tripped.changes_for(HOME).expect("payload is valid"),
+            batch.changes
+        );
         assert!(!parts[0].is_format_2);
     }
 
@@ -206,12 +245,26 @@ mod tests {
     fn project_payload_encoding_is_stable() {
         let project = ProjectNumber(0x0102);
         let changes = vec![CatalogChange::Content(NodeId(5))];
-        let parts = encode(project, &WriteBatch { edits: Vec::new(), changes: changes.clone() });
+        let parts = encode(
+            project,
+            &WriteBatch {
+                edits: Vec::new(),
+                changes: changes.clone(),
+            },
+        );
         let parts = parts.expect("there are no keys");
         assert_eq!(parts[0].bytes, *b"\0\0\0\0\0\x02\x01\0\0\x01\x02\x05");
         let round_tripped = decode(&parts[0].bytes).expect("payload is valid");
-        assert_eq!(round_tripped.changes_for(project).expect("payload is valid"), changes);
-        assert_eq!(round_tripped.changes_for(HOME).expect("payload is valid"), []);
+        assert_eq!(
+            round_tripped
+                .changes_for(project)
+                .expect("payload is valid"),
+            changes
+        );
+        assert_eq!(
+            round_tripped.changes_for(HOME).expect("payload is valid"),
+            []
+        );
         assert!(parts[0].is_format_2);
     }
 
@@ -219,7 +272,15 @@ mod tests {
     fn new_key_prefixes_require_format_2() {
         let is_format_1 = |kind: &u8| {
             let edits = vec![(vec![*kind, 1], None)];
-            !encode(HOME, &WriteBatch { edits, changes: Vec::new() }).expect("a short key")[0].is_format_2
+            !encode(
+                HOME,
+                &WriteBatch {
+                    edits,
+                    changes: Vec::new(),
+                },
+            )
+            .expect("a short key")[0]
+                .is_format_2
         };
         let kinds: Vec<u8> = (0..=u8::MAX).filter(is_format_1).collect();
         assert_eq!(kinds, b"abcdefhiklmnopqrstuvwxy");
@@ -230,28 +291,57 @@ mod tests {
         let mut batch = WriteBatch::default();
         for i in 0..3000u32 {
             let len = if i == 7 { MAX_INLINE_BYTES + 1 } else { 1000 };
-            batch.edits.push((i.to_be_bytes().to_vec(), Some(vec![1; len])));
+            batch
+                .edits
+                .push((i.to_be_bytes().to_vec(), Some(vec![1; len])));
         }
         let parts = encode(HOME, &batch).expect("the keys are short");
-        let decoded: Vec<DecodedPayload<'_>> =
-            parts.iter().map(|part| decode(&part.bytes).expect("payload is valid")).collect();
-        assert!(parts.len() >= 4 && parts.iter().all(|part| part.bytes.len() < PART_BYTES + 4096));
+        let decoded: Vec<DecodedPayload<'_>> = parts
+            .iter()
+            .map(|part| decode(&part.bytes).expect("payload is valid"))
+            .collect();
+        assert!(
+            parts.len() >= 4
+                && parts
+                    .iter()
+                    .all(|part| part.bytes.len() < PART_BYTES + 4096)
+        );
         assert_eq!(decoded[1].edits.len(), 1);
-        let round_tripped: Vec<Edit<'_>> = decoded.iter().flat_map(|d| d.edits.iter().copied()).collect();
-        assert!(round_tripped.iter().zip(&batch.edits).all(|(b, e)| b.0 == e.0 && b.1 == e.1.as_deref()));
+        let round_tripped: Vec<Edit<'_>> = decoded
+            .iter()
+            .flat_map(|d| d.edits.iter().copied())
+            .collect();
+        assert!(
+            round_tripped
+                .iter()
+                .zip(&batch.edits)
+                .all(|(b, e)| b.0 == e.0 && b.1 == e.1.as_deref())
+        );
     }
 
     #[test]
     fn keys_longer_than_the_format_allows_are_rejected() {
-        let batch = |len| WriteBatch { edits: vec![(vec![b'k'; len], None)], changes: Vec::new() };
+        let batch = |len| WriteBatch {
+            edits: vec![(vec![b'k'; len], None)],
+            changes: Vec::new(),
+        };
         let longest = encode(HOME, &batch(65_535)).expect("the longest key fits");
-        assert_eq!(decode(&longest[0].bytes).expect("payload is valid").edits, [(&[b'k'; 65_535][..], None)]);
-        assert_eq!(encode(HOME, &batch(65_536)).expect_err("too long").kind(), ErrorKind::Invalid);
+        assert_eq!(
+            decode(&longest[0].bytes).expect("payload is valid").edits,
+            [(&[b'k'; 65_535][..], None)]
+        );
+        assert_eq!(
+            encode(HOME, &batch(65_536)).expect_err("too long").kind(),
+            ErrorKind::Invalid
+        );
     }
 
     #[test]
     fn truncated_payloads_are_corrupt() {
-        let batch = WriteBatch { edits: vec![(b"ab".to_vec(), Some(b"xyz".to_vec()))], changes: Vec::new() };
+        let batch = WriteBatch {
+            edits: vec![(b"ab".to_vec(), Some(b"xyz".to_vec()))],
+            changes: Vec::new(),
+        };
         let part = &encode(HOME, &batch).expect("the keys are short")[0].bytes;
         for len in 0..part.len() {
             assert!(decode(&part[..len]).is_err(), "{len} bytes");
@@ -260,14 +350,24 @@ mod tests {
 
     #[test]
     fn fuzzed_payloads_never_panic() {
-        let edits = vec![(b"ab".to_vec(), Some(b"xyz".to_vec())), (b"c".to_vec(), None)];
+        let edits = vec![
+            (b"ab".to_vec(), Some(b"xyz".to_vec())),
+            (b"c".to_vec(), None),
+        ];
         let batch = WriteBatch {
             edits,
-            changes: vec![CatalogChange::Content(NodeId(5)), CatalogChange::Content(NodeId(6))],
+            changes: vec![
+                CatalogChange::Content(NodeId(5)),
+                CatalogChange::Content(NodeId(6)),
+            ],
         };
         let other = ProjectNumber(0x0102);
-        let payloads =
-            [HOME, other].map(|project| encode(project, &batch).expect("the keys are short").remove(0).bytes);
+        let payloads = [HOME, other].map(|project| {
+            encode(project, &batch)
+                .expect("the keys are short")
+                .remove(0)
+                .bytes
+        });
         fuzz(&payloads, |payload| {
             let Ok(decoded) = decode(payload) else { return };
             drop([HOME, other].map(|project| decoded.changes_for(project)));

@@ -113,7 +113,11 @@ impl Format {
 
     /// Decodes the header at `position`. Returns `None` if the bytes are not a header of this store and
     /// position.
-    pub(crate) fn decode(&self, bytes: &[u8; HEADER_BYTES], position: LogPosition) -> Option<Header> {
+    pub(crate) fn decode(
+        &self,
+        bytes: &[u8; HEADER_BYTES],
+        position: LogPosition,
+    ) -> Option<Header> {
         if bytes[..4] != MAGIC || read_u32(bytes, CRC_OFFSET) != self.header_crc(bytes) {
             return None;
         }
@@ -198,11 +202,27 @@ mod tests {
         assert_eq!(bytes[16..24], [64, 0, 0, 0, 7, 0, 0, 0]);
         assert_eq!(bytes[24..56], [5; 32]);
         assert_eq!(bytes[56..60], [0xD4, 0xC3, 0xB2, 0xA1]);
-        assert_eq!(FORMAT.decode(&bytes, LogPosition::new(7, 64)), Some(header()));
-        for (flags, kind) in [(ENCRYPTED, 2), (ENCRYPTED | FORMAT_2, 4), (ZSTD, 5), (ZSTD | FORMAT_2, 5)] {
-            let next = Header { kind: RecordKind::Meta, flags, ..header() };
+        assert_eq!(
+            FORMAT.decode(&bytes, LogPosition::new(7, 64)),
+            Some(header())
+        );
+        for (flags, kind) in [
+            (ENCRYPTED, 2),
+            (ENCRYPTED | FORMAT_2, 4),
+            (ZSTD, 5),
+            (ZSTD | FORMAT_2, 5),
+        ] {
+            let next = Header {
+                kind: RecordKind::Meta,
+                flags,
+                ..header()
+            };
             let bytes = FORMAT.encode(&next);
-            assert_eq!(bytes[4..6], [kind, flags], "older versions must not recognize newer formats");
+            assert_eq!(
+                bytes[4..6],
+                [kind, flags],
+                "older versions must not recognize newer formats"
+            );
             assert_eq!(FORMAT.decode(&bytes, LogPosition::new(7, 64)), Some(next));
         }
     }
@@ -211,7 +231,10 @@ mod tests {
     fn rejects_headers_from_another_position_or_store() {
         let bytes = FORMAT.encode(&header());
         assert_eq!(FORMAT.decode(&bytes, LogPosition::new(7, 65)), None);
-        assert_eq!(Format { store_id: [8; 16] }.decode(&bytes, LogPosition::new(7, 64)), None);
+        assert_eq!(
+            Format { store_id: [8; 16] }.decode(&bytes, LogPosition::new(7, 64)),
+            None
+        );
     }
 
     #[test]
@@ -220,7 +243,11 @@ mod tests {
         for bit in 0..HEADER_BYTES * 8 {
             let mut bytes = good;
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(FORMAT.decode(&bytes, LogPosition::new(7, 64)), None, "bit {bit}");
+            assert_eq!(
+                FORMAT.decode(&bytes, LogPosition::new(7, 64)),
+                None,
+                "bit {bit}"
+            );
         }
     }
 
@@ -229,7 +256,10 @@ mod tests {
         let bytes = FORMAT.encode_segment(3, 0x0506);
         assert_eq!(bytes[..12], *b"LRDSEGM1\x03\0\0\0");
         assert_eq!(bytes[12..28], [9; 16]);
-        assert_eq!(bytes[28..60], *b"\x06\x05\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0");
+        assert_eq!(
+            bytes[28..60],
+            *b"\x06\x05\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"
+        );
         assert_eq!(Format::decode_segment(&bytes, 3), Some((FORMAT, 0x0506)));
         assert_eq!(Format::decode_segment(&bytes, 4), None);
     }

@@ -94,7 +94,9 @@ impl Superblock {
 
     /// Decodes a superblock.
     pub(crate) fn decode(bytes: &[u8]) -> DecodedSuperblock {
-        let Ok(bytes) = <&[u8; SUPERBLOCK_BYTES]>::try_from(bytes) else { return DecodedSuperblock::Damaged };
+        let Ok(bytes) = <&[u8; SUPERBLOCK_BYTES]>::try_from(bytes) else {
+            return DecodedSuperblock::Damaged;
+        };
         let word = |at| u32::from_le_bytes(read_array(bytes, at));
         if bytes[..8] != MAGIC || word(124) != crc32c::crc32c(&bytes[..124]) {
             return DecodedSuperblock::Damaged;
@@ -165,8 +167,14 @@ mod tests {
         let bytes = block.encode();
         assert_eq!(bytes[..16], *b"LRDSUPER\x01\0\0\0\x02\0\0\0");
         assert_eq!(bytes[16..32], [1; 16]);
-        assert_eq!(bytes[32..48], [4, 3, 0, 0, 0, 0, 0, 0, 6, 0, 0, 0, 5, 0, 0, 0]);
-        assert_eq!((&bytes[48..64], &bytes[64..68]), (&[7; 16][..], &[1, 0, 0, 0][..]));
+        assert_eq!(
+            bytes[32..48],
+            [4, 3, 0, 0, 0, 0, 0, 0, 6, 0, 0, 0, 5, 0, 0, 0]
+        );
+        assert_eq!(
+            (&bytes[48..64], &bytes[64..68]),
+            (&[7; 16][..], &[1, 0, 0, 0][..])
+        );
         assert_eq!(bytes[68..96], [0; 28]);
         assert_eq!(bytes[96..108], [0, 0, 1, 0, 0, 0, 4, 0, 0, 0, 16, 0]);
         assert_eq!(bytes[108..120], [1, 0, 0, 0, 8, 8, 8, 8, 8, 8, 8, 8]);
@@ -174,13 +182,21 @@ mod tests {
         for bit in 0..SUPERBLOCK_BYTES * 8 {
             let mut bad = bytes;
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Superblock::decode(&bad), DecodedSuperblock::Damaged, "bit {bit}");
+            assert_eq!(
+                Superblock::decode(&bad),
+                DecodedSuperblock::Damaged,
+                "bit {bit}"
+            );
         }
         let mut bytes = bytes;
         for (version, word) in [(Version::Two, 2), (Version::Three, 3), (Version::Four, 4)] {
             let next = Superblock { version, ..block };
             bytes = next.encode();
-            assert_eq!(bytes[8..12], [word, 0, 0, 0], "older versions accept only lower format versions");
+            assert_eq!(
+                bytes[8..12],
+                [word, 0, 0, 0],
+                "older versions accept only lower format versions"
+            );
             assert_eq!(Superblock::decode(&bytes), DecodedSuperblock::Valid(next));
         }
         bytes[8] = 5;
@@ -196,8 +212,13 @@ mod tests {
             bytes.resize(SUPERBLOCK_BYTES, 0);
             let crc = crc32c::crc32c(&bytes[..124]);
             bytes[124..].copy_from_slice(&crc.to_le_bytes());
-            let DecodedSuperblock::Valid(block) = Superblock::decode(&bytes) else { return };
-            assert_eq!(Superblock::decode(&block.encode()), DecodedSuperblock::Valid(block));
+            let DecodedSuperblock::Valid(block) = Superblock::decode(&bytes) else {
+                return;
+            };
+            assert_eq!(
+                Superblock::decode(&block.encode()),
+                DecodedSuperblock::Valid(block)
+            );
         });
     }
 }

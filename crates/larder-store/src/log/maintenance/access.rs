@@ -34,8 +34,12 @@ const EARLY_ROLL_DIVISOR: u32 = 16;
 /// The approximate size of a batch of moved edits. Each batch is moved under one lock.
 pub(crate) const MOVE_BATCH_BYTES: usize = 64 << 10;
 /// A placeholder location for values that are stored inline in the index.
-const NO_LOCATION: RecordLocation =
-    RecordLocation { position: LogPosition(0), stored_len: 0, raw_len: 0, flags: 0 };
+const NO_LOCATION: RecordLocation = RecordLocation {
+    position: LogPosition(0),
+    stored_len: 0,
+    raw_len: 0,
+    flags: 0,
+};
 
 /// An owned [`Edit`].
 pub(crate) type OwnedEdit = (Vec<u8>, Option<Vec<u8>>);
@@ -89,8 +93,23 @@ impl<'a> Maintenance<'a> {
     /// Like [`Maintenance::begin`], for work that only quarantines chunks. It runs alongside other
     /// maintenance, because a garbage collection may be the reader that finds the damage.
     pub(crate) fn for_quarantine(engine: &'a Engine) -> Self {
-        let Engine { segments, codec, reserve, leases, skipped_segments, .. } = engine;
-        Self { engine, guard: None, segments, codec, reserve, leases, skipped_segments }
+        let Engine {
+            segments,
+            codec,
+            reserve,
+            leases,
+            skipped_segments,
+            ..
+        } = engine;
+        Self {
+            engine,
+            guard: None,
+            segments,
+            codec,
+            reserve,
+            leases,
+            skipped_segments,
+        }
     }
 
     /// Like [`Maintenance::begin`], for work that deletes chunks.
@@ -125,7 +144,9 @@ impl<'a> Maintenance<'a> {
         kind: u8,
         mut visit: impl FnMut(ChunkEntry) -> Result<()>,
     ) -> Result<()> {
-        self.engine.for_each_slot(&[kind], |key, slot| visit((slot::parse_chunk_key(&key)?, key, slot)))
+        self.engine.for_each_slot(&[kind], |key, slot| {
+            visit((slot::parse_chunk_key(&key)?, key, slot))
+        })
     }
 
     /// See [`Engine::read_chunk`].
@@ -153,12 +174,15 @@ impl<'a> Maintenance<'a> {
         current_slot: Option<&[u8]>,
         location: RecordLocation,
     ) -> Result<bool> {
-        let Some(current_slot) = current_slot else { return Ok(edit.1.is_none()) };
+        let Some(current_slot) = current_slot else {
+            return Ok(edit.1.is_none());
+        };
         Ok(match (edit.1, Slot::decode(current_slot)?) {
             (Some(_), Slot::Pointer(indexed)) => indexed == location,
-            (Some(value), indexed) => {
-                self.codec.decode_slot(indexed)?.is_some_and(|indexed| indexed == value)
-            }
+            (Some(value), indexed) => self
+                .codec
+                .decode_slot(indexed)?
+                .is_some_and(|indexed| indexed == value),
             (None, _) => false,
         })
     }
@@ -195,7 +219,9 @@ impl<'a> Maintenance<'a> {
 
     /// Deletes segment `number`, once the records that were moved out of it are durable.
     pub(crate) fn remove_segment(&self, number: u32) -> Result<()> {
-        self.engine.appender.wait_durable(self.engine.appender.end())?;
+        self.engine
+            .appender
+            .wait_durable(self.engine.appender.end())?;
         // Check that the data directory has not been replaced, because another store at this path may have a
         // segment with the same number.
         self.engine.appender.check_in_place()?;
@@ -214,16 +240,24 @@ impl<'a> Maintenance<'a> {
         must_keep: KeepCheck<'_>,
         stats: &mut GcStats,
     ) -> Result<()> {
-        dead.chunks(DELETES_PER_BATCH).try_for_each(|batch| self.delete_batch(batch, must_keep, stats))
+        dead.chunks(DELETES_PER_BATCH)
+            .try_for_each(|batch| self.delete_batch(batch, must_keep, stats))
     }
 
-    fn delete_batch(&self, dead: &[ChunkEntry], must_keep: KeepCheck<'_>, stats: &mut GcStats) -> Result<()> {
+    fn delete_batch(
+        &self,
+        dead: &[ChunkEntry],
+        must_keep: KeepCheck<'_>,
+        stats: &mut GcStats,
+    ) -> Result<()> {
         self.engine.wait_for_memtable()?;
         let mut log = self.engine.appender.lock()?;
         // A writer first protects a chunk and then looks it up. Under this lock, either its lease is visible
         // here, or the writer will find that the chunk is missing.
         let mut tables = self.engine.tables.write();
-        let deletable = dead.iter().filter(|(id, ..)| !self.leases.protects(id) && !must_keep(id));
+        let deletable = dead
+            .iter()
+            .filter(|(id, ..)| !self.leases.protects(id) && !must_keep(id));
         let mut edits = Vec::with_capacity(dead.len());
         let mut bytes = 0;
         for (_, key, slot) in deletable {
@@ -235,7 +269,10 @@ impl<'a> Maintenance<'a> {
         if !edits.is_empty() {
             self.engine.append_batch(
                 &mut log,
-                &self.engine.payloads(&WriteBatch { edits: edits.clone(), changes: Vec::new() })?,
+                &self.engine.payloads(&WriteBatch {
+                    edits: edits.clone(),
+                    changes: Vec::new(),
+                })?,
             )?;
         }
         stats.chunks += edits.len() as u64;
@@ -264,8 +301,13 @@ impl<'a> Maintenance<'a> {
         }
         // Unlike a new chunk, a moved chunk may use the reserve. Moving it frees more space than it takes,
         // because the old segment will be deleted.
-        let moved = self.reserve.with_reserve(|| log.append_chunk(*header, payload))?;
-        self.engine.apply_slots(log, [(key, Some(RecordLocation::from_header(&moved).chunk_slot()))]);
+        let moved = self
+            .reserve
+            .with_reserve(|| log.append_chunk(*header, payload))?;
+        self.engine.apply_slots(
+            log,
+            [(key, Some(RecordLocation::from_header(&moved).chunk_slot()))],
+        );
         Ok(moved.record_bytes().into())
     }
 
@@ -290,7 +332,10 @@ impl<'a> Maintenance<'a> {
         if edits.is_empty() {
             return Ok(0);
         }
-        let batch = WriteBatch { edits, changes: Vec::new() };
+        let batch = WriteBatch {
+            edits,
+            changes: Vec::new(),
+        };
         let payloads = self.engine.payloads(&batch)?;
         let headers = self.engine.append_batch(&mut log, &payloads)?;
         let mut tables = self.engine.tables.write();
@@ -301,16 +346,23 @@ impl<'a> Maintenance<'a> {
                 // long value must point to its new record.
                 match value {
                     Some(value) if edits::is_large(&value) => {
-                        tables.active.set(key, Some(self.codec.encode_slot(header, &value)));
+                        tables
+                            .active
+                            .set(key, Some(self.codec.encode_slot(header, &value)));
                     }
-                    value => tables.active.count_reappended(&key, &value.unwrap_or_default()),
+                    value => tables
+                        .active
+                        .count_reappended(&key, &value.unwrap_or_default()),
                 }
             }
         }
         let is_full = tables.active.replay_bytes() >= self.engine.settings.memtable_bytes;
         drop(tables);
-        let bytes =
-            headers.iter().map(|header| u64::from(header.record_bytes())).sum::<u64>() + HEADER_BYTES as u64;
+        let bytes = headers
+            .iter()
+            .map(|header| u64::from(header.record_bytes()))
+            .sum::<u64>()
+            + HEADER_BYTES as u64;
         self.engine.after_append(log, is_full);
         Ok(bytes)
     }
@@ -321,19 +373,39 @@ impl<'a> Maintenance<'a> {
         if self.engine.location(id)? != Some(location) {
             return Ok(());
         }
-        let RecordLocation { position, stored_len, raw_len, flags } = location;
+        let RecordLocation {
+            position,
+            stored_len,
+            raw_len,
+            flags,
+        } = location;
         let stored = self.segments.payload(position, stored_len, |stored| {
-            self.codec.decode_chunk(id, flags, raw_len, stored.clone()).map(|_| stored)
+            self.codec
+                .decode_chunk(id, flags, raw_len, stored.clone())
+                .map(|_| stored)
         })?;
         let payload_crc = crc32c::crc32c(&stored);
         let kind = RecordKind::Chunk;
-        let header = Header { kind, flags, stored_len, raw_len, position, id: *id, payload_crc };
+        let header = Header {
+            kind,
+            flags,
+            stored_len,
+            raw_len,
+            position,
+            id: *id,
+            payload_crc,
+        };
         self.move_chunk(&header, &stored).map(drop)
     }
 
     /// Quarantines chunk `id` if it is still at `location`. Returns true if it did. The record is kept as
     /// long as it may still be intact.
-    pub(crate) fn quarantine(&self, id: &ChunkId, location: RecordLocation, cause: &Error) -> Result<bool> {
+    pub(crate) fn quarantine(
+        &self,
+        id: &ChunkId,
+        location: RecordLocation,
+        cause: &Error,
+    ) -> Result<bool> {
         let key = slot::chunk_key(id);
         let quarantine_key = slot::quarantine_key(id);
         let slot_bytes = location.chunk_slot();
@@ -347,11 +419,20 @@ impl<'a> Maintenance<'a> {
         }
         tracing::error!(chunk = %id, at = %location.position, error = %cause, "chunk damaged");
         self.engine.has_quarantined.store(true, Ordering::Release);
-        let edits = vec![(key.clone(), None), (quarantine_key.clone(), Some(slot_bytes.clone()))];
-        let headers = self
-            .engine
-            .append_batch(&mut log, &self.engine.payloads(&WriteBatch { edits, changes: Vec::new() })?)?;
-        let slot = headers.first().map(|header| self.codec.encode_slot(header, &slot_bytes));
+        let edits = vec![
+            (key.clone(), None),
+            (quarantine_key.clone(), Some(slot_bytes.clone())),
+        ];
+        let headers = self.engine.append_batch(
+            &mut log,
+            &self.engine.payloads(&WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })?,
+        )?;
+        let slot = headers
+            .first()
+            .map(|header| self.codec.encode_slot(header, &slot_bytes));
         let mut tables = self.engine.tables.write();
         tables.active.set(key, None);
         tables.active.set(quarantine_key, slot);
@@ -363,13 +444,20 @@ impl<'a> Maintenance<'a> {
     /// Reads the quarantined chunk `id` at `location` again, and stores it again if it is intact. Returns
     /// true if the record at `location` is no longer needed. Returns false if the record may still be intact,
     /// because it cannot be read now or the disk is full.
-    pub(crate) fn recheck_quarantined(&self, id: &ChunkId, location: RecordLocation) -> Result<bool> {
+    pub(crate) fn recheck_quarantined(
+        &self,
+        id: &ChunkId,
+        location: RecordLocation,
+    ) -> Result<bool> {
         match self.read_chunk(id, location) {
             Ok(body) => match self.engine.put_chunk(&self.leases.start(), id, &body) {
                 Err(error) if error.kind().is_full() => Ok(false),
                 put => put.map(|_| true),
             },
-            Err(error) => Ok(matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound)),
+            Err(error) => Ok(matches!(
+                error.kind(),
+                ErrorKind::Corrupt | ErrorKind::NotFound
+            )),
         }
     }
 
@@ -384,7 +472,12 @@ impl<'a> Maintenance<'a> {
         if !accept_loss {
             return self.engine.rebuild_now(false).map(drop);
         }
-        if self.engine.check_complete().and_then(|()| self.engine.check_index()).is_ok() {
+        if self
+            .engine
+            .check_complete()
+            .and_then(|()| self.engine.check_index())
+            .is_ok()
+        {
             self.reappend_lost(&mut ScrubStats::default())?;
         }
         let holes = self.engine.rebuild_now(true)?;
@@ -404,19 +497,27 @@ impl<'a> Maintenance<'a> {
         let is_complete = self.segments.missing().is_empty();
         let span = self.segments.first_record()..self.engine.appender.end();
         let rebuilt = self.engine.create_index()?;
-        let outcome = self.engine.fill_index(&rebuilt, span, DamagePolicy::Skip).and_then(|holes| {
-            if is_complete && holes.is_empty() {
-                return Ok(());
-            }
-            self.reappend_difference(&rebuilt, &holes, stats)
-        });
+        let outcome = self
+            .engine
+            .fill_index(&rebuilt, span, DamagePolicy::Skip)
+            .and_then(|holes| {
+                if is_complete && holes.is_empty() {
+                    return Ok(());
+                }
+                self.reappend_difference(&rebuilt, &holes, stats)
+            });
         rebuilt.discard();
         outcome
     }
 
     /// Appends every entry in which the current index differs from `rebuilt`, an index built from a log with
     /// `holes` or missing segments.
-    fn reappend_difference(&self, rebuilt: &Index, holes: &[Hole], stats: &mut ScrubStats) -> Result<()> {
+    fn reappend_difference(
+        &self,
+        rebuilt: &Index,
+        holes: &[Hole],
+        stats: &mut ScrubStats,
+    ) -> Result<()> {
         let mut pending = Vec::new();
         let mut pending_bytes = 0;
         self.for_each_difference(rebuilt, |key| {
@@ -441,14 +542,22 @@ impl<'a> Maintenance<'a> {
         })?;
         self.move_edits(pending)?;
         // The recovered data must be durable before the holes are recorded as harmless.
-        self.engine.appender.wait_durable(self.engine.appender.end())?;
-        if stats.lost == 0 { self.engine.record_harmless_holes(holes) } else { Ok(()) }
+        self.engine
+            .appender
+            .wait_durable(self.engine.appender.end())?;
+        if stats.lost == 0 {
+            self.engine.record_harmless_holes(holes)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the edit that restores the current entry of `key`, with the location of its record. For a
     /// chunk, stores the chunk again immediately and returns `None`.
     fn current_edit(&self, key: &[u8]) -> Result<Option<(RecordLocation, OwnedEdit)>> {
-        let Some(slot) = self.slot(key)? else { return Ok(Some((NO_LOCATION, (key.to_vec(), None)))) };
+        let Some(slot) = self.slot(key)? else {
+            return Ok(Some((NO_LOCATION, (key.to_vec(), None))));
+        };
         let record_location = match Slot::decode(&slot)? {
             Slot::Chunk(location) => {
                 let id = slot::parse_chunk_key(key)?;
@@ -458,7 +567,10 @@ impl<'a> Maintenance<'a> {
             Slot::Pointer(location) => location,
             Slot::Inline(_) | Slot::Encrypted(_) => NO_LOCATION,
         };
-        Ok(Some((record_location, (key.to_vec(), self.engine.value(key)?))))
+        Ok(Some((
+            record_location,
+            (key.to_vec(), self.engine.value(key)?),
+        )))
     }
 
     /// Calls `visit` for each key whose slots in the current index and in `rebuilt` differ.
@@ -475,9 +587,15 @@ impl<'a> Maintenance<'a> {
                 visit(other?.0)?;
             }
             let other = rebuilt_pairs
-                .next_if(|other: &Result<KeyValue>| other.as_ref().map_or(true, |other| other.0 == key))
+                .next_if(|other: &Result<KeyValue>| {
+                    other.as_ref().map_or(true, |other| other.0 == key)
+                })
                 .transpose()?;
-            if other.is_none_or(|(_, other)| other != slot) { visit(key) } else { Ok(()) }
+            if other.is_none_or(|(_, other)| other != slot) {
+                visit(key)
+            } else {
+                Ok(())
+            }
         })?;
         rebuilt_pairs.try_for_each(|other| visit(other?.0))
     }

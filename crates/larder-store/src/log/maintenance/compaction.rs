@@ -49,7 +49,10 @@ pub(crate) fn compact_sparse(
                 return Ok(());
             }
             let free_bytes = log.reserve.bytes_for_moves()?;
-            if live_chunk_bytes.get(&number).is_some_and(|bytes| *bytes > free_bytes) {
+            if live_chunk_bytes
+                .get(&number)
+                .is_some_and(|bytes| *bytes > free_bytes)
+            {
                 // The segment's live chunks alone do not fit on the disk, so reading the segment would be
                 // useless.
                 continue;
@@ -75,7 +78,10 @@ pub(crate) fn compaction_shortfall(
     let free_bytes = log.reserve.bytes_for_moves()?;
     let (end, normal_percent) = compaction_bounds(log);
     for number in sparse_segments(log, end, live_chunk_bytes, normal_percent)? {
-        if live_chunk_bytes.get(&number).is_some_and(|bytes| *bytes > free_bytes) {
+        if live_chunk_bytes
+            .get(&number)
+            .is_some_and(|bytes| *bytes > free_bytes)
+        {
             // Space for the whole segment is always enough, however much live metadata it contains.
             return Ok(log.segments.file(number)?.len()?.saturating_sub(free_bytes));
         }
@@ -101,7 +107,12 @@ fn sparse_segments(
     below_percent: u64,
 ) -> Result<Vec<u32>> {
     let mut found = Vec::new();
-    for number in log.segments.numbers().into_iter().filter(|number| *number < end) {
+    for number in log
+        .segments
+        .numbers()
+        .into_iter()
+        .filter(|number| *number < end)
+    {
         let size = log.segments.file(number)?.len()?;
         let live_percent = live_chunk_bytes.get(&number).copied().unwrap_or(0) * 100 / size.max(1);
         if live_percent < below_percent {
@@ -127,7 +138,8 @@ fn compact(
     let size = log.segments.file(number)?.len()?;
     // Tombstones can be dropped only from the oldest segment. If any segment is missing, this one may not be
     // the oldest, because the missing one may be older and may reappear.
-    let is_oldest = log.segments.numbers().first() == Some(&number) && log.segments.missing().is_empty();
+    let is_oldest =
+        log.segments.numbers().first() == Some(&number) && log.segments.missing().is_empty();
     let moved = match live_bytes(log, number, is_oldest, throttle)? {
         Some(live_size) => {
             if live_size * 100 / size.max(1) >= below_percent {
@@ -164,7 +176,11 @@ fn compact(
 fn space_for_move(log: &Maintenance<'_>, number: u32, size: u64) -> Result<u64> {
     let is_offloaded =
         log.segments.removable_before().is_some() && log.segments.occupied_bytes(number) < size / 2;
-    if is_offloaded { log.reserve.available_bytes() } else { log.reserve.bytes_for_moves() }
+    if is_offloaded {
+        log.reserve.available_bytes()
+    } else {
+        log.reserve.bytes_for_moves()
+    }
 }
 
 /// Returns the approximate number of live bytes in segment `number`, or `None` if it is damaged or cannot
@@ -206,10 +222,15 @@ fn move_live(
     let is_intact = for_each_record(log, number, throttle, |header, payload| {
         match header.kind {
             RecordKind::Chunk if log.is_current(header)? => {
-                match log.segments.checked_payload(header.position, header.stored_len) {
+                match log
+                    .segments
+                    .checked_payload(header.position, header.stored_len)
+                {
                     Ok(payload) => moved += log.move_chunk(header, &payload)?,
                     // The backup is unreachable for now, which does not mean that the segment is damaged.
-                    Err(error) if error.kind() == ErrorKind::Unavailable && error.errno().is_none() => {
+                    Err(error)
+                        if error.kind() == ErrorKind::Unavailable && error.errno().is_none() =>
+                    {
                         return Err(error);
                     }
                     Err(_) => return Ok(false),
@@ -221,7 +242,11 @@ fn move_live(
             RecordKind::Chunk | RecordKind::Commit => {}
             RecordKind::Meta => {
                 let (edits, bytes) = live_edits(log, header, payload, is_oldest)?;
-                pending.extend(edits.into_iter().map(|edit| (RecordLocation::from_header(header), edit)));
+                pending.extend(
+                    edits
+                        .into_iter()
+                        .map(|edit| (RecordLocation::from_header(header), edit)),
+                );
                 pending_bytes += bytes;
             }
         }
@@ -247,11 +272,17 @@ fn for_each_record(
     let begin = LogPosition::first_in(number);
     let mut records = RecordReader::open(log.segments, begin..LogPosition::MAX)?;
     while !records.at_end() {
-        let Ok(Some(header)) = records.header() else { return Ok(false) };
+        let Ok(Some(header)) = records.header() else {
+            return Ok(false);
+        };
         let mut plain = Vec::new();
         if header.kind == RecordKind::Meta {
-            let Ok(Some(payload)) = records.payload(&header) else { return Ok(false) };
-            plain = log.codec.decode_meta(header.flags, header.raw_len, payload)?;
+            let Ok(Some(payload)) = records.payload(&header) else {
+                return Ok(false);
+            };
+            plain = log
+                .codec
+                .decode_meta(header.flags, header.raw_len, payload)?;
         }
         if !visit(&header, &plain)? {
             return Ok(false);
@@ -273,7 +304,11 @@ fn live_edits(
     for edit in edits::decode(plain)?.edits {
         let current = log.slot(edit.0)?;
         if (edit.1.is_some() || !is_oldest)
-            && log.is_live(edit, current.as_deref(), RecordLocation::from_header(header))?
+            && log.is_live(
+                edit,
+                current.as_deref(),
+                RecordLocation::from_header(header),
+            )?
         {
             bytes += edit.0.len() + edit.1.map_or(0, <[u8]>::len) + EDIT_OVERHEAD_BYTES;
             live.push((edit.0.to_vec(), edit.1.map(<[u8]>::to_vec)));

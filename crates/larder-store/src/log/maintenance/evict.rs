@@ -63,7 +63,10 @@ impl Plan<'_> {
     /// Returns the age of a chunk, or `None` if it must stay.
     fn age(&self, id: &ChunkId, location: &RecordLocation) -> Option<Age> {
         let must_keep = self.only.is_some_and(|only| !only.contains(id)) || self.sweep.is_live(id);
-        (!must_keep).then(|| Age { last_use: self.lru.last_use(id), position: location.position })
+        (!must_keep).then(|| Age {
+            last_use: self.lru.last_use(id),
+            position: location.position,
+        })
     }
 }
 
@@ -91,7 +94,11 @@ impl Forecast {
     fn remaining_bytes(&self) -> u64 {
         let is_compacted =
             !self.is_current && self.live_bytes * 100 / self.bytes.max(1) < COMPACT_BELOW_PERCENT;
-        if is_compacted { self.live_bytes } else { self.bytes }
+        if is_compacted {
+            self.live_bytes
+        } else {
+            self.bytes
+        }
     }
 }
 
@@ -123,7 +130,13 @@ pub(crate) fn evict(
     if stats.gc.unreadable_pages > 0 {
         return Ok(stats);
     }
-    let mut plan = Plan { sweep, lru, only, target_log_bytes: target.log_bytes, missing_bytes: 0 };
+    let mut plan = Plan {
+        sweep,
+        lru,
+        only,
+        target_log_bytes: target.log_bytes,
+        missing_bytes: 0,
+    };
     for pass in 0..=MAX_EXTRA_PASSES {
         let (cutoff, remaining_bytes) = select_cutoff(log, &plan)?;
         if pass > 0 && cutoff.is_none() {
@@ -135,14 +148,22 @@ pub(crate) fn evict(
             CHUNK,
             |id, location| {
                 cutoff.is_some_and(|cutoff| {
-                    location.and_then(|at| plan.age(id, &at)).is_some_and(|age| age <= cutoff)
+                    location
+                        .and_then(|at| plan.age(id, &at))
+                        .is_some_and(|age| age <= cutoff)
                 })
             },
             // A chunk that was used after it was selected is spared.
             &|id| lru.last_use(id) > last_use,
             &mut stats.gc,
         )?;
-        compact_sparse(log, &live_chunk_bytes, &mut stats.gc, &mut |_| (), should_continue)?;
+        compact_sparse(
+            log,
+            &live_chunk_bytes,
+            &mut stats.gc,
+            &mut |_| (),
+            should_continue,
+        )?;
         stats.remaining_bytes = remaining_bytes;
         // Less space may have been freed than predicted, because segments also contain metadata.
         plan.missing_bytes = shortfall_bytes.saturating_sub(stats.gc.freed_bytes());
@@ -159,13 +180,25 @@ fn select_cutoff(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>,
     let mut segments: BTreeMap<u32, Forecast> = BTreeMap::new();
     for number in log.segments.numbers() {
         let bytes = log.segments.length(number, end)?;
-        segments.insert(number, Forecast { bytes, live_bytes: 0, is_current: number >= end.segment() });
+        segments.insert(
+            number,
+            Forecast {
+                bytes,
+                live_bytes: 0,
+                is_current: number >= end.segment(),
+            },
+        );
     }
     let mut candidates = Vec::new();
     log.for_each_chunk(CHUNK, |(id, _, slot)| {
-        let Slot::Chunk(location) = Slot::decode(&slot)? else { return Ok(()) };
+        let Slot::Chunk(location) = Slot::decode(&slot)? else {
+            return Ok(());
+        };
         let bytes = location.record_bytes();
-        segments.entry(location.position.segment()).or_default().live_bytes += bytes;
+        segments
+            .entry(location.position.segment())
+            .or_default()
+            .live_bytes += bytes;
         candidates.extend(plan.age(&id, &location).map(|age| (age, bytes)));
         Ok(())
     })?;

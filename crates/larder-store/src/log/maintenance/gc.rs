@@ -36,9 +36,16 @@ impl Drop for Sweep<'_> {
 
 impl<'a> Sweep<'a> {
     /// Begins a sweep, and calls `mark`, which must report all live chunks.
-    pub(crate) fn begin(leases: &'a Leases, mark: impl FnOnce(MarkFn<'_>) -> Result<u64>) -> Result<Self> {
+    pub(crate) fn begin(
+        leases: &'a Leases,
+        mark: impl FnOnce(MarkFn<'_>) -> Result<u64>,
+    ) -> Result<Self> {
         leases.begin_sweep();
-        let mut sweep = Self { leases, marked: Vec::new(), unreadable_pages: 0 };
+        let mut sweep = Self {
+            leases,
+            marked: Vec::new(),
+            unreadable_pages: 0,
+        };
         let mut distinct = 0;
         sweep.unreadable_pages = mark(&mut |id| {
             // Deduplicate periodically, so that the list stays within twice the number of distinct marks.
@@ -81,9 +88,18 @@ pub(crate) fn collect(
     let _collection = log.leases.shortage().begin_collection();
     log.roll_if_disk_full()?;
     let sweep = Sweep::begin(log.leases, mark)?;
-    let mut stats = GcStats { unreadable_pages: sweep.unreadable_pages, ..GcStats::default() };
+    let mut stats = GcStats {
+        unreadable_pages: sweep.unreadable_pages,
+        ..GcStats::default()
+    };
     let is_dead = |id: &ChunkId, _| !sweep.is_live(id);
-    delete_where(log, QUARANTINED, is_dead, &|_| false, &mut GcStats::default())?;
+    delete_where(
+        log,
+        QUARANTINED,
+        is_dead,
+        &|_| false,
+        &mut GcStats::default(),
+    )?;
     let live_chunk_bytes = delete_where(log, CHUNK, is_dead, &|_| false, &mut stats)?;
     drop(sweep);
     compact_sparse(log, &live_chunk_bytes, &mut stats, throttle, &|| true)?;
@@ -107,7 +123,9 @@ pub(crate) fn delete_where(
         if is_dead(&id, location) {
             dead.push((id, key, slot));
         } else if let Some(location) = location {
-            *live_chunk_bytes.entry(location.position.segment()).or_default() += location.record_bytes();
+            *live_chunk_bytes
+                .entry(location.position.segment())
+                .or_default() += location.record_bytes();
         }
         if dead.len() >= DELETE_BATCH_SIZE {
             log.delete_all(&dead, must_keep, stats)?;

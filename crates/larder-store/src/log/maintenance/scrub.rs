@@ -30,7 +30,12 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
     let mut progress = ScrubProgress::default();
     recheck_all_quarantined(log, &mut progress.stats)?;
     let end = log.end();
-    for number in log.segments.numbers().into_iter().filter(|number| *number <= end.segment()) {
+    for number in log
+        .segments
+        .numbers()
+        .into_iter()
+        .filter(|number| *number <= end.segment())
+    {
         // Skip fully offloaded segments. `larder backup verify` checks the data that exists only in the
         // backup.
         if log.segments.contains_range(number, number) && !log.segments.is_meta_missing(number) {
@@ -41,10 +46,15 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
             scrub_segment(log, number, end, &mut progress, throttle)?;
         }
     }
-    let ScrubProgress { mut stats, mut damaged_ranges } = progress;
+    let ScrubProgress {
+        mut stats,
+        mut damaged_ranges,
+    } = progress;
     let missing = log.segments.missing();
     damaged_ranges.extend(
-        missing.iter().map(|number| LogPosition::new(*number, 0)..LogPosition::new(*number, u32::MAX)),
+        missing
+            .iter()
+            .map(|number| LogPosition::new(*number, 0)..LogPosition::new(*number, u32::MAX)),
     );
     if !damaged_ranges.is_empty() {
         scrub_damaged_ranges(log, &damaged_ranges, &mut stats, throttle)?;
@@ -93,7 +103,10 @@ fn scrub_segment(
     progress: &mut ScrubProgress,
     throttle: Throttle<'_>,
 ) -> Result<()> {
-    let ScrubProgress { stats, damaged_ranges } = progress;
+    let ScrubProgress {
+        stats,
+        damaged_ranges,
+    } = progress;
     let begin = LogPosition::first_in(number);
     let mut records = RecordReader::open(log.segments, begin..end)?;
     while !records.at_end() && records.position() < end {
@@ -117,7 +130,9 @@ fn scrub_segment(
                 check_chunk(log, &header.id, RecordLocation::from_header(&header), stats)?;
             }
             RecordKind::Meta => {
-                let is_intact = records.payload(&header).is_ok_and(|payload| payload.is_some());
+                let is_intact = records
+                    .payload(&header)
+                    .is_ok_and(|payload| payload.is_some());
                 stats.damaged_records += u64::from(!is_intact);
             }
             RecordKind::Chunk | RecordKind::Commit => {}
@@ -143,8 +158,13 @@ fn scrub_damaged_ranges(
     throttle: Throttle<'_>,
 ) -> Result<()> {
     log.for_each_chunk(CHUNK, |(id, _, slot)| {
-        let Slot::Chunk(location) = Slot::decode(&slot)? else { return Ok(()) };
-        if damaged_ranges.iter().any(|range| range.contains(&location.position)) {
+        let Slot::Chunk(location) = Slot::decode(&slot)? else {
+            return Ok(());
+        };
+        if damaged_ranges
+            .iter()
+            .any(|range| range.contains(&location.position))
+        {
             if check_chunk(log, &id, location, stats)? {
                 log.rewrite_chunk(&id, location)?;
             }
@@ -182,5 +202,6 @@ fn check_chunk(
 /// Returns true if a read failed because of the data on disk. Running out of file descriptors or memory says
 /// nothing about the chunk.
 fn is_data_error(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound) || error.errno() == Some(libc::EIO)
+    matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound)
+        || error.errno() == Some(libc::EIO)
 }

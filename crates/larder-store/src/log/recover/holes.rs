@@ -21,7 +21,10 @@ use larder_core::{Error, Result};
 const HOLE_PREFIX: u8 = b'h';
 
 /// Returns the holes that have not been recorded as harmless. `has_key` checks whether the index has a key.
-pub(crate) fn unresolved(mut holes: Vec<Hole>, has_key: impl Fn(&[u8]) -> Result<bool>) -> Result<Vec<Hole>> {
+pub(crate) fn unresolved(
+    mut holes: Vec<Hole>,
+    has_key: impl Fn(&[u8]) -> Result<bool>,
+) -> Result<Vec<Hole>> {
     let mut outcome = Ok(());
     holes.retain(|hole| match has_key(&key(hole)) {
         Ok(is_harmless) => !is_harmless,
@@ -44,7 +47,12 @@ pub(crate) fn describe(holes: &[Hole]) -> Option<String> {
 }
 
 fn key(hole: &Hole) -> Vec<u8> {
-    [&[HOLE_PREFIX][..], &hole.start.0.to_be_bytes(), &hole.end.0.to_be_bytes()].concat()
+    [
+        &[HOLE_PREFIX][..],
+        &hole.start.0.to_be_bytes(),
+        &hole.end.0.to_be_bytes(),
+    ]
+    .concat()
 }
 
 impl Engine {
@@ -53,7 +61,9 @@ impl Engine {
     /// # Errors
     /// `Corrupt` if it was built from a log with holes.
     pub(crate) fn check_complete(&self) -> Result<()> {
-        let Some(holes) = &self.checkpointer.lock().log_gaps else { return Ok(()) };
+        let Some(holes) = &self.checkpointer.lock().log_gaps else {
+            return Ok(());
+        };
         Err(Error::corrupt(format!(
             "the log is damaged ({holes}) and the index is missing the damaged records: nothing is \
              deleted until they can be read at a restart, or you discard them with `larder admin rebuild \
@@ -67,7 +77,11 @@ impl Engine {
     /// `Unavailable` until it is rebuilt.
     pub(crate) fn check_index(&self) -> Result<()> {
         let is_lost = self.checkpointer.lock().index_lost;
-        if is_lost { Err(Error::unavailable("the index is being rebuilt")) } else { Ok(()) }
+        if is_lost {
+            Err(Error::unavailable("the index is being rebuilt"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Records in the log that `holes` caused no data loss.
@@ -78,8 +92,15 @@ impl Engine {
         if holes.is_empty() {
             return Ok(());
         }
-        let edits = holes.iter().map(|hole| (key(hole), Some(Vec::new()))).collect();
-        self.apply(WriteBatch { edits, changes: Vec::new() }).map(drop)
+        let edits = holes
+            .iter()
+            .map(|hole| (key(hole), Some(Vec::new())))
+            .collect();
+        self.apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })
+        .map(drop)
     }
 }
 

@@ -34,10 +34,15 @@ pub(super) fn check(
     if let Some(end) = early_end {
         let log = segments::FOLDER;
         let checkpoint = superblock.checkpoint;
-        let problem = format!("{log} {end}, but {} expects a log up to {checkpoint}", superblock::FILE_NAME);
+        let problem = format!(
+            "{log} {end}, but {} expects a log up to {checkpoint}",
+            superblock::FILE_NAME
+        );
         return reject(problem);
     }
-    let Some(problem) = segments.describe_missing() else { return Ok(None) };
+    let Some(problem) = segments.describe_missing() else {
+        return Ok(None);
+    };
     let is_end_missing = segments.missing().last() > segments.numbers().last();
     if is_end_missing || superblock.index == IndexState::Lost {
         return reject(problem);
@@ -96,7 +101,10 @@ fn end_of_records(segments: &Segments, last: u32, checkpoint: LogPosition) -> Re
     // As a quick test for padding, check the bytes just before the checkpoint. Only padding or a chunk record
     // can end in that many zeros, so scan the records only if they are all zero.
     let before = u64::from(checkpoint.offset()).saturating_sub(HEADER_BYTES as u64);
-    if !file.read_at(before, HEADER_BYTES).is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0)) {
+    if !file
+        .read_at(before, HEADER_BYTES)
+        .is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0))
+    {
         return Ok(end);
     }
     let mut records = RecordReader::open(segments, LogPosition::new(last, 0)..LogPosition::MAX)?;

@@ -53,23 +53,38 @@ pub(crate) fn recover(
     deps: &LogDeps,
     backup: Option<Arc<RemoteLog>>,
 ) -> Result<Engine> {
-    [segments::FOLDER, "staging"].into_iter().try_for_each(|folder| disk.create_folder(folder))?;
+    [segments::FOLDER, "staging"]
+        .into_iter()
+        .try_for_each(|folder| disk.create_folder(folder))?;
     let disk = Arc::new(disk);
     let codec = Codec::new(deps.key.as_ref());
     let (mut superblock, same_boot) = load_superblock(&disk, deps, &codec, settings.is_cache)?;
     let settings = settings.for_file_system(disk.free_bytes()?.1);
     let reserve = Reserve::open(disk.clone(), &settings)?;
-    let format = Format { store_id: superblock.store_id };
+    let format = Format {
+        store_id: superblock.store_id,
+    };
     let backed_up_end = backed_up_end(&disk, backup.as_deref());
-    let segments = Arc::new(Segments::open(disk.clone(), format, superblock.has_segment_list, backup)?);
+    let segments = Arc::new(Segments::open(
+        disk.clone(),
+        format,
+        superblock.has_segment_list,
+        backup,
+    )?);
     let opened = usable_index(&disk, &settings, &mut superblock)?;
     let checkpoint = superblock.checkpoint;
     let lost_segments = missing_segments::check(&disk, &segments, &superblock, settings.is_cache)?;
     let same_boot = !after_failed_sync(&segments, checkpoint)? && same_boot;
     let rebuilt = opened.is_none();
-    let quarantined = opened.as_ref().is_some_and(|usable| usable.has_quarantined_chunks);
+    let quarantined = opened
+        .as_ref()
+        .is_some_and(|usable| usable.has_quarantined_chunks);
     let index = opened.map_or_else(|| empty_index(&disk, &settings), |usable| Ok(usable.index))?;
-    let from = if rebuilt { segments.first_record() } else { checkpoint };
+    let from = if rebuilt {
+        segments.first_record()
+    } else {
+        checkpoint
+    };
     let policy_at = |at: LogPosition| {
         if same_boot || at < checkpoint.max(backed_up_end) {
             DamagePolicy::Skip
@@ -81,23 +96,42 @@ pub(crate) fn recover(
     builder.spill_threshold_bytes = rebuilt.then_some(settings.memtable_bytes);
     let span = from..LogPosition::MAX;
     let earliest_end = earliest_end(&segments, checkpoint);
-    let log = LogRange { segments: &segments, codec: &codec, span, earliest_end, is_rebuild: rebuilt };
+    let log = LogRange {
+        segments: &segments,
+        codec: &codec,
+        span,
+        earliest_end,
+        is_rebuild: rebuilt,
+    };
     let mut replayed = log.replay(policy_at, |found| builder.add(found))?;
     discard_torn_write(&segments, &mut replayed, checkpoint)?;
-    let IndexBuilder { table, has_quarantined, .. } = builder;
-    let tables = Memtables { active: table, ..Memtables::default() };
+    let IndexBuilder {
+        table,
+        has_quarantined,
+        ..
+    } = builder;
+    let tables = Memtables {
+        active: table,
+        ..Memtables::default()
+    };
     log_outcome(&replayed, rebuilt, from);
     let log_gaps = lost_segments.or(describe_missing_content(&replayed, &tables, &index)?);
     // A clean close covers only the writes before it. The flag may be stale, because startup cannot clear it
     // on a full disk.
-    let closed_cleanly = superblock.closed_cleanly && !replayed.damaged && replayed.end <= checkpoint;
+    let closed_cleanly =
+        superblock.closed_cleanly && !replayed.damaged && replayed.end <= checkpoint;
     let unsynced = if disk.base().is_some() {
         // The segments of the base cannot be changed, so the log continues in a new one.
         let end = LogPosition::first_in(segments.numbers().last().map_or(1, |last| last + 1));
         end..end
     } else {
         from.min(checkpoint)
-            ..truncate_lost_end(&segments, &replayed, same_boot || closed_cleanly, checkpoint)?
+            ..truncate_lost_end(
+                &segments,
+                &replayed,
+                same_boot || closed_cleanly,
+                checkpoint,
+            )?
     };
     superblock.boot_id = boot_hash(&deps.boot_id);
     superblock.closed_cleanly = false;
@@ -105,7 +139,11 @@ pub(crate) fn recover(
     segments.clear_failed_sync()?;
     let appender = Appender::open(segments.clone(), settings.segment_bytes, unsynced)?;
     let checkpoint = if rebuilt { LOG_START } else { checkpoint };
-    let checkpointer = CheckpointerState { checkpoint, log_gaps, ..CheckpointerState::default() };
+    let checkpointer = CheckpointerState {
+        checkpoint,
+        log_gaps,
+        ..CheckpointerState::default()
+    };
     Ok(Engine {
         settings,
         disk,
@@ -138,7 +176,10 @@ fn backed_up_end(disk: &Disk, backup: Option<&RemoteLog>) -> LogPosition {
         None if disk.base().is_some() => LocalState::load(disk).ok().flatten().map(Arc::new),
         None => None,
     };
-    LogPosition::new(local.map_or(0, |local| local.manifest.first_unfinished_segment()), 0)
+    LogPosition::new(
+        local.map_or(0, |local| local.manifest.first_unfinished_segment()),
+        0,
+    )
 }
 
 fn empty_index(disk: &Disk, settings: &LogSettings) -> Result<Index> {
@@ -201,7 +242,12 @@ fn earliest_end(segments: &Segments, checkpoint: LogPosition) -> LogPosition {
 ///
 /// # Errors
 /// Same as [`recover`].
-fn load_superblock(disk: &Disk, deps: &LogDeps, codec: &Codec, is_cache: bool) -> Result<(Superblock, bool)> {
+fn load_superblock(
+    disk: &Disk,
+    deps: &LogDeps,
+    codec: &Codec,
+    is_cache: bool,
+) -> Result<(Superblock, bool)> {
     let boot_id = boot_hash(&deps.boot_id);
     let new_superblock = |store_id| Superblock {
         version: Version::One,
@@ -227,25 +273,40 @@ fn load_superblock(disk: &Disk, deps: &LogDeps, codec: &Codec, is_cache: bool) -
             (found, found.boot_id == boot_id && !deps.boot_id.is_empty())
         }
         Some(superblock::DecodedSuperblock::Unsupported) => {
-            return Err(Error::unsupported("the store was written by another version of Larder"));
+            return Err(Error::unsupported(
+                "the store was written by another version of Larder",
+            ));
         }
-        Some(superblock::DecodedSuperblock::Damaged) | None => match segments::detect_format(disk)? {
+        Some(superblock::DecodedSuperblock::Damaged) | None => match segments::detect_format(disk)?
+        {
             Some(format) => {
                 let store = disk.base().unwrap_or(disk.root()).display();
                 tracing::warn!(%store, "superblock missing or damaged; rebuilding the index");
                 // If the superblock was deleted, missing segments are treated as permanently lost.
-                (Superblock { has_segment_list: is_damaged, ..new_superblock(format.store_id) }, true)
+                (
+                    Superblock {
+                        has_segment_list: is_damaged,
+                        ..new_superblock(format.store_id)
+                    },
+                    true,
+                )
             }
             None if disk.base().is_some() => {
-                return Err(Error::corrupt("there is neither an intact superblock nor an intact segment"));
+                return Err(Error::corrupt(
+                    "there is neither an intact superblock nor an intact segment",
+                ));
             }
             // A new store's superblock is written atomically, so a damaged one must belong to an existing
             // store.
             None if is_damaged => {
                 let log = segments::FOLDER;
-                let problem =
-                    format!("{} is damaged, and {log} has no intact segment", superblock::FILE_NAME);
-                return Err(missing_segments::missing_segments_error(disk, problem, is_cache));
+                let problem = format!(
+                    "{} is damaged, and {log} has no intact segment",
+                    superblock::FILE_NAME
+                );
+                return Err(missing_segments::missing_segments_error(
+                    disk, problem, is_cache,
+                ));
             }
             None => {
                 let mut store_id = [0; 16];
@@ -267,8 +328,12 @@ fn load_superblock(disk: &Disk, deps: &LogDeps, codec: &Codec, is_cache: bool) -
 pub(crate) fn check_key(superblock: &Superblock, codec: &Codec) -> Result<()> {
     match superblock.key_check {
         check if check == codec.key_check() => Ok(()),
-        NO_KEY => Err(Error::denied("the store is not encrypted, but an encryption key was given")),
-        _ => Err(Error::denied("the store needs the encryption key that it was created with")),
+        NO_KEY => Err(Error::denied(
+            "the store is not encrypted, but an encryption key was given",
+        )),
+        _ => Err(Error::denied(
+            "the store needs the encryption key that it was created with",
+        )),
     }
 }
 
@@ -305,7 +370,9 @@ fn usable_index(
                 superblock.checkpoint = usable.complete_to;
                 return Ok(Some(usable));
             }
-            Err(error) if error.kind() == ErrorKind::Corrupt => tracing::warn!(%error, "index unusable"),
+            Err(error) if error.kind() == ErrorKind::Corrupt => {
+                tracing::warn!(%error, "index unusable")
+            }
             Err(error) => return Err(error),
         }
     }
@@ -317,12 +384,22 @@ fn usable_index(
 ///
 /// # Errors
 /// `Corrupt` if it is damaged or not complete up to `checkpoint`, and errors of the system.
-fn open_complete(folder: &Path, settings: &LogSettings, checkpoint: LogPosition) -> Result<UsableIndex> {
+fn open_complete(
+    folder: &Path,
+    settings: &LogSettings,
+    checkpoint: LogPosition,
+) -> Result<UsableIndex> {
     let index = Index::open(folder, settings.index_cache_bytes)?;
-    let complete_to = index.complete_to()?.filter(|position| *position >= checkpoint);
+    let complete_to = index
+        .complete_to()?
+        .filter(|position| *position >= checkpoint);
     let complete_to = complete_to.ok_or_else(|| Error::corrupt("the index is incomplete"))?;
     index.verify()?;
-    Ok(UsableIndex { has_quarantined_chunks: has_quarantined(&index)?, index, complete_to })
+    Ok(UsableIndex {
+        has_quarantined_chunks: has_quarantined(&index)?,
+        index,
+        complete_to,
+    })
 }
 
 /// Describes the holes of the log whose content the index may lack, or returns `None`.
@@ -352,13 +429,19 @@ fn discard_torn_write(
     replayed: &mut ReplayOutcome,
     checkpoint: LogPosition,
 ) -> Result<()> {
-    let Some(last) = segments.numbers().last().copied() else { return Ok(()) };
+    let Some(last) = segments.numbers().last().copied() else {
+        return Ok(());
+    };
     // An overlay truncates nothing, so an unreadable end is a hole like any other.
     if segments.is_overlay() && replayed.last_unreadable.segment() == last {
         return Ok(());
     }
-    let end = LogPosition(LogPosition::new(last, 0).0 + segments.file(last)?.len()?).min(replayed.zeros_from);
-    let Some(torn) = replayed.holes.pop_if(|hole| hole.start >= checkpoint && hole.end >= end) else {
+    let end = LogPosition(LogPosition::new(last, 0).0 + segments.file(last)?.len()?)
+        .min(replayed.zeros_from);
+    let Some(torn) = replayed
+        .holes
+        .pop_if(|hole| hole.start >= checkpoint && hole.end >= end)
+    else {
         return Ok(());
     };
     if replayed.last_unreadable >= torn.start {
@@ -383,7 +466,11 @@ fn truncate_lost_end(
     // Keep the later segments if they contain damaged records, which may become readable again. After a power
     // loss, delete them regardless.
     if !nothing_lost || replayed.holes.last().is_none_or(|hole| hole.end <= end) {
-        for number in segments.numbers().into_iter().filter(|number| *number > end.segment()) {
+        for number in segments
+            .numbers()
+            .into_iter()
+            .filter(|number| *number > end.segment())
+        {
             segments.remove(number)?;
         }
     }
@@ -403,7 +490,10 @@ fn truncate_lost_end(
 }
 
 fn has_quarantined(index: &Index) -> Result<bool> {
-    let first = index.range(Bound::Included(&[QUARANTINED]), &[QUARANTINED]).next().transpose()?;
+    let first = index
+        .range(Bound::Included(&[QUARANTINED]), &[QUARANTINED])
+        .next()
+        .transpose()?;
     Ok(first.is_some())
 }
 
@@ -413,7 +503,13 @@ pub(crate) fn boot_hash(id: &str) -> [u8; 16] {
 }
 
 fn log_outcome(replayed: &ReplayOutcome, rebuilt: bool, from: LogPosition) {
-    let ReplayOutcome { end, damaged, chunks, batches, .. } = replayed;
+    let ReplayOutcome {
+        end,
+        damaged,
+        chunks,
+        batches,
+        ..
+    } = replayed;
     if *damaged {
         tracing::warn!(%from, %end, "incomplete log records ignored");
     }

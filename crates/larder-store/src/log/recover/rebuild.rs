@@ -23,16 +23,17 @@ impl Engine {
         let maintenance_guard = self.maintenance.try_lock();
         let outcome = match maintenance_guard {
             Some(_) => self.rebuild_now(false).map(drop),
-            None => {
-                Err(Error::unavailable("the index will be rebuilt once the running maintenance finishes"))
-            }
+            None => Err(Error::unavailable(
+                "the index will be rebuilt once the running maintenance finishes",
+            )),
         };
         if let Err(error) = &outcome {
             let mut checkpointer = self.checkpointer.lock();
             checkpointer.attempts += 1;
             // The next failed read or the end of the other maintenance will request a rebuild again. If that
             // maintenance has already finished, request it here.
-            let other_maintenance_finished = maintenance_guard.is_none() && !self.maintenance.is_locked();
+            let other_maintenance_finished =
+                maintenance_guard.is_none() && !self.maintenance.is_locked();
             checkpointer.rebuild_requested = checkpointer.index_lost && other_maintenance_finished;
             checkpointer.checkpoint_requested |= checkpointer.rebuild_requested;
             checkpointer.last_error = Some(Error::new(error.kind(), error.to_string()));
@@ -59,9 +60,14 @@ impl Engine {
         next.generation += 1;
         next.checkpoint = end;
         let new_index = self.create_index()?;
-        let damage_policy = if accept_loss { DamagePolicy::Skip } else { DamagePolicy::SkipIfReadable };
-        let built =
-            self.fill_index(&new_index, self.segments.first_record()..end, damage_policy).and_then(|holes| {
+        let damage_policy = if accept_loss {
+            DamagePolicy::Skip
+        } else {
+            DamagePolicy::SkipIfReadable
+        };
+        let built = self
+            .fill_index(&new_index, self.segments.first_record()..end, damage_policy)
+            .and_then(|holes| {
                 let incomplete = holes::describe(&holes).filter(|_| !accept_loss);
                 match &incomplete {
                     Some(holes) if is_old_index_usable => {
@@ -78,7 +84,11 @@ impl Engine {
                 if incomplete.is_none() {
                     new_index.write(&Memtable::default(), Some(end))?;
                 }
-                next.index = if incomplete.is_some() { IndexState::Lost } else { IndexState::Usable };
+                next.index = if incomplete.is_some() {
+                    IndexState::Lost
+                } else {
+                    IndexState::Usable
+                };
                 self.replace_superblock(&next)?;
                 Ok((holes, incomplete))
             });
@@ -104,10 +114,15 @@ impl Engine {
 
     /// Checks that no segment is missing.
     fn check_segments(&self) -> Result<()> {
-        let Some(problem) = self.segments.describe_missing() else { return Ok(()) };
+        let Some(problem) = self.segments.describe_missing() else {
+            return Ok(());
+        };
         let hint = "put the missing segments back and restart the server or mount; if they are permanently lost, \
              run `larder admin rebuild --accept-loss`, which keeps the data in the index";
-        Err(Error::corrupt(format!("{problem}, so a new index would be incomplete")).with_hint(hint))
+        Err(
+            Error::corrupt(format!("{problem}, so a new index would be incomplete"))
+                .with_hint(hint),
+        )
     }
 
     /// Creates an empty index beside the current one.
@@ -117,7 +132,10 @@ impl Engine {
     /// of the disk.
     pub(crate) fn create_index(&self) -> Result<Index> {
         self.appender.check_in_place()?;
-        Index::create_successor(&self.disk.path(index::FOLDER), self.settings.index_cache_bytes)
+        Index::create_successor(
+            &self.disk.path(index::FOLDER),
+            self.settings.index_cache_bytes,
+        )
     }
 
     /// If `error` indicates index damage, marks the index as lost and requests a rebuild.
@@ -145,12 +163,20 @@ impl Engine {
         let mut builder = IndexBuilder::new(new_index, false);
         builder.spill_threshold_bytes = Some(self.settings.memtable_bytes);
         let earliest_end = span.end;
-        let log =
-            LogRange { segments: &self.segments, codec: &self.codec, span, earliest_end, is_rebuild: true };
+        let log = LogRange {
+            segments: &self.segments,
+            codec: &self.codec,
+            span,
+            earliest_end,
+            is_rebuild: true,
+        };
         let replayed = log.replay(|_| damage_policy, |found| builder.add(found))?;
-        self.has_quarantined.fetch_or(builder.has_quarantined, Ordering::AcqRel);
+        self.has_quarantined
+            .fetch_or(builder.has_quarantined, Ordering::AcqRel);
         new_index.write(&builder.table, None)?;
-        holes::unresolved(replayed.holes, |key| new_index.get(key).map(|slot| slot.is_some()))
+        holes::unresolved(replayed.holes, |key| {
+            new_index.get(key).map(|slot| slot.is_some())
+        })
     }
 
     fn swap_index(&self, new_index: Index) {

@@ -99,16 +99,40 @@ impl LogRange<'_> {
         policy_at: impl Fn(LogPosition) -> DamagePolicy,
         sink: impl FnMut(ReplayedEdit) -> Result<()>,
     ) -> Result<ReplayOutcome> {
-        let Self { segments, codec, span: Range { start: from, end: span_end }, earliest_end, is_rebuild } =
-            self;
+        let Self {
+            segments,
+            codec,
+            span: Range {
+                start: from,
+                end: span_end,
+            },
+            earliest_end,
+            is_rebuild,
+        } = self;
         let scan = Scan::start(segments, from..span_end, is_rebuild);
-        let outcome = ReplayOutcome { end: from, zeros_from: LogPosition::MAX, ..ReplayOutcome::default() };
+        let outcome = ReplayOutcome {
+            end: from,
+            zeros_from: LogPosition::MAX,
+            ..ReplayOutcome::default()
+        };
         let is_salvage = segments.is_overlay();
-        let mut replay =
-            Replay { codec, sink, scan, pending: Vec::new(), outcome, span_end, earliest_end, is_salvage };
+        let mut replay = Replay {
+            codec,
+            sink,
+            scan,
+            pending: Vec::new(),
+            outcome,
+            span_end,
+            earliest_end,
+            is_salvage,
+        };
         let wanted = from.segment()..=span_end.segment();
         let mut reached = from;
-        for number in segments.numbers().into_iter().filter(|n| wanted.contains(n)) {
+        for number in segments
+            .numbers()
+            .into_iter()
+            .filter(|n| wanted.contains(n))
+        {
             let begin = LogPosition::first_in(number);
             if is_salvage && is_cut_short(segments, number, reached) {
                 replay.record_hole(reached..begin);
@@ -134,7 +158,9 @@ impl LogRange<'_> {
             };
             let is_last = replay.replay_segment(&mut records, &policy_at)?;
             // A segment without records is part of the log too: a backup may already end after its header.
-            if replay.outcome.end < begin && matches!(segments.predecessor_bytes(number), Ok(Some(_))) {
+            if replay.outcome.end < begin
+                && matches!(segments.predecessor_bytes(number), Ok(Some(_)))
+            {
                 replay.outcome.end = begin;
             }
             if is_last {
@@ -150,7 +176,9 @@ impl LogRange<'_> {
 /// Returns true if the segment before `number`, which ends at `reached`, used to be longer.
 fn is_cut_short(segments: &Segments, number: u32, reached: LogPosition) -> bool {
     reached.segment() + 1 == number
-        && segments.predecessor_bytes(number).is_ok_and(|bytes| bytes > Some(reached.offset()))
+        && segments
+            .predecessor_bytes(number)
+            .is_ok_and(|bytes| bytes > Some(reached.offset()))
 }
 
 /// Returns true if the log, read up to `reached`, ends before segment `number`. A power loss can truncate the
@@ -166,7 +194,9 @@ fn ends_before(
     if !truncates(begin) {
         return Ok(false);
     }
-    let Some(predecessor_bytes) = segments.predecessor_bytes(number)? else { return Ok(true) };
+    let Some(predecessor_bytes) = segments.predecessor_bytes(number)? else {
+        return Ok(true);
+    };
     let end = LogPosition::new(number - 1, predecessor_bytes);
     // Nothing before the checkpoint can have been lost, although it may have been compacted away.
     Ok(predecessor_bytes > 0 && end > reached && truncates(LogPosition(end.0 - 1)))
@@ -234,7 +264,11 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
             resynced => resynced?,
         };
         if !is_readable {
-            self.handle_read_error(Error::unavailable("blocks of the log cannot be read"), policy, at)?;
+            self.handle_read_error(
+                Error::unavailable("blocks of the log cannot be read"),
+                policy,
+                at,
+            )?;
         }
         self.record_hole(at..records.position());
         Ok(())
@@ -252,7 +286,12 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
 
     /// Records an unreadable block so that it is skipped like other damage. Returns the error instead unless
     /// the policy is `Skip` or this is a salvage.
-    fn handle_read_error(&mut self, error: Error, policy: DamagePolicy, at: LogPosition) -> Result<()> {
+    fn handle_read_error(
+        &mut self,
+        error: Error,
+        policy: DamagePolicy,
+        at: LogPosition,
+    ) -> Result<()> {
         if policy != DamagePolicy::Skip && !self.is_salvage {
             return Err(error);
         }
@@ -266,7 +305,10 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
             RecordKind::Chunk => {
                 self.pending.clear();
                 let slot = Some(RecordLocation::from_header(&header).chunk_slot());
-                (self.sink)(ReplayedEdit { key: slot::chunk_key(&header.id), slot })?;
+                (self.sink)(ReplayedEdit {
+                    key: slot::chunk_key(&header.id),
+                    slot,
+                })?;
                 self.outcome.chunks += 1;
                 self.outcome.end = header.end();
             }
@@ -276,8 +318,12 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
                 let crc = |crc, part: &(Header, Vec<u8>)| {
                     crc32c::crc32c_append(crc, &part.0.payload_crc.to_le_bytes())
                 };
-                if parts.len() == header.raw_len as usize && parts.iter().fold(0, crc) == header.payload_crc {
-                    parts.into_iter().try_for_each(|(header, payload)| self.replay_meta(&header, payload))?;
+                if parts.len() == header.raw_len as usize
+                    && parts.iter().fold(0, crc) == header.payload_crc
+                {
+                    parts
+                        .into_iter()
+                        .try_for_each(|(header, payload)| self.replay_meta(&header, payload))?;
                     self.outcome.batches += 1;
                 } else {
                     self.record_hole(header.position..header.end());
@@ -295,10 +341,15 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
 
     fn replay_meta(&mut self, header: &Header, payload: Vec<u8>) -> Result<()> {
         self.outcome.version = self.outcome.version.max(meta_version(header.flags));
-        let plain = self.codec.decode_meta(header.flags, header.raw_len, payload)?;
+        let plain = self
+            .codec
+            .decode_meta(header.flags, header.raw_len, payload)?;
         for (key, value) in edits::decode(&plain)?.edits {
             let slot = value.map(|value| self.codec.encode_slot(header, value));
-            (self.sink)(ReplayedEdit { key: key.to_vec(), slot })?;
+            (self.sink)(ReplayedEdit {
+                key: key.to_vec(),
+                slot,
+            })?;
         }
         Ok(())
     }
@@ -318,7 +369,12 @@ pub(crate) struct IndexBuilder<'a> {
 impl<'a> IndexBuilder<'a> {
     /// Creates an empty table on top of `index`.
     pub(crate) fn new(index: &'a Index, has_quarantined: bool) -> Self {
-        Self { table: Memtable::default(), spill_threshold_bytes: None, has_quarantined, index }
+        Self {
+            table: Memtable::default(),
+            spill_threshold_bytes: None,
+            has_quarantined,
+            index,
+        }
     }
 
     /// Adds an edit.
@@ -326,10 +382,16 @@ impl<'a> IndexBuilder<'a> {
         self.has_quarantined |= edit.key.first() == Some(&slot::QUARANTINED);
         if self.has_quarantined && edit.key.first() == Some(&slot::CHUNK) && edit.slot.is_some() {
             // The chunk was put again after scrub had quarantined it.
-            self.table.set(slot::quarantine_key(&slot::parse_chunk_key(&edit.key)?), None);
+            self.table.set(
+                slot::quarantine_key(&slot::parse_chunk_key(&edit.key)?),
+                None,
+            );
         }
         self.table.set(edit.key, edit.slot);
-        if self.spill_threshold_bytes.is_some_and(|limit| self.table.bytes() >= limit) {
+        if self
+            .spill_threshold_bytes
+            .is_some_and(|limit| self.table.bytes() >= limit)
+        {
             self.index.write(&self.table, None)?;
             self.index.merge(|| false)?;
             self.table = Memtable::default();

@@ -31,15 +31,34 @@ pub(super) struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// Starts a pass over `span` as a new phase of this thread's work. Only a rebuild reads ahead, because
     /// other replays are short on any disk, and faster on an SSD without it.
-    pub(super) fn start(segments: &'a Segments, span: Range<LogPosition>, is_rebuild: bool) -> Self {
+    pub(super) fn start(
+        segments: &'a Segments,
+        span: Range<LogPosition>,
+        is_rebuild: bool,
+    ) -> Self {
         // The replay itself reports a segment that cannot be opened.
         let ranges = segments.ranges(span).unwrap_or_default();
-        let steps = ranges.iter().map(|(_, range)| range.len().div_ceil(STEP_BYTES as usize)).sum();
-        stop::start_phase(if is_rebuild { "Rebuilding the index" } else { "Replaying the log" }, steps);
+        let steps = ranges
+            .iter()
+            .map(|(_, range)| range.len().div_ceil(STEP_BYTES as usize))
+            .sum();
+        stop::start_phase(
+            if is_rebuild {
+                "Rebuilding the index"
+            } else {
+                "Replaying the log"
+            },
+            steps,
+        );
         let remaining = ranges
             .into_iter()
             .flat_map(|(number, range)| split(range, STEP_BYTES).map(move |step| (number, step)));
-        Self { segments, is_rebuild, window: VecDeque::new(), remaining: Box::new(remaining) }
+        Self {
+            segments,
+            is_rebuild,
+            window: VecDeque::new(),
+            remaining: Box::new(remaining),
+        }
     }
 
     /// Records that the replay has reached `position`.

@@ -35,10 +35,18 @@ impl SegmentList {
         }
         let found = match disk.read(FILE_NAME) {
             Ok(None) => Some(BTreeSet::new()),
-            found => found.ok().flatten().and_then(|bytes| decode(&bytes, format)),
+            found => found
+                .ok()
+                .flatten()
+                .and_then(|bytes| decode(&bytes, format)),
         };
         let is_saved = found.is_some();
-        Ok(Self { disk, format, numbers: found.unwrap_or_default(), is_saved })
+        Ok(Self {
+            disk,
+            format,
+            numbers: found.unwrap_or_default(),
+            is_saved,
+        })
     }
 
     /// Returns the listed segments that are not in `existing`.
@@ -79,7 +87,8 @@ impl SegmentList {
         self.numbers = numbers;
         // A failed write may or may not have replaced the file.
         self.is_saved = false;
-        self.disk.replace(FILE_NAME, &encode(&self.numbers, self.format))?;
+        self.disk
+            .replace(FILE_NAME, &encode(&self.numbers, self.format))?;
         self.is_saved = true;
         Ok(())
     }
@@ -99,9 +108,16 @@ fn decode(bytes: &[u8], format: Format) -> Option<BTreeSet<u32>> {
     if crc32c::crc32c(content) != u32::from_le_bytes(*crc) {
         return None;
     }
-    let numbers = content.strip_prefix(&MAGIC)?.strip_prefix(&format.store_id)?;
+    let numbers = content
+        .strip_prefix(&MAGIC)?
+        .strip_prefix(&format.store_id)?;
     let (numbers, rest) = numbers.as_chunks::<4>();
-    rest.is_empty().then(|| numbers.iter().map(|number| u32::from_le_bytes(*number)).collect())
+    rest.is_empty().then(|| {
+        numbers
+            .iter()
+            .map(|number| u32::from_le_bytes(*number))
+            .collect()
+    })
 }
 
 #[cfg(test)]
@@ -116,11 +132,18 @@ mod tests {
     fn list_encoding_is_stable() {
         let numbers = BTreeSet::from([1, 0x0203]);
         let bytes = encode(&numbers, FORMAT);
-        assert_eq!(bytes[..24], *b"LRDSLIST\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07");
+        assert_eq!(
+            bytes[..24],
+            *b"LRDSLIST\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07"
+        );
         assert_eq!(bytes[24..32], [1, 0, 0, 0, 3, 2, 0, 0]);
         assert_eq!(bytes.len(), 36);
         assert_eq!(decode(&bytes, FORMAT), Some(numbers));
-        assert_eq!(decode(&bytes, Format { store_id: [8; 16] }), None, "the list of another store");
+        assert_eq!(
+            decode(&bytes, Format { store_id: [8; 16] }),
+            None,
+            "the list of another store"
+        );
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -148,7 +171,8 @@ mod tests {
         let mut list = open();
         list.add([1, 2, 3]).expect("the list is written");
         trace.fail(IoOperation::Create, 0, 1, ENOSPC);
-        list.remove(&BTreeSet::from([2])).expect("the list is deleted");
+        list.remove(&BTreeSet::from([2]))
+            .expect("the list is deleted");
         assert!(open().numbers.is_empty());
         list.add([]).expect("the list is written again");
         assert_eq!(open().numbers, BTreeSet::from([1, 3]));
@@ -157,7 +181,8 @@ mod tests {
         list.add([4]).expect_err("the folder is not synced");
         trace.clear_faults();
         assert_eq!(open().numbers, BTreeSet::from([1, 3, 4]));
-        list.remove(&BTreeSet::from([4])).expect("the list is written");
+        list.remove(&BTreeSet::from([4]))
+            .expect("the list is written");
         assert_eq!(open().numbers, BTreeSet::from([1, 3]));
     }
 
@@ -173,7 +198,8 @@ mod tests {
         std::fs::write(&path, "unreadable").expect("the file is written");
         let mut list = open();
         std::fs::rename(&aside, &path).expect("the file is moved back");
-        list.remove(&BTreeSet::from([2])).expect("the list is written");
+        list.remove(&BTreeSet::from([2]))
+            .expect("the list is written");
         assert!(!open().numbers.contains(&2));
     }
 }

@@ -50,20 +50,33 @@ impl Segments {
     ) -> Result<Self> {
         let numbers = Mutex::new(numbers(&disk)?);
         let list = Mutex::new(SegmentList::open(disk.clone(), format, has_list)?);
-        let segments =
-            Self { disk, format, list, numbers, open: Mutex::default(), lengths: Mutex::default(), backup };
+        let segments = Self {
+            disk,
+            format,
+            list,
+            numbers,
+            open: Mutex::default(),
+            lengths: Mutex::default(),
+            backup,
+        };
         let mut missing = segments.missing();
         if let Some(backup) = segments.backup.as_ref().filter(|_| !has_list) {
             // Without a segment list, lost segments cannot be told apart from compacted ones. Recreate every
             // absent segment that is in the backup, as a restore would.
             let local = backup.local();
             missing.extend(
-                local.manifest.segments.keys().filter(|number| !segments.contains_range(**number, **number)),
+                local
+                    .manifest
+                    .segments
+                    .keys()
+                    .filter(|number| !segments.contains_range(**number, **number)),
             );
         }
         for number in missing {
-            if let Some(backup) =
-                segments.backup.as_ref().filter(|backup| backup.finished_len(number).is_some())
+            if let Some(backup) = segments
+                .backup
+                .as_ref()
+                .filter(|backup| backup.finished_len(number).is_some())
             {
                 backup.allow_holes()?;
                 segments.numbers.lock().insert(number);
@@ -136,7 +149,8 @@ impl Segments {
         let mut lengths = self.lengths.lock();
         // Drop the cached lengths of deleted segments, and of a segment that has become the current one again
         // because an append was undone.
-        lengths.retain(|number, _| *number < end.segment() && numbers.binary_search(number).is_ok());
+        lengths
+            .retain(|number, _| *number < end.segment() && numbers.binary_search(number).is_ok());
         let mut bytes = u64::from(end.offset());
         for number in numbers.into_iter().filter(|number| *number < end.segment()) {
             bytes += match lengths.get(&number) {
@@ -158,17 +172,33 @@ impl Segments {
     /// `NotFound` if the segment was compacted and deleted, and other errors of the disk.
     pub(crate) fn length(&self, number: u32, end: LogPosition) -> Result<u64> {
         // The file of the current segment may be longer than its records.
-        if number == end.segment() { Ok(end.offset().into()) } else { self.file(number)?.len() }
+        if number == end.segment() {
+            Ok(end.offset().into())
+        } else {
+            self.file(number)?.len()
+        }
     }
 
     /// Returns the number and offset range of each segment that overlaps `span`, which must not extend past
     /// the end of the log.
     pub(crate) fn ranges(&self, span: Range<LogPosition>) -> Result<Vec<(u32, Range<u32>)>> {
         let Range { start, end } = span;
-        let numbers: Vec<u32> = self.numbers.lock().range(start.segment()..).copied().collect();
+        let numbers: Vec<u32> = self
+            .numbers
+            .lock()
+            .range(start.segment()..)
+            .copied()
+            .collect();
         let mut ranges = Vec::new();
-        for number in numbers.into_iter().take_while(|number| *number <= end.segment()) {
-            let from = if number == start.segment() { start.offset() } else { 0 };
+        for number in numbers
+            .into_iter()
+            .take_while(|number| *number <= end.segment())
+        {
+            let from = if number == start.segment() {
+                start.offset()
+            } else {
+                0
+            };
             ranges.push((number, from..self.length(number, end)? as u32));
         }
         ranges.retain(|(_, range)| !range.is_empty());
@@ -178,12 +208,17 @@ impl Segments {
     /// Returns the number of log bytes in `span`, or 0 if a segment cannot be read. Whoever reads the bytes
     /// reports that error.
     pub(crate) fn bytes_in(&self, span: Range<LogPosition>) -> u64 {
-        self.ranges(span).unwrap_or_default().iter().map(|(_, range)| range.len() as u64).sum()
+        self.ranges(span)
+            .unwrap_or_default()
+            .iter()
+            .map(|(_, range)| range.len() as u64)
+            .sum()
     }
 
     /// Returns true if all segments from `from` to `to` exist.
     pub(crate) fn contains_range(&self, from: u32, to: u32) -> bool {
-        from <= to && self.numbers.lock().range(from..=to).count() as u64 == u64::from(to - from) + 1
+        from <= to
+            && self.numbers.lock().range(from..=to).count() as u64 == u64::from(to - from) + 1
     }
 
     /// Creates segment `number`. `predecessor_bytes` is the length of the previous segment, or 0 if it does
@@ -220,7 +255,9 @@ impl Segments {
     /// Like [`Segments::file`], but also fetches the segment metadata if it has been offloaded.
     pub(crate) fn file_with_meta(&self, number: u32) -> Result<Arc<DiskFile>> {
         let file = self.file(number)?;
-        self.backup.iter().try_for_each(|backup| backup.fetch_meta(number, &file))?;
+        self.backup
+            .iter()
+            .try_for_each(|backup| backup.fetch_meta(number, &file))?;
         Ok(file)
     }
 
@@ -228,8 +265,12 @@ impl Segments {
     /// Returns `None` if the header of `number` is damaged.
     pub(crate) fn predecessor_bytes(&self, number: u32) -> Result<Option<u32>> {
         let bytes = self.file(number)?.read_at(0, HEADER_BYTES)?;
-        let found = bytes.as_array().and_then(|bytes| Format::decode_segment(bytes, number));
-        Ok(found.filter(|(format, _)| *format == self.format).map(|(_, bytes)| bytes))
+        let found = bytes
+            .as_array()
+            .and_then(|bytes| Format::decode_segment(bytes, number));
+        Ok(found
+            .filter(|(format, _)| *format == self.format)
+            .map(|(_, bytes)| bytes))
     }
 
     /// Deletes segment `number`. Readers that have it open can continue.
@@ -287,11 +328,15 @@ impl Segments {
     /// # Errors
     /// `NotFound` if the segment does not exist, `Corrupt` if it is too short, and other errors of the disk.
     pub(crate) fn read_exact(&self, start: LogPosition, len: usize) -> Result<Vec<u8>> {
-        let bytes = self.file(start.segment())?.read_at(start.offset().into(), len)?;
+        let bytes = self
+            .file(start.segment())?
+            .read_at(start.offset().into(), len)?;
         if bytes.len() == len {
             return Ok(bytes);
         }
-        Err(Error::corrupt(format!("the log is truncated after {start}")))
+        Err(Error::corrupt(format!(
+            "the log is truncated after {start}"
+        )))
     }
 
     /// Reads the `len` payload bytes of the record at `position` and passes them to `verify`.
@@ -337,15 +382,21 @@ impl Segments {
         };
         // If the segment was compacted away, skip the backup. The caller will find the record at its new
         // location.
-        let backup = self.backup.as_ref().filter(|_| self.contains_range(start.segment(), start.segment()));
-        let Some(backup) = backup else { return Err(error) };
+        let backup = self
+            .backup
+            .as_ref()
+            .filter(|_| self.contains_range(start.segment(), start.segment()));
+        let Some(backup) = backup else {
+            return Err(error);
+        };
         let is_evicted = self.is_meta_missing(start.segment()) || self.has_hole(start, len);
         // Another reader may have filled the hole meanwhile. That is not damage.
         if !is_evicted && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify) {
             return Ok(found);
         }
-        let write_back =
-            |at: LogPosition, bytes: &[u8]| backup.write_back(&*self.file(at.segment())?, at, bytes);
+        let write_back = |at: LogPosition, bytes: &[u8]| {
+            backup.write_back(&*self.file(at.segment())?, at, bytes)
+        };
         if is_evicted
             && backup.fetch_region(start, len, write_back)?
             && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify)
@@ -355,9 +406,14 @@ impl Segments {
         }
         let bytes = match backup.read(start, len) {
             // The metadata object has a second copy of everything except large payloads.
-            Err(lost) if lost.kind() == ErrorKind::Corrupt && self.is_meta_missing(start.segment()) => {
+            Err(lost)
+                if lost.kind() == ErrorKind::Corrupt && self.is_meta_missing(start.segment()) =>
+            {
                 backup.salvage_meta(start.segment(), &*self.file(start.segment())?)?;
-                return self.read_exact(start, len as usize).and_then(&verify).map_err(|_| lost);
+                return self
+                    .read_exact(start, len as usize)
+                    .and_then(&verify)
+                    .map_err(|_| lost);
             }
             read => read?.ok_or(error)?,
         };
@@ -377,28 +433,45 @@ impl Segments {
     }
 
     fn has_hole(&self, start: LogPosition, len: u32) -> bool {
-        if self.backup.as_ref().is_none_or(|backup| backup.finished_len(start.segment()).is_none()) {
+        if self
+            .backup
+            .as_ref()
+            .is_none_or(|backup| backup.finished_len(start.segment()).is_none())
+        {
             return false;
         }
-        let Ok(file) = self.file(start.segment()) else { return false };
+        let Ok(file) = self.file(start.segment()) else {
+            return false;
+        };
         // A fetched region can cover either end of a record, and the blocks that a record shares with its
         // neighbors may be present in any case.
         let last = len.saturating_sub(1);
-        let probes = [len / 2, 0, last.min(BLOCK_BYTES), last.saturating_sub(BLOCK_BYTES), last];
-        probes.into_iter().any(|probe| file.is_hole(u64::from(start.offset()) + u64::from(probe)))
+        let probes = [
+            len / 2,
+            0,
+            last.min(BLOCK_BYTES),
+            last.saturating_sub(BLOCK_BYTES),
+            last,
+        ];
+        probes
+            .into_iter()
+            .any(|probe| file.is_hole(u64::from(start.offset()) + u64::from(probe)))
     }
 
     /// Returns true if segment `number` is fully offloaded, including its metadata.
     pub(crate) fn is_meta_missing(&self, number: u32) -> bool {
-        self.backup
-            .as_ref()
-            .is_some_and(|backup| self.file(number).is_ok_and(|file| backup.is_meta_missing(number, &file)))
+        self.backup.as_ref().is_some_and(|backup| {
+            self.file(number)
+                .is_ok_and(|file| backup.is_meta_missing(number, &file))
+        })
     }
 
     /// Rewrites the headers and small records of segment `number` from the backup. Returns false if the
     /// segment is not in a backup, or the backup has lost it.
     pub(crate) fn repair(&self, number: u32) -> Result<bool> {
-        let Some(backup) = &self.backup else { return Ok(false) };
+        let Some(backup) = &self.backup else {
+            return Ok(false);
+        };
         let file = self.file(number)?;
         // If the file was truncated, extend it with a hole.
         if let Some(len) = backup.finished_len(number) {
@@ -414,7 +487,10 @@ impl Segments {
     /// Returns the first segment that must not be deleted because it may not be backed up yet, or `None` if
     /// there is no backup.
     pub(crate) fn removable_before(&self) -> Option<u32> {
-        let before = self.backup.as_ref().map(|backup| backup.removable_before.load(Ordering::Acquire));
+        let before = self
+            .backup
+            .as_ref()
+            .map(|backup| backup.removable_before.load(Ordering::Acquire));
         before.filter(|before| *before < u32::MAX)
     }
 
@@ -422,8 +498,13 @@ impl Segments {
     pub(crate) fn replace_with_hole(&self, number: u32) -> Result<()> {
         // Hold the list lock throughout, so that this cannot recreate a segment that is deleted concurrently.
         let _list = self.list.lock();
-        let len = self.backup.as_ref().and_then(|backup| backup.finished_len(number));
-        let Some(len) = len.filter(|_| self.contains_range(number, number)) else { return Ok(()) };
+        let len = self
+            .backup
+            .as_ref()
+            .and_then(|backup| backup.finished_len(number));
+        let Some(len) = len.filter(|_| self.contains_range(number, number)) else {
+            return Ok(());
+        };
         let temp_name = format!("{FOLDER}/hole");
         let file = self.disk.create(&temp_name)?;
         file.truncate(len.into())?;
@@ -481,11 +562,17 @@ impl Segments {
 /// Returns the format of the store to which the newest segment with an intact header belongs.
 pub(crate) fn detect_format(disk: &Disk) -> Result<Option<Format>> {
     for number in numbers(disk)?.into_iter().rev() {
-        let bytes = match disk.open(&name(number)).and_then(|file| file.read_at(0, HEADER_BYTES)) {
+        let bytes = match disk
+            .open(&name(number))
+            .and_then(|file| file.read_at(0, HEADER_BYTES))
+        {
             Err(_) if disk.base().is_some() => continue,
             read => read?,
         };
-        if let Some(format) = bytes.as_array().and_then(|bytes| Format::decode_segment(bytes, number)) {
+        if let Some(format) = bytes
+            .as_array()
+            .and_then(|bytes| Format::decode_segment(bytes, number))
+        {
             return Ok(Some(format.0));
         }
     }
@@ -502,7 +589,11 @@ pub(crate) fn numbers(disk: &Disk) -> Result<BTreeSet<u32>> {
     for root in disk.base().into_iter().chain([disk.root()]) {
         for entry in std::fs::read_dir(root.join(FOLDER)).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
-            numbers.extend(name.to_str().filter(|n| n.len() == 8).and_then(|n| n.parse::<u32>().ok()));
+            numbers.extend(
+                name.to_str()
+                    .filter(|n| n.len() == 8)
+                    .and_then(|n| n.parse::<u32>().ok()),
+            );
         }
     }
     Ok(numbers)

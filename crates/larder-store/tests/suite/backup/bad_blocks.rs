@@ -19,7 +19,9 @@ fn half_backed_up_drive() -> (Machine, Files) {
     machine.log.segment_bytes = 24 << 10;
     let store = machine.open();
     // Seeds that are multiples of 8 give small files.
-    let drive: Files = (0..2 * BACKED_UP_FILES).map(|name| (name, 8 * name)).collect();
+    let drive: Files = (0..2 * BACKED_UP_FILES)
+        .map(|name| (name, 8 * name))
+        .collect();
     for (name, seed) in &drive {
         if *name == BACKED_UP_FILES {
             flush(&store);
@@ -34,10 +36,17 @@ fn half_backed_up_drive() -> (Machine, Files) {
 /// Checks that a scrub reports exactly what is unreadable, and stores the newer files again.
 fn scrub_and_repair(store: &Arc<LogStore>, drive: &Files) {
     let stats = store.scrub(&mut |_| ()).expect("the store is scrubbed");
-    assert!(stats.damaged.len() <= 3, "a block overlaps at most three files: {stats:?}");
+    assert!(
+        stats.damaged.len() <= 3,
+        "a block overlaps at most three files: {stats:?}"
+    );
     assert_eq!(list_files(store).is_err(), stats.lost > 0, "{stats:?}");
     for seed in drive.values() {
-        assert_eq!(store.get(&id(*seed)).is_err(), stats.damaged.contains(&id(*seed)), "{stats:?}");
+        assert_eq!(
+            store.get(&id(*seed)).is_err(),
+            stats.damaged.contains(&id(*seed)),
+            "{stats:?}"
+        );
     }
     flush(store);
     for (name, seed) in drive.range(BACKED_UP_FILES..) {
@@ -56,9 +65,13 @@ fn drive_recovers_from_each_zeroed_block() {
         for offset in (0..len).step_by(BLOCK_BYTES as usize) {
             println!("segment {segment}, offset {offset}");
             let (machine, drive) = half_backed_up_drive();
-            let file = File::options().write(true).open(&machine.segments()[segment]);
+            let file = File::options()
+                .write(true)
+                .open(&machine.segments()[segment]);
             let zeros = vec![0; BLOCK_BYTES.min(len - offset) as usize];
-            file.expect("the segment opens").write_all_at(&zeros, offset).expect("the block is written");
+            file.expect("the segment opens")
+                .write_all_at(&zeros, offset)
+                .expect("the block is written");
 
             // A server uploads as soon as it starts, so the damage reaches the backup before any scrub.
             let store = machine.open();
@@ -75,7 +88,10 @@ fn drive_recovers_from_each_zeroed_block() {
             assert_eq!(files(&restored), drive);
         }
     }
-    assert_eq!(conflicts, 2, "only the blocks with the last 4 KiB that was backed up look like a rollback");
+    assert_eq!(
+        conflicts, 2,
+        "only the blocks with the last 4 KiB that was backed up look like a rollback"
+    );
 }
 
 #[test]
@@ -91,8 +107,17 @@ fn damage_that_looks_like_a_rollback_is_not_blamed_on_the_backup() {
     flip_bit(&machine.folder, &body(8)[..32], 2000);
 
     let store = machine.open();
-    assert_eq!(backup(&store).flush().expect_err("the log differs").kind(), ErrorKind::Conflict);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store is scrubbed").damaged, [id(8)]);
+    assert_eq!(
+        backup(&store).flush().expect_err("the log differs").kind(),
+        ErrorKind::Conflict
+    );
+    assert_eq!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store is scrubbed")
+            .damaged,
+        [id(8)]
+    );
     assert!(!backup(&store).status().has_lost_chunks);
     assert_eq!(machine.backed_up_files(), drive);
 }

@@ -60,7 +60,10 @@ fn typical_household_costs_cents_per_month() {
     let counts = machine.objects.counts();
     let stored_bytes = machine.objects.stored_bytes();
     let log_bytes = store.log_bytes().expect("the length is known");
-    println!("${:.3}, {counts:?}, {stored_bytes} bytes held for a log of {log_bytes}", dollars(counts));
+    println!(
+        "${:.3}, {counts:?}, {stored_bytes} bytes held for a log of {log_bytes}",
+        dollars(counts)
+    );
     assert!(dollars(counts) < 0.03);
     assert!(counts.put_bytes < 3 * log_bytes);
 }
@@ -72,7 +75,11 @@ fn constant_small_changes_cost_one_upload_per_interval() {
     for (interval_ns, hours, max_dollars) in [(MINUTE, 3, 0.28), (10 * SECOND, 1, 1.9)] {
         let (machine, store) = server(interval_ns, 256);
         for second in 0..hours * 3600 {
-            set(&store, &format!("n{}", second % 100), Some(&noise(second, 100)));
+            set(
+                &store,
+                &format!("n{}", second % 100),
+                Some(&noise(second, 100)),
+            );
             tick(&machine, &store, SECOND);
         }
         let counts = machine.objects.counts();
@@ -104,7 +111,10 @@ fn bulk_uploads_take_few_requests_and_chunk_reads_take_one() {
     flush(&store);
     let counts = machine.objects.counts();
     let puts = counts.puts - before.puts;
-    println!("{mib} MiB: {puts} PUTs, {} for each GiB, {counts:?}", puts * 1024 / mib);
+    println!(
+        "{mib} MiB: {puts} PUTs, {} for each GiB, {counts:?}",
+        puts * 1024 / mib
+    );
     // One PUT per 16 MiB, four more per segment, and a few for the end of the log and the index.
     assert!(puts <= mib / 16 + mib / 64 + 14);
     assert!(counts.put_bytes < (mib << 20) * 102 / 100);
@@ -124,7 +134,10 @@ fn bulk_uploads_take_few_requests_and_chunk_reads_take_one() {
 /// Stores chunks with these sizes, which must fit in 4 MiB, and restores the drive without their segment.
 fn restored_with(sizes: &[usize]) -> (Machine, Arc<LogStore>, Vec<ChunkId>) {
     let (machine, store) = server(MINUTE, 4);
-    let ids = (0..).zip(sizes).map(|(seed, size)| put(&store, &noise(seed, *size))).collect();
+    let ids = (0..)
+        .zip(sizes)
+        .map(|(seed, size)| put(&store, &noise(seed, *size)))
+        .collect();
     (9000..9002).for_each(|seed| _ = put(&store, &noise(seed, 1 << 20)));
     machine.advance(8 * DAY);
     flush(&store);
@@ -136,7 +149,9 @@ fn restored_with(sizes: &[usize]) -> (Machine, Arc<LogStore>, Vec<ChunkId>) {
 fn fetch(store: &LogStore, ids: &[ChunkId]) {
     let (sender, receiver) = mpsc::channel();
     store.fetch(ids, Box::new(move |outcome| drop(sender.send(outcome))));
-    receiver.iter().for_each(|outcome| outcome.expect("the chunks are fetched"));
+    receiver
+        .iter()
+        .for_each(|outcome| outcome.expect("the chunks are fetched"));
 }
 
 #[test]
@@ -154,7 +169,10 @@ fn small_files_are_fetched_in_batches_but_a_single_one_is_not() {
             assert!(step > 0 || machine.objects.counts().get_bytes - before.get_bytes < 130 << 10);
         }
         let counts = machine.objects.counts();
-        assert!((2..=5).contains(&(counts.gets - before.gets)), "{before:?} {counts:?}");
+        assert!(
+            (2..=5).contains(&(counts.gets - before.gets)),
+            "{before:?} {counts:?}"
+        );
         assert!(counts.get_bytes - before.get_bytes < 4300 << 10);
         assert_intact(&store, &Files::new());
         assert_eq!(backup(&store).status().repaired_chunks, 0);
@@ -185,7 +203,10 @@ fn chunk_that_a_batch_covers_partly_is_not_taken_for_damaged() {
 fn full_drive_names_the_setting_to_raise() {
     let mut machine = Machine::new();
     machine.settings.drive_bytes = Some(1 << 20);
-    let error =
-        larder_store::ChunkStore::check_space(&*machine.open(), 2 << 20).expect_err("it is too small");
-    assert!(error.kind().is_full() && error.to_string().contains("`drive-size`"), "{error}");
+    let error = larder_store::ChunkStore::check_space(&*machine.open(), 2 << 20)
+        .expect_err("it is too small");
+    assert!(
+        error.kind().is_full() && error.to_string().contains("`drive-size`"),
+        "{error}"
+    );
 }

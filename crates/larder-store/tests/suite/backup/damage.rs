@@ -47,7 +47,11 @@ fn a_scrub_repairs_payloads_headers_and_metadata() {
             offload(&store);
         }
         let scrubbed = store.scrub(&mut |_| ()).expect("the store is scrubbed");
-        assert_eq!((scrubbed.damaged.len(), scrubbed.lost), (0, 0), "{scrubbed:?}");
+        assert_eq!(
+            (scrubbed.damaged.len(), scrubbed.lost),
+            (0, 0),
+            "{scrubbed:?}"
+        );
         machine.objects.set_unreachable(!is_offloaded);
         assert_intact(&store, &drive);
         store.rebuild().expect("the log is intact");
@@ -62,7 +66,10 @@ fn a_damaged_log_without_its_index_is_repaired() {
     damage_records(&machine);
     std::fs::remove_dir_all(machine.folder.join("index")).expect("the index is deleted");
     let store = machine.open();
-    assert!(try_collect(&store).is_err(), "the index lacks the damaged records");
+    assert!(
+        try_collect(&store).is_err(),
+        "the index lacks the damaged records"
+    );
     machine.expire(&store).expect("the backup continues");
     assert_eq!(machine.backed_up_files(), drive);
     store.scrub(&mut |_| ()).expect("the store is scrubbed");
@@ -79,11 +86,17 @@ fn deleted_or_truncated_segments_are_restored() {
         let segments = machine.segments();
         let path = &segments[if is_last { segments.len() - 1 } else { 1 }];
         let bytes = std::fs::read(path).expect("the segment is read");
-        let damaged =
-            if is_deleted { std::fs::remove_file(path) } else { std::fs::write(path, &bytes[..99]) };
+        let damaged = if is_deleted {
+            std::fs::remove_file(path)
+        } else {
+            std::fs::write(path, &bytes[..99])
+        };
         damaged.expect("the segment is damaged");
         let Ok(store) = machine.try_open() else {
-            assert!(is_last, "a restore is needed only if the last segment is damaged");
+            assert!(
+                is_last,
+                "a restore is needed only if the last segment is damaged"
+            );
             assert_eq!(machine.backed_up_files(), drive);
             continue;
         };
@@ -127,7 +140,13 @@ fn scrub_skips_offloaded_chunks() {
     let scrubbed = store.scrub(&mut |_| ()).expect("the store is scrubbed");
     assert_eq!((scrubbed.damaged.len(), scrubbed.unreadable), (0, 0));
     assert!(scrubbed.offloaded_bytes > scrubbed.bytes, "{scrubbed:?}");
-    assert_eq!(store.get(&id(3)).expect_err("the chunk is offloaded").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        store
+            .get(&id(3))
+            .expect_err("the chunk is offloaded")
+            .kind(),
+        ErrorKind::Unavailable
+    );
     assert_eq!(store.try_get(&id(3)), None);
     assert!(store.get(&id(0)).expect("short chunks stay") == body(0));
     machine.objects.set_unreachable(false);
@@ -140,7 +159,9 @@ fn rebuild_is_unaffected_by_offloading() {
     let digest = store.digest().ok();
     offload(&store);
     machine.objects.set_unreachable(true);
-    store.rebuild().expect("rebuilding an offloaded log does not need the backup");
+    store
+        .rebuild()
+        .expect("rebuilding an offloaded log does not need the backup");
     assert_eq!(store.digest().ok(), digest);
     for is_index_lost in [false, true] {
         let next = machine.other_machine_with(machine.objects.snapshot());
@@ -161,9 +182,18 @@ fn rebuild_is_unaffected_by_offloading() {
 #[test]
 fn verify_repairs_damaged_and_missing_objects() {
     let (machine, store, drive) = backed_up_drive();
-    let verify = || backup(&store).verify(&mut |_| ()).expect("the backup is verified");
+    let verify = || {
+        backup(&store)
+            .verify(&mut |_| ())
+            .expect("the backup is verified")
+    };
     let names = ["log/", "head/", "file/", "state/"].map(|prefix| machine.objects.names(prefix));
-    for (i, name) in names.iter().flat_map(|names| [names.first(), names.last()]).flatten().enumerate() {
+    for (i, name) in names
+        .iter()
+        .flat_map(|names| [names.first(), names.last()])
+        .flatten()
+        .enumerate()
+    {
         println!("{name}");
         if i % 2 == 0 {
             machine.objects.flip_bit_in(name, 1234);
@@ -171,7 +201,10 @@ fn verify_repairs_damaged_and_missing_objects() {
             machine.objects.remove(name);
         }
         let verified = verify();
-        assert!(name.starts_with("state/") || verified.repaired == 1, "{verified:?}");
+        assert!(
+            name.starts_with("state/") || verified.repaired == 1,
+            "{verified:?}"
+        );
         assert_eq!(machine.backed_up_files(), drive);
     }
     let verified = verify();
@@ -184,8 +217,13 @@ fn verify_never_uploads_a_hole() {
     offload(&store);
     let name = &machine.objects.names("log/")[1];
     let good = machine.objects.remove(name).expect("the object exists");
-    let verified = backup(&store).verify(&mut |_| ()).expect("the backup is verified");
-    assert_eq!((verified.damaged, verified.repaired), (vec![name.clone()], 0));
+    let verified = backup(&store)
+        .verify(&mut |_| ())
+        .expect("the backup is verified");
+    assert_eq!(
+        (verified.damaged, verified.repaired),
+        (vec![name.clone()], 0)
+    );
     assert_eq!(machine.objects.body(name), None);
     assert!(try_files(&store).is_err());
     machine.objects.insert(name, good);
@@ -196,8 +234,13 @@ fn verify_never_uploads_a_hole() {
 fn storing_a_chunk_again_repairs_a_lost_object() {
     let (machine, store, drive) = backed_up_drive();
     offload(&store);
-    machine.objects.remove(&machine.objects.names("log/")[1]).expect("the object exists");
-    backup(&store).verify(&mut |_| ()).expect("the backup is verified");
+    machine
+        .objects
+        .remove(&machine.objects.names("log/")[1])
+        .expect("the object exists");
+    backup(&store)
+        .verify(&mut |_| ())
+        .expect("the backup is verified");
     assert!(store.has_quarantined().expect("the index is read"));
     fill(&store, 0..14);
     offload(&store);
@@ -208,9 +251,9 @@ fn storing_a_chunk_again_repairs_a_lost_object() {
 fn read_errors_do_not_reveal_the_bucket() {
     let (machine, store, _) = backed_up_drive();
     offload(&store);
-    machine
-        .objects
-        .set_hook(|_, _| Err(larder_core::Error::denied("bucket family").with_hint("check its key")));
+    machine.objects.set_hook(|_, _| {
+        Err(larder_core::Error::denied("bucket family").with_hint("check its key"))
+    });
     let (sender, receiver) = std::sync::mpsc::channel();
     // Fetch twice, because after a failure the second fetch must also run in the background instead of
     // blocking a thread.
@@ -220,8 +263,14 @@ fn read_errors_do_not_reveal_the_bucket() {
         let fetched = receiver.recv().expect("the fetch completes");
         for outcome in [fetched, store.get(&id(3)).map(drop)] {
             let error = outcome.expect_err("the bucket rejects the request");
-            assert_eq!((error.kind(), error.hint()), (ErrorKind::Unavailable, Some("try again later")));
-            assert!(!error.message().contains("family") && error.to_string().contains("family"), "{error}");
+            assert_eq!(
+                (error.kind(), error.hint()),
+                (ErrorKind::Unavailable, Some("try again later"))
+            );
+            assert!(
+                !error.message().contains("family") && error.to_string().contains("family"),
+                "{error}"
+            );
         }
     }
 }
@@ -236,7 +285,9 @@ fn writes_continue_while_detaching_from_the_backup() {
         seed += 3;
         assert_eq!(offload(&store), 0);
     };
-    backup(&store).detach(&mut write_during_detach).expect("everything is fetched");
+    backup(&store)
+        .detach(&mut write_during_detach)
+        .expect("everything is fetched");
     assert!(seed > 100);
     assert_intact(&store, &drive);
 }
@@ -256,7 +307,9 @@ fn local_damage_never_overwrites_good_backup_data() {
     flip_bit(&machine.folder, &entry(3)[8..40], 2000);
     drive.extend(fill(&store, 5..12));
     offload(&store);
-    let restored = machine.other_machine_with(machine.objects.snapshot()).restore();
+    let restored = machine
+        .other_machine_with(machine.objects.snapshot())
+        .restore();
     restored.rebuild().expect("the segment metadata is intact");
     assert_intact(&restored, &drive);
     assert_eq!(files(&store), drive);
@@ -270,17 +323,26 @@ fn tampered_objects_never_cause_panics_or_wrong_data() {
     drive.extend(fill(&store, 16..17));
     flush(&store);
     let names = machine.objects.names("");
-    for name in names.iter().cycle().take(rounds(names.len() as u64) as usize) {
+    for name in names
+        .iter()
+        .cycle()
+        .take(rounds(names.len() as u64) as usize)
+    {
         let next = machine.other_machine_with(machine.objects.snapshot());
         let good = next.objects.body(name).expect("the object exists");
-        let other = next.objects.body(random.choose::<String>(&names)).expect("the object exists");
+        let other = next
+            .objects
+            .body(random.choose::<String>(&names))
+            .expect("the object exists");
         let bad = match random.below(4) {
             0 => other.to_vec(),
             1 => noise(1, random.below(60) as usize),
             _ => mutate(&mut random, &good, &other),
         };
         next.objects.insert(name, bad.into());
-        let found = next.try_restore(RestoreMode::TakeOver).and_then(|store| try_files(&store));
+        let found = next
+            .try_restore(RestoreMode::TakeOver)
+            .and_then(|store| try_files(&store));
         println!("{name}: {:?}", found.as_ref().map(Files::len));
         assert!(
             found.is_err() || found.is_ok_and(|found| found == drive),
@@ -301,8 +363,12 @@ fn tampered_local_state_never_panics_or_harms_the_backup() {
         crate::log::fixture::copy_dir(&machine.folder, &next.folder);
         let path = next.folder.join("copy-state");
         let bad = mutate(&mut random, &good, &good);
-        if round == 0 { std::fs::remove_file(path) } else { std::fs::write(path, bad) }
-            .expect("the file is changed");
+        if round == 0 {
+            std::fs::remove_file(path)
+        } else {
+            std::fs::write(path, bad)
+        }
+        .expect("the file is changed");
         if let Ok(store) = next.try_open() {
             println!("{:?} {:?}", next.expire(&store), try_files(&store));
         }

@@ -18,7 +18,10 @@ pub const SECOND: i64 = 1_000_000_000;
 pub const HOUR: i64 = 3600 * SECOND;
 pub const DAY: i64 = 24 * HOUR;
 /// Settings for segments that hold two or three long chunks.
-pub const TINY: LogSettings = LogSettings { segment_bytes: 200 << 10, ..MANUAL_CHECKPOINTS };
+pub const TINY: LogSettings = LogSettings {
+    segment_bytes: 200 << 10,
+    ..MANUAL_CHECKPOINTS
+};
 /// The number of names that random writes choose from.
 const NAMES: u64 = 8;
 
@@ -54,7 +57,12 @@ impl Machine {
             key: [3; 32],
             settings: BackupSettings::default(),
             log: TINY,
-            deps: LogDeps { boot_id: "boot".into(), random: unique_bytes, key: None, trace: None },
+            deps: LogDeps {
+                boot_id: "boot".into(),
+                random: unique_bytes,
+                key: None,
+                trace: None,
+            },
             clock: Arc::new(AtomicI64::new(20_000 * DAY)),
             _scratch: scratch,
         }
@@ -74,10 +82,25 @@ impl Machine {
 
     /// Like `other_machine`, but uses `objects` as the object store.
     pub fn other_machine_with(&self, objects: MemoryObjects) -> Self {
-        let Self { folder, deps, _scratch, .. } = Self::new();
-        let deps = LogDeps { key: self.deps.key, ..deps };
+        let Self {
+            folder,
+            deps,
+            _scratch,
+            ..
+        } = Self::new();
+        let deps = LogDeps {
+            key: self.deps.key,
+            ..deps
+        };
         let clock = Arc::new(AtomicI64::new(self.now().0));
-        Self { folder, objects, deps, clock, _scratch, ..self.clone() }
+        Self {
+            folder,
+            objects,
+            deps,
+            clock,
+            _scratch,
+            ..self.clone()
+        }
     }
 
     pub fn now(&self) -> Timestamp {
@@ -121,7 +144,8 @@ impl Machine {
 
     #[track_caller]
     pub fn restore(&self) -> Arc<LogStore> {
-        self.try_restore(RestoreMode::TakeOver).expect("the drive is restored")
+        self.try_restore(RestoreMode::TakeOver)
+            .expect("the drive is restored")
     }
 
     /// Returns the files that a restore would produce now, without modifying the object store.
@@ -147,7 +171,10 @@ impl Machine {
 
     /// Returns the disk space allocated to the segments.
     pub fn occupied_bytes(&self) -> u64 {
-        self.segments().iter().map(|path| path.metadata().expect("the segment exists").blocks() * 512).sum()
+        self.segments()
+            .iter()
+            .map(|path| path.metadata().expect("the segment exists").blocks() * 512)
+            .sum()
     }
 }
 
@@ -170,7 +197,9 @@ pub fn flush(store: &LogStore) {
 #[track_caller]
 pub fn offload(store: &LogStore) -> u64 {
     flush(store);
-    backup(store).offload_all().expect("the payloads are offloaded")
+    backup(store)
+        .offload_all()
+        .expect("the payloads are offloaded")
 }
 
 /// Returns the content of the file with this seed. Most contents are long enough to be offloaded, but some of
@@ -190,7 +219,11 @@ pub fn id(seed: u64) -> ChunkId {
 
 /// Returns the value stored under a file's key. Some values are too long to be kept in the index.
 pub fn entry(seed: u64) -> Vec<u8> {
-    [seed.to_le_bytes().to_vec(), noise(!seed, if seed.is_multiple_of(3) { 4000 } else { 40 })].concat()
+    [
+        seed.to_le_bytes().to_vec(),
+        noise(!seed, if seed.is_multiple_of(3) { 4000 } else { 40 }),
+    ]
+    .concat()
 }
 
 /// Stores a file, with `seed` as its entry in the change feed. Returns the position of the commit.
@@ -198,7 +231,10 @@ pub fn try_write(store: &Arc<LogStore>, name: u64, seed: u64) -> Result<u64> {
     let lease = store.lease();
     store.put(&lease, &id(seed), &body(seed))?;
     let edits = vec![([&b"n"[..], &name.to_be_bytes()].concat(), Some(entry(seed)))];
-    store.kv().apply(WriteBatch { edits, changes: vec![CatalogChange::Content(NodeId(seed))] })
+    store.kv().apply(WriteBatch {
+        edits,
+        changes: vec![CatalogChange::Content(NodeId(seed))],
+    })
 }
 
 /// Stores one file per seed, named after the seed, and returns the files.
@@ -217,7 +253,12 @@ pub fn random_file(random: &mut Random) -> (u64, u64) {
 
 /// Stores `count` random files, and adds them to `files`.
 #[track_caller]
-pub fn write_random_files(store: &Arc<LogStore>, files: &mut Files, count: u64, random: &mut Random) {
+pub fn write_random_files(
+    store: &Arc<LogStore>,
+    files: &mut Files,
+    count: u64,
+    random: &mut Random,
+) {
     for _ in 0..count {
         let (name, seed) = random_file(random);
         try_write(store, name, seed).expect("the file is stored");
@@ -231,7 +272,10 @@ pub fn list_files(store: &Arc<LogStore>) -> Result<Files> {
     for (key, value) in store.kv().scan(b"n", None, usize::MAX)? {
         let seed = u64::from_le_bytes(value[..8].try_into().expect("8 bytes"));
         assert!(value == entry(seed), "wrong bytes in the value of {seed}");
-        files.insert(u64::from_be_bytes(key[1..].try_into().expect("8 bytes")), seed);
+        files.insert(
+            u64::from_be_bytes(key[1..].try_into().expect("8 bytes")),
+            seed,
+        );
     }
     Ok(files)
 }
@@ -240,7 +284,10 @@ pub fn list_files(store: &Arc<LogStore>) -> Result<Files> {
 pub fn try_files(store: &Arc<LogStore>) -> Result<Files> {
     let files = list_files(store)?;
     for seed in files.values() {
-        assert!(store.get(&id(*seed))? == body(*seed), "wrong bytes in the chunk of {seed}");
+        assert!(
+            store.get(&id(*seed))? == body(*seed),
+            "wrong bytes in the chunk of {seed}"
+        );
     }
     Ok(files)
 }
@@ -253,7 +300,9 @@ pub fn files(store: &Arc<LogStore>) -> Files {
 /// Runs garbage collection.
 pub fn try_collect(store: &Arc<LogStore>) -> Result<GcStats> {
     let mark = |mark: MarkFn<'_>| {
-        list_files(store)?.into_values().for_each(|seed| mark(&id(seed)));
+        list_files(store)?
+            .into_values()
+            .for_each(|seed| mark(&id(seed)));
         Ok(0)
     };
     store.collect(mark, &mut |_| ())
@@ -268,7 +317,12 @@ pub fn collect(store: &Arc<LogStore>) -> GcStats {
 #[track_caller]
 pub fn assert_intact(store: &Arc<LogStore>, expected: &Files) {
     let stats = store.scrub(&mut |_| ()).expect("the store is scrubbed");
-    let found = (stats.damaged.len(), stats.damaged_records, stats.lost, stats.unreadable);
+    let found = (
+        stats.damaged.len(),
+        stats.damaged_records,
+        stats.lost,
+        stats.unreadable,
+    );
     assert_eq!(found, (0, 0, 0, 0), "{stats:?}");
     assert_eq!(store.missing_segments(), None);
     store.check_complete().expect("the index is complete");

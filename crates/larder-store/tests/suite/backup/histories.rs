@@ -13,7 +13,12 @@ use larder_testkit::objects::Faults;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
-const FAULTS: Faults = Faults { busy: 9, lost_response: 9, short_body: 12, wrong_body: 12 };
+const FAULTS: Faults = Faults {
+    busy: 9,
+    lost_response: 9,
+    short_body: 12,
+    wrong_body: 12,
+};
 /// The step of [`maintain`] that scrubs.
 const SCRUB: u64 = 5;
 
@@ -29,9 +34,17 @@ impl OffloadingStore {
     fn new(key: Option<[u8; 32]>) -> Self {
         let mut machine = Machine::new();
         machine.deps.key = key;
-        machine.log = LogSettings { segment_bytes: 16 << 10, memtable_bytes: 16 << 10, ..TINY };
+        machine.log = LogSettings {
+            segment_bytes: 16 << 10,
+            memtable_bytes: 16 << 10,
+            ..TINY
+        };
         let store = machine.open();
-        Self { kv: store.kv(), store, machine }
+        Self {
+            kv: store.kv(),
+            store,
+            machine,
+        }
     }
 
     fn offload_after<T>(&self, outcome: T) -> T {
@@ -44,7 +57,10 @@ impl Drop for OffloadingStore {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             flush(&self.store);
-            assert_eq!(self.machine.other_machine().restore().digest().ok(), self.store.digest().ok());
+            assert_eq!(
+                self.machine.other_machine().restore().digest().ok(),
+                self.store.digest().ok()
+            );
         }
     }
 }
@@ -102,8 +118,10 @@ fn offloaded_chunks_conform() {
 #[test]
 #[ignore = "slow; tests/run runs it"]
 fn a_catalog_with_a_backup_conforms() {
-    let open =
-        || KvCatalog::open(OffloadingStore::new(None), Timestamp(0), (0, 0)).expect("the catalog opens");
+    let open = || {
+        KvCatalog::open(OffloadingStore::new(None), Timestamp(0), (0, 0))
+            .expect("the catalog opens")
+    };
     conformance::catalog(open);
 }
 
@@ -115,7 +133,14 @@ fn maintain(machine: &Machine, store: &Arc<LogStore>, step: u64) -> Result<()> {
         2 | 3 => try_collect(store).map(drop),
         4 => machine.expire(store).map(drop),
         SCRUB => store.scrub(&mut |_| ()).map(|scrubbed| {
-            assert_eq!((scrubbed.damaged.len(), scrubbed.damaged_records, scrubbed.lost), (0, 0, 0));
+            assert_eq!(
+                (
+                    scrubbed.damaged.len(),
+                    scrubbed.damaged_records,
+                    scrubbed.lost
+                ),
+                (0, 0, 0)
+            );
         }),
         6 => try_files(store).map(drop),
         7 => backup(store).verify(&mut |_| ()).map(drop),
@@ -165,20 +190,36 @@ fn run_random_history(random: &mut Random, faults: Option<Faults>) {
         if step == SCRUB {
             // Do not corrupt responses during a scrub. A chunk that is bad on disk and also in two reads from
             // the backup would rightly be quarantined, which would fail the test.
-            step_faults = Faults { short_body: 0, wrong_body: 0, ..step_faults };
+            step_faults = Faults {
+                short_body: 0,
+                wrong_body: 0,
+                ..step_faults
+            };
         }
         machine.objects.set_faults(random.next(), step_faults);
-        machine.objects.set_unreachable(faults.is_some() && random.one_in(5));
+        machine
+            .objects
+            .set_unreachable(faults.is_some() && random.one_in(5));
         write_random_files(&store, &mut drive, random.below(3), random);
         let mut outcomes = vec![maintain(&machine, &store, step)];
         if !random.one_in(3) {
-            outcomes.extend([backup(&store).flush(), backup(&store).offload_all().map(drop)]);
+            outcomes.extend([
+                backup(&store).flush(),
+                backup(&store).offload_all().map(drop),
+            ]);
         }
         println!("step {step}: {outcomes:?}");
         for error in outcomes.into_iter().filter_map(Result::err) {
             // Two bad responses in a row look like a corrupt object or a wrong key.
-            let kinds = [ErrorKind::Unavailable, ErrorKind::Corrupt, ErrorKind::Denied];
-            assert!(faults.is_some() && kinds.contains(&error.kind()), "{error:?}");
+            let kinds = [
+                ErrorKind::Unavailable,
+                ErrorKind::Corrupt,
+                ErrorKind::Denied,
+            ];
+            assert!(
+                faults.is_some() && kinds.contains(&error.kind()),
+                "{error:?}"
+            );
         }
         machine.objects.set_faults(0, Faults::default());
         machine.objects.set_unreachable(false);
@@ -194,7 +235,13 @@ fn run_random_history(random: &mut Random, faults: Option<Faults>) {
     }
     offload(&store);
     assert_intact(&store, &drive);
-    assert_eq!(backup(&store).verify(&mut |_| ()).expect("the backup is verified").damaged, [""; 0]);
+    assert_eq!(
+        backup(&store)
+            .verify(&mut |_| ())
+            .expect("the backup is verified")
+            .damaged,
+        [""; 0]
+    );
     assert_eq!(machine.backed_up_files(), drive);
 }
 
@@ -242,14 +289,18 @@ fn fetch_calls_back_once_and_caches_its_chunks() {
     let fetch = |ids: &[ChunkId]| {
         let (sender, receiver) = mpsc::channel();
         store.fetch(ids, Box::new(move |outcome| drop(sender.send(outcome))));
-        receiver.iter().map(|outcome| outcome.map_err(|error| error.kind())).collect::<Vec<_>>()
+        receiver
+            .iter()
+            .map(|outcome| outcome.map_err(|error| error.kind()))
+            .collect::<Vec<_>>()
     };
     machine.objects.set_unreachable(true);
     assert_eq!(fetch(&ids[..5]), [Err(ErrorKind::Unavailable)]);
     machine.objects.set_unreachable(false);
     assert_eq!(fetch(&ids[5..]), [Ok(())]);
     let gets = machine.objects.counts().gets;
-    (5..14).for_each(|seed| assert!(store.get(&id(seed)).expect("the chunk is local") == body(seed)));
+    (5..14)
+        .for_each(|seed| assert!(store.get(&id(seed)).expect("the chunk is local") == body(seed)));
     assert_eq!(machine.objects.counts().gets, gets);
     store.prefetch(&ids);
     assert_eq!(files(&store), drive);
@@ -280,8 +331,9 @@ fn writes_reads_gc_and_offloading_run_concurrently() {
         &|| _ = machine.expire(&store).expect("expired objects are deleted"),
         &|| {
             store.prefetch(&[id(103), id(104), id(105)]);
-            (100..106)
-                .for_each(|seed| assert!(store.get(&id(seed)).expect("the chunk is readable") == body(seed)));
+            (100..106).for_each(|seed| {
+                assert!(store.get(&id(seed)).expect("the chunk is readable") == body(seed))
+            });
         },
     ];
     std::thread::scope(|scope| {

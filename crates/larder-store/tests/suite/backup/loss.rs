@@ -86,7 +86,10 @@ fn offloading_uploads_lost_objects_again_first() {
         assert_eq!(machine.occupied_bytes(), occupied);
         machine.objects.clear_hook();
         assert!(offload(&store) > 0 && !is_damaged(&store));
-        assert_eq!((files(&store), machine.backed_up_files()), (drive.clone(), drive));
+        assert_eq!(
+            (files(&store), machine.backed_up_files()),
+            (drive.clone(), drive)
+        );
     }
 }
 
@@ -99,7 +102,10 @@ fn read_errors_point_to_the_disk_and_leave_no_gap_in_the_backup() {
     let drive = fill(&store, 0..14);
     trace.fail(IoOperation::Read, 0, u64::MAX, libc::EIO);
     backup(&store).tick().expect_err("the log is unreadable");
-    let error = backup(&store).status().error.expect("the status shows the error");
+    let error = backup(&store)
+        .status()
+        .error
+        .expect("the status shows the error");
     assert!(error.contains("disk may be failing"), "{error}");
     trace.clear_faults();
     flush(&store);
@@ -146,8 +152,14 @@ fn failed_read_lets_an_upload_heal_the_drive_and_the_backup() {
     let (store, drive) = checked_drive(&machine);
     offload(&store);
     lose(&machine, "log/00000001/00000002/");
-    assert_eq!(try_files(&store).expect_err("a chunk is lost").kind(), ErrorKind::Corrupt);
-    assert!(store.quarantined().expect("the index is read").len() > 1, "the whole object is quarantined");
+    assert_eq!(
+        try_files(&store).expect_err("a chunk is lost").kind(),
+        ErrorKind::Corrupt
+    );
+    assert!(
+        store.quarantined().expect("the index is read").len() > 1,
+        "the whole object is quarantined"
+    );
     tick(&machine, &store, SECOND);
     assert!(is_damaged(&store));
     drop(store);
@@ -155,7 +167,9 @@ fn failed_read_lets_an_upload_heal_the_drive_and_the_backup() {
     assert!(is_damaged(&store), "a restart does not hide the damage");
     fill(&store, 0..14);
     assert_eq!(files(&store), drive);
-    backup(&store).verify_quickly(&mut |_| ()).expect("the backup is verified");
+    backup(&store)
+        .verify_quickly(&mut |_| ())
+        .expect("the backup is verified");
     assert!(!is_damaged(&store));
     assert_eq!(machine.backed_up_files(), drive);
 }
@@ -171,14 +185,20 @@ fn all_objects_are_checked_weekly_without_writing_to_the_disk() {
     tick(&machine, &store, SECOND);
     let (events, before) = (trace.events().len(), machine.objects.counts());
     tick(&machine, &store, 5 * DAY);
-    assert!(machine.objects.counts().gets - before.gets > machine.objects.names("log/").len() as u64);
+    assert!(
+        machine.objects.counts().gets - before.gets > machine.objects.names("log/").len() as u64
+    );
     assert_eq!(trace.events().len(), events);
     drop(store);
     let store = machine.open();
     let name = &machine.objects.names("log/")[1];
     machine.objects.remove(name);
     tick(&machine, &store, 6 * DAY);
-    assert_eq!(machine.objects.body(name), None, "a restart does not cause a check");
+    assert_eq!(
+        machine.objects.body(name),
+        None,
+        "a restart does not cause a check"
+    );
     tick(&machine, &store, DAY);
     assert_eq!(machine.backed_up_files(), drive);
 }
@@ -199,13 +219,28 @@ fn restore_refuses_a_gap_that_only_later_deltas_reveal() {
     lose(&machine, "last/");
     let lost = machine.objects.names("state/")[2..5].to_vec();
     lost.iter().for_each(|name| lose(&machine, name));
-    let view = machine.other_machine().try_restore(RestoreMode::Inspect { at: Some(before_gap) });
+    let view = machine.other_machine().try_restore(RestoreMode::Inspect {
+        at: Some(before_gap),
+    });
     assert_eq!(files(&view.expect("the gap comes later")), drive);
     let next = machine.other_machine();
-    assert_eq!(next.try_restore(RestoreMode::TakeOver).err().map(|e| e.kind()), Some(ErrorKind::Corrupt));
-    let report = salvage(&next.folder, &next.deps, &next.backup_deps(), RestoreMode::TakeOver);
+    assert_eq!(
+        next.try_restore(RestoreMode::TakeOver)
+            .err()
+            .map(|e| e.kind()),
+        Some(ErrorKind::Corrupt)
+    );
+    let report = salvage(
+        &next.folder,
+        &next.deps,
+        &next.backup_deps(),
+        RestoreMode::TakeOver,
+    );
     let report = report.expect("the drive is salvaged");
-    assert_eq!((report.as_of, report.lost, files(&next.open())), (before_gap, lost, drive));
+    assert_eq!(
+        (report.as_of, report.lost, files(&next.open())),
+        (before_gap, lost, drive)
+    );
 }
 
 #[test]
@@ -219,13 +254,23 @@ fn a_backup_can_always_be_ended() {
         let (store, drive) = checked_drive(&machine);
         offload(&store);
         lose(&machine, prefix);
-        machine.objects.set_unreachable(loss == AcceptedLoss::AllOffloaded);
+        machine
+            .objects
+            .set_unreachable(loss == AcceptedLoss::AllOffloaded);
         assert!(backup(&store).detach(&mut |_| ()).is_err() && has_backup(&machine.folder));
-        assert!(!backup(&store).detach_with(loss, &mut |_| ()).expect("the backup ends").is_empty());
+        assert!(
+            !backup(&store)
+                .detach_with(loss, &mut |_| ())
+                .expect("the backup ends")
+                .is_empty()
+        );
         drop(store);
-        let store = LogStore::open(&machine.folder, machine.log, &machine.deps).expect("the store opens");
+        let store =
+            LogStore::open(&machine.folder, machine.log, &machine.deps).expect("the store opens");
         let quarantined = store.quarantined().expect("the index is read");
-        assert!((0..14).all(|seed| store.get(&id(seed)).is_err() == quarantined.contains(&id(seed))));
+        assert!(
+            (0..14).all(|seed| store.get(&id(seed)).is_err() == quarantined.contains(&id(seed)))
+        );
         fill(&store, 0..14);
         assert_eq!(files(&store), drive);
         store.scrub(&mut |_| ()).expect("the store is scrubbed");
@@ -254,16 +299,29 @@ fn restore_points_expire_by_the_trusted_clock() {
     let clock = trusted.clone();
     backup(&store).set_trusted_clock(move || {
         let now = *clock.lock();
-        TrustedTime { earliest: now, latest: now }
+        TrustedTime {
+            earliest: now,
+            latest: now,
+        }
     });
     // These entries are superseded while the wall clock is far behind.
     machine.advance(-400 * DAY);
     fill(&store, 0..14);
     flush(&store);
     machine.advance(440 * DAY);
-    assert_eq!(backup(&store).delete_expired(true).expect("nothing has expired"), 0);
+    assert_eq!(
+        backup(&store)
+            .delete_expired(true)
+            .expect("nothing has expired"),
+        0
+    );
     *trusted.lock() = Timestamp(start.0 + 30 * DAY);
-    assert!(backup(&store).delete_expired(true).expect("the entries are deleted") > 0);
+    assert!(
+        backup(&store)
+            .delete_expired(true)
+            .expect("the entries are deleted")
+            > 0
+    );
 }
 
 #[test]
@@ -309,13 +367,25 @@ fn old_restore_points_are_thinned_to_one_per_hour() {
             full_hours.push((machine.now(), drive.clone()));
         }
     }
-    assert!(backup(&store).status().retained_bytes > 12 * 100, "the manifests are counted");
-    assert_eq!(backup(&store).delete_expired(false).expect("nothing is a day old"), 0);
+    assert!(
+        backup(&store).status().retained_bytes > 12 * 100,
+        "the manifests are counted"
+    );
+    assert_eq!(
+        backup(&store)
+            .delete_expired(false)
+            .expect("nothing is a day old"),
+        0
+    );
     machine.advance(DAY);
-    backup(&store).delete_expired(false).expect("the restore points are thinned");
+    backup(&store)
+        .delete_expired(false)
+        .expect("the restore points are thinned");
     assert_eq!(machine.objects.names("state/").len(), full_hours.len() + 2);
     for (at, expected) in full_hours {
-        let view = machine.other_machine().try_restore(RestoreMode::Inspect { at: Some(at) });
+        let view = machine
+            .other_machine()
+            .try_restore(RestoreMode::Inspect { at: Some(at) });
         assert_eq!(files(&view.expect("the restore point is kept")), expected);
     }
 }

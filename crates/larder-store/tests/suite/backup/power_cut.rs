@@ -61,13 +61,22 @@ fn restore_after_any_request_yields_a_past_state() {
             machine.expire(&store).expect("expired objects are deleted");
         }
         for (_, objects) in std::mem::take(&mut *snapshots.lock()) {
-            match machine.other_machine_with(objects).try_restore(RestoreMode::TakeOver) {
+            match machine
+                .other_machine_with(objects)
+                .try_restore(RestoreMode::TakeOver)
+            {
                 Ok(restored) => {
-                    assert!([backed_up, digest].contains(&restored.digest().ok()), "round {round}");
+                    assert!(
+                        [backed_up, digest].contains(&restored.digest().ok()),
+                        "round {round}"
+                    );
                     files(&restored);
                 }
                 Err(error) => {
-                    assert!(backed_up.is_none() && error.kind() == ErrorKind::NotFound, "{error:?}")
+                    assert!(
+                        backed_up.is_none() && error.kind() == ErrorKind::NotFound,
+                        "{error:?}"
+                    )
                 }
             }
         }
@@ -81,7 +90,11 @@ fn restore_after_any_request_yields_a_past_state() {
 /// was at that point.
 fn check_power_cuts(mut machine: Machine, is_restored: bool, random: &mut Random) {
     let (trace, snapshots) = start_recording(&mut machine);
-    let store = if is_restored { machine.restore() } else { machine.open() };
+    let store = if is_restored {
+        machine.restore()
+    } else {
+        machine.open()
+    };
     let mut drive = list_files(&store).expect("the files are listed");
     let mut history = vec![drive.clone()];
     trace.mark(0);
@@ -102,7 +115,9 @@ fn check_power_cuts(mut machine: Machine, is_restored: bool, random: &mut Random
         files(&store);
     }
     let events = trace.events();
-    snapshots.lock().push((events.len(), machine.objects.snapshot()));
+    snapshots
+        .lock()
+        .push((events.len(), machine.objects.snapshot()));
     let mut image = DiskImage::default();
     let mut acknowledged = None;
     for (i, event) in events.iter().enumerate() {
@@ -110,24 +125,40 @@ fn check_power_cuts(mut machine: Machine, is_restored: bool, random: &mut Random
         if let IoEvent::Mark(version) = event {
             acknowledged = Some(*version as usize);
         }
-        let Some(acknowledged) = acknowledged else { continue };
+        let Some(acknowledged) = acknowledged else {
+            continue;
+        };
         if *event != IoEvent::Mark(0) && !random.one_in(events.len() as u64 / 20) {
             continue;
         }
-        let objects =
-            snapshots.lock().iter().find(|(at, _)| *at > i).expect("a later snapshot exists").1.snapshot();
+        let objects = snapshots
+            .lock()
+            .iter()
+            .find(|(at, _)| *at > i)
+            .expect("a later snapshot exists")
+            .1
+            .snapshot();
         let mut next = machine.other_machine_with(objects);
         next.reboot();
-        let kinds = [Survives::Nothing, Survives::RandomSubset, Survives::Prefix, Survives::Everything];
+        let kinds = [
+            Survives::Nothing,
+            Survives::RandomSubset,
+            Survives::Prefix,
+            Survives::Everything,
+        ];
         let survives = *random.choose(&kinds);
         println!("event {i} of {}: {survives:?} survives", events.len());
         image.write_after_power_cut(&next.folder, survives, random);
         let store = next.open();
         let mut found = list_files(&store).expect("the files are listed");
-        assert!(history[acknowledged..].contains(&found), "an acknowledged file is lost");
+        assert!(
+            history[acknowledged..].contains(&found),
+            "an acknowledged file is lost"
+        );
         assert_intact(&store, &found);
         write_random_files(&store, &mut found, 1, random);
-        next.expire(&store).expect("the machine is still the primary");
+        next.expire(&store)
+            .expect("the machine is still the primary");
         assert_eq!(next.backed_up_files(), found);
     }
 }
@@ -168,9 +199,16 @@ fn interrupted_restore_resumes() {
         let requests = AtomicU64::new(0);
         machine.objects.set_hook(move |_, _| {
             let is_allowed = requests.fetch_add(1, Ordering::Relaxed) < allowed_requests;
-            is_allowed.then_some(()).ok_or_else(|| Error::unavailable("the cable is pulled"))
+            is_allowed
+                .then_some(())
+                .ok_or_else(|| Error::unavailable("the cable is pulled"))
         });
-        let outcome = restore(&machine.folder, &machine.deps, &machine.backup_deps(), RestoreMode::TakeOver);
+        let outcome = restore(
+            &machine.folder,
+            &machine.deps,
+            &machine.backup_deps(),
+            RestoreMode::TakeOver,
+        );
         machine.objects.clear_hook();
         let Err(error) = outcome else { break };
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
@@ -189,15 +227,27 @@ fn partial_restore_never_opens_as_a_drive() {
     flush(&store);
     let mut machine = first.other_machine();
     let (trace, snapshots) = start_recording(&mut machine);
-    restore(&machine.folder, &machine.deps, &machine.backup_deps(), RestoreMode::TakeOver)
-        .expect("the restore succeeds");
+    restore(
+        &machine.folder,
+        &machine.deps,
+        &machine.backup_deps(),
+        RestoreMode::TakeOver,
+    )
+    .expect("the restore succeeds");
     let events = trace.events();
-    snapshots.lock().push((events.len(), machine.objects.snapshot()));
+    snapshots
+        .lock()
+        .push((events.len(), machine.objects.snapshot()));
     let mut image = DiskImage::default();
     for (i, event) in events.iter().enumerate() {
         image.apply_event(event);
-        let objects =
-            snapshots.lock().iter().find(|(at, _)| *at > i).expect("a later snapshot exists").1.snapshot();
+        let objects = snapshots
+            .lock()
+            .iter()
+            .find(|(at, _)| *at > i)
+            .expect("a later snapshot exists")
+            .1
+            .snapshot();
         let mut next = machine.other_machine_with(objects);
         next.reboot();
         image.write_after_power_cut(&next.folder, Survives::RandomSubset, &mut random);

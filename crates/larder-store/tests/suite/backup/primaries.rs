@@ -42,7 +42,8 @@ impl RequestGate {
         state.remaining_requests = requests;
         state.is_paused = false;
         self.changed.notify_all();
-        self.changed.wait_while(&mut state, |state| !state.is_paused && !state.is_finished);
+        self.changed
+            .wait_while(&mut state, |state| !state.is_paused && !state.is_finished);
         state.is_finished
     }
 }
@@ -52,24 +53,37 @@ struct ReleaseOnDrop<'a>(&'a RequestGate);
 
 impl Drop for ReleaseOnDrop<'_> {
     fn drop(&mut self) {
-        *self.0.state.lock() =
-            GateState { remaining_requests: u64::MAX, is_paused: false, is_finished: true };
+        *self.0.state.lock() = GateState {
+            remaining_requests: u64::MAX,
+            is_paused: false,
+            is_finished: true,
+        };
         self.0.changed.notify_all();
     }
 }
 
 /// Stores a file. Returns false if the store rejects it because its backup has changes that it lacks.
 fn write_unless_stale(store: &Arc<LogStore>, name: u64, seed: u64) -> bool {
-    let Err(error) = try_write(store, name, seed) else { return true };
+    let Err(error) = try_write(store, name, seed) else {
+        return true;
+    };
     assert!(error.message().contains("older than its backup"), "{error}");
     false
 }
 
 /// Opens the drive, restoring it first if the machine does not have it, and replaces most files twice. Adds
 /// each version of the drive to `history`. Continues after errors, as a server does.
-fn run_primary(machine: &Machine, history: &Mutex<Vec<Files>>, mut random: Random) -> Result<Arc<LogStore>> {
+fn run_primary(
+    machine: &Machine,
+    history: &Mutex<Vec<Files>>,
+    mut random: Random,
+) -> Result<Arc<LogStore>> {
     let has_drive = machine.folder.exists();
-    let store = if has_drive { machine.try_open() } else { machine.try_restore(RestoreMode::TakeOver) }?;
+    let store = if has_drive {
+        machine.try_open()
+    } else {
+        machine.try_restore(RestoreMode::TakeOver)
+    }?;
     let mut files = list_files(&store)?;
     for _ in 0..2 {
         for _ in 0..5 {
@@ -96,8 +110,12 @@ fn run_competing_primaries(random: &mut Random) {
     let first = Machine::without_retention();
     let store = first.open();
     let mut drive = Files::new();
-    let mut machines =
-        vec![first.clone(), first.other_machine(), first.other_machine(), first.other_machine()];
+    let mut machines = vec![
+        first.clone(),
+        first.other_machine(),
+        first.other_machine(),
+        first.other_machine(),
+    ];
     write_random_files(&store, &mut drive, 5, random);
     offload(&store);
     log::copy_dir(&first.folder, &machines[1].folder);
@@ -118,7 +136,13 @@ fn run_competing_primaries(random: &mut Random) {
                 hook_gate.before_request();
                 Ok(())
             });
-            machine.objects.set_faults(random.next(), Faults { lost_response: 40, ..Faults::default() });
+            machine.objects.set_faults(
+                random.next(),
+                Faults {
+                    lost_response: 40,
+                    ..Faults::default()
+                },
+            );
             machine.advance((random.below(100) as i64 - 50) * DAY);
             let history = &history;
             let random = Random::new(random.next());
@@ -136,10 +160,16 @@ fn run_competing_primaries(random: &mut Random) {
             }
             if running.is_empty() || random.one_in(4) {
                 let backed_up = first.backed_up_files();
-                assert!(history.lock().contains(&backed_up), "the drive never had {backed_up:?}");
+                assert!(
+                    history.lock().contains(&backed_up),
+                    "the drive never had {backed_up:?}"
+                );
             }
         }
-        threads.into_iter().map(|thread| thread.join().expect("no primary panics")).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("no primary panics"))
+            .collect()
     });
     let mut primaries = 0;
     for (machine, store) in machines.iter().zip(&stores) {
@@ -191,7 +221,10 @@ fn concurrent_restores_never_share_an_epoch() {
         assert_ne!(backup(late).status().epoch, backup(&early).status().epoch);
     }
     assert_eq!(files(&early).len(), before.len() + 4);
-    assert_eq!(first.backed_up_files(), files(late.as_ref().unwrap_or(&early)));
+    assert_eq!(
+        first.backed_up_files(),
+        files(late.as_ref().unwrap_or(&early))
+    );
 }
 
 #[test]
@@ -209,13 +242,21 @@ fn fenced_primary_neither_offloads_nor_deletes() {
     assert!(collect(&replaced).segments > 0);
     assert!(old.expire(&replaced).is_err());
     assert_eq!(backup(&replaced).delete_expired(true).unwrap_or(0), 0);
-    assert_eq!(backup(&replaced).status().role, BackupRole::Replaced { host: "some-host".into() });
+    assert_eq!(
+        backup(&replaced).status().role,
+        BackupRole::Replaced {
+            host: "some-host".into()
+        }
+    );
     assert!(names.iter().all(|name| old.objects.body(name).is_some()));
     assert_eq!(backup(&replaced).offload_all().unwrap_or(0), 0);
     assert_intact(&store, &drive);
     drop(replaced);
     let replaced = old.open();
-    assert!(backup(&replaced).flush().is_err(), "a restart does not reclaim the backup");
+    assert!(
+        backup(&replaced).flush().is_err(),
+        "a restart does not reclaim the backup"
+    );
     old.objects.set_unreachable(true);
     assert_eq!(files(&replaced), local_files);
     drive.extend(fill(&store, 100..101));
@@ -226,7 +267,8 @@ fn fenced_primary_neither_offloads_nor_deletes() {
 #[test]
 fn restore_can_see_whom_it_would_replace() {
     let primary_seen_by = |machine: &Machine| {
-        current_primary(&machine.folder, &machine.deps, &machine.backup_deps()).expect("the backup is read")
+        current_primary(&machine.folder, &machine.deps, &machine.backup_deps())
+            .expect("the backup is read")
     };
     let first = Machine::new();
     let next = first.other_machine();
@@ -234,18 +276,29 @@ fn restore_can_see_whom_it_would_replace() {
     flush(&first.open());
     let names = first.objects.names("");
     let primary = primary_seen_by(&next).expect("the backup has a primary");
-    assert_eq!((primary.last_upload, primary.is_in_cluster), (Some(first.now()), false));
+    assert_eq!(
+        (primary.last_upload, primary.is_in_cluster),
+        (Some(first.now()), false)
+    );
     assert_eq!(first.objects.names(""), names);
 
     let restore_until = |failing: Method, prefix: &'static str| {
         next.objects.set_hook(move |method, name| {
             let is_cut_off = method == failing && name.starts_with(prefix);
-            if is_cut_off { Err(larder_core::Error::unavailable("cut off")) } else { Ok(()) }
+            if is_cut_off {
+                Err(larder_core::Error::unavailable("cut off"))
+            } else {
+                Ok(())
+            }
         });
         assert!(next.try_restore(RestoreMode::TakeOver).is_err());
     };
     restore_until(Method::Get, "file/");
-    assert_eq!(primary_seen_by(&next), Some(primary), "a restore downloads before it claims the backup");
+    assert_eq!(
+        primary_seen_by(&next),
+        Some(primary),
+        "a restore downloads before it claims the backup"
+    );
     restore_until(Method::Put, "state/");
     assert_eq!(primary_seen_by(&next), None, "resuming replaces nobody");
 }
@@ -266,7 +319,9 @@ fn replaced_primary_reclaims_its_backup_even_if_interrupted() {
         assert!(backup(&store).flush().is_err());
         if is_interrupted {
             real.objects.set_hook(|method, name| match method {
-                Method::Put if name.starts_with("state/") => Err(larder_core::Error::unavailable("cut off")),
+                Method::Put if name.starts_with("state/") => {
+                    Err(larder_core::Error::unavailable("cut off"))
+                }
                 _ => Ok(()),
             });
             assert!(backup(&store).reclaim().is_err());
@@ -281,7 +336,10 @@ fn replaced_primary_reclaims_its_backup_even_if_interrupted() {
         real.expire(&store).expect("expired objects are deleted");
         assert_eq!(real.backed_up_files(), drive);
         assert_intact(&store, &drive);
-        assert!(try_files(&trial).is_ok(), "the other server can still read what it has offloaded");
+        assert!(
+            try_files(&trial).is_ok(),
+            "the other server can still read what it has offloaded"
+        );
     }
 }
 
@@ -298,7 +356,9 @@ fn backup_is_not_reclaimed_once_needed_objects_are_pruned() {
     flush(&store);
     collect(&store);
     assert!(next.expire(&store).expect("expired objects are deleted") > 0);
-    let error = backup(&replaced).reclaim().expect_err("objects are missing");
+    let error = backup(&replaced)
+        .reclaim()
+        .expect_err("objects are missing");
     assert!(error.to_string().contains("has deleted data"), "{error}");
     drive.extend(fill(&store, 100..101));
     flush(&store);
@@ -326,7 +386,11 @@ fn a_snapshot_of_the_data_directory_does_not_harm_the_backup() {
         let old = snapshot.open();
         write_random_files(&old, &mut Files::new(), changes, &mut random);
         println!("{:?}", try_collect(&old));
-        assert!(snapshot.expire(&old).is_err(), "{:?}", backup(&old).status());
+        assert!(
+            snapshot.expire(&old).is_err(),
+            "{:?}",
+            backup(&old).status()
+        );
         assert_eq!(machine.backed_up_files(), drive);
         write_random_files(&store, &mut drive, 1, &mut random);
         offload(&store);
@@ -363,7 +427,11 @@ fn offloaded_drive_rejects_an_empty_bucket() {
     let real_objects = std::mem::take(&mut machine.objects);
     let store = machine.open();
     drive.extend(fill(&store, 10..16));
-    assert!(backup(&store).flush().is_err(), "{:?}", backup(&store).status());
+    assert!(
+        backup(&store).flush().is_err(),
+        "{:?}",
+        backup(&store).status()
+    );
     assert_eq!(backup(&store).offload_all().unwrap_or(0), 0);
     println!("{:?} {:?}", try_collect(&store), store.scrub(&mut |_| ()));
     drop(store);
@@ -386,7 +454,14 @@ fn pruning_leaves_only_needed_objects() {
         offload(&store);
         collect(&store);
         flush(&store);
-        machine.objects.set_faults(random.next(), Faults { busy: 8, lost_response: 8, ..Faults::default() });
+        machine.objects.set_faults(
+            random.next(),
+            Faults {
+                busy: 8,
+                lost_response: 8,
+                ..Faults::default()
+            },
+        );
         println!("{:?}", machine.expire(&store));
         machine.objects.set_faults(0, Faults::default());
         flush(&store);
@@ -394,7 +469,11 @@ fn pruning_leaves_only_needed_objects() {
         if round % 3 == 2 {
             machine = machine.other_machine();
         }
-        store = if round % 3 == 2 { machine.restore() } else { machine.open() };
+        store = if round % 3 == 2 {
+            machine.restore()
+        } else {
+            machine.open()
+        };
     }
     for _ in 0..3 {
         drive.extend(fill(&store, 8..9));

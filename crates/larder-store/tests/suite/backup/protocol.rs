@@ -98,8 +98,14 @@ impl World {
     fn new(primaries: usize) -> Self {
         Self {
             markers: [0].into(),
-            manifests: [((0, 0), Manifest { live: ((0, 0), primaries), pending_deletions: BTreeSet::new() })]
-                .into(),
+            manifests: [(
+                (0, 0),
+                Manifest {
+                    live: ((0, 0), primaries),
+                    pending_deletions: BTreeSet::new(),
+                },
+            )]
+            .into(),
             objects: [((0, 0), primaries)].into(),
             primaries: vec![Primary::default(); primaries],
             ..Self::default()
@@ -135,11 +141,19 @@ impl World {
                 if fault == Some(Fault::ManifestReadBeforeMarker) {
                     primary.manifest = self.manifests.values().next_back().cloned();
                 }
-                if fault == Some(Fault::ConditionalPut) { Step::PutMarker } else { Step::PutAsked }
+                if fault == Some(Fault::ConditionalPut) {
+                    Step::PutMarker
+                } else {
+                    Step::PutAsked
+                }
             }
             Step::PutAsked if usize::from(epoch) <= self.primaries.len() => {
                 self.asked.insert(epoch, primary_index);
-                if fault == Some(Fault::ReadBackOnly) { Step::GetAsked } else { Step::GetTaken }
+                if fault == Some(Fault::ReadBackOnly) {
+                    Step::GetAsked
+                } else {
+                    Step::GetTaken
+                }
             }
             Step::GetTaken if !self.taken.contains(&epoch) => Step::PutTaken,
             Step::PutTaken => {
@@ -154,7 +168,11 @@ impl World {
             Step::PutMarker => {
                 self.markers.insert(primary.marker);
                 primary.marker += 1;
-                if primary.marker > epoch { Step::GetManifest((epoch - 1, 0)) } else { Step::PutMarker }
+                if primary.marker > epoch {
+                    Step::GetManifest((epoch - 1, 0))
+                } else {
+                    Step::PutMarker
+                }
             }
             Step::GetManifest((manifest_epoch, number)) => {
                 match self.manifests.get(&(manifest_epoch, number)) {
@@ -181,17 +199,25 @@ impl World {
         fault: Option<Fault>,
     ) -> Step {
         let name = (primary.epoch, primary.round);
-        let manifest = primary.manifest.as_mut().expect("the primary has read a manifest");
+        let manifest = primary
+            .manifest
+            .as_mut()
+            .expect("the primary has read a manifest");
         let takes_effect = outcome != Outcome::Failed;
         let is_done = outcome == Outcome::Done;
         let checks_first = fault == Some(Fault::CheckBeforeManifest);
         match primary.step {
             Step::PutObject => {
-                self.objects.extend(takes_effect.then_some((name, primary_index)));
+                self.objects
+                    .extend(takes_effect.then_some((name, primary_index)));
                 if !is_done && fault != Some(Fault::UploadErrorIgnored) {
                     return Step::PutObject;
                 }
-                if checks_first { Step::Check } else { Step::PutManifest }
+                if checks_first {
+                    Step::Check
+                } else {
+                    Step::PutManifest
+                }
             }
             Step::PutManifest => {
                 let mut next = Manifest {
@@ -199,12 +225,17 @@ impl World {
                     pending_deletions: manifest.pending_deletions.clone(),
                 };
                 next.pending_deletions.insert(manifest.live.0);
-                self.manifests.extend(takes_effect.then(|| (name, next.clone())));
+                self.manifests
+                    .extend(takes_effect.then(|| (name, next.clone())));
                 if !is_done {
                     return Step::PutManifest;
                 }
                 *manifest = next;
-                if checks_first || fault == Some(Fault::NoFencingCheck) { Step::Delete } else { Step::Check }
+                if checks_first || fault == Some(Fault::NoFencingCheck) {
+                    Step::Delete
+                } else {
+                    Step::Check
+                }
             }
             Step::Check if self.markers.contains(&(primary.epoch + 1)) => Step::Stopped,
             Step::Check if checks_first => Step::PutManifest,
@@ -215,7 +246,11 @@ impl World {
                 }
                 let Some(deletion) = manifest.pending_deletions.first().copied() else {
                     primary.round += 1;
-                    return if primary.round < ROUNDS { Step::PutObject } else { Step::Stopped };
+                    return if primary.round < ROUNDS {
+                        Step::PutObject
+                    } else {
+                        Step::Stopped
+                    };
                 };
                 if takes_effect {
                     self.objects.remove(&deletion);
@@ -234,22 +269,29 @@ impl World {
     /// overlooking the manifest `newest`.
     fn delete_unknown(&mut self, newest: Name, fault: Option<Fault>) {
         let referenced: Vec<Name> = match fault {
-            Some(Fault::IncompleteList) => {
-                self.manifests.range(..newest).map(|(_, old)| old.live.0).collect()
-            }
+            Some(Fault::IncompleteList) => self
+                .manifests
+                .range(..newest)
+                .map(|(_, old)| old.live.0)
+                .collect(),
             Some(Fault::ManifestErrorIgnored) => Vec::new(),
             _ => return,
         };
-        self.objects.retain(|name, _| name.0 > newest.0 || referenced.contains(name));
+        self.objects
+            .retain(|name, _| name.0 > newest.0 || referenced.contains(name));
     }
 
     /// Returns the invariant that is violated, if any.
     fn violation(&self) -> Option<&'static str> {
-        let is_readable = |manifest: &Manifest| self.objects.get(&manifest.live.0) == Some(&manifest.live.1);
+        let is_readable =
+            |manifest: &Manifest| self.objects.get(&manifest.live.0) == Some(&manifest.live.1);
         let primaries = self.primaries.iter().filter(|primary| primary.has_drive);
         let last = primaries.clone().map(|primary| primary.epoch).max();
         let last = primaries.filter(|primary| Some(primary.epoch) == last);
-        if !last.filter_map(|primary| primary.manifest.as_ref()).all(is_readable) {
+        if !last
+            .filter_map(|primary| primary.manifest.as_ref())
+            .all(is_readable)
+        {
             return Some("the latest primary has lost an object");
         }
         if !self.manifests.values().next_back().is_some_and(is_readable) {
@@ -268,8 +310,8 @@ fn explore(primaries: usize, fault: Option<Fault>) -> Result<usize, String> {
         if let Some(invariant) = world.violation() {
             return Err(format!("{invariant}: {world:?}"));
         }
-        for (primary_index, outcome) in
-            (0..primaries).flat_map(|primary_index| OUTCOMES.map(|outcome| (primary_index, outcome)))
+        for (primary_index, outcome) in (0..primaries)
+            .flat_map(|primary_index| OUTCOMES.map(|outcome| (primary_index, outcome)))
         {
             let mut next = world.clone();
             next.step(primary_index, outcome, fault);
@@ -285,7 +327,10 @@ fn explore(primaries: usize, fault: Option<Fault>) -> Result<usize, String> {
 #[test]
 fn latest_primary_keeps_its_objects_in_every_interleaving() {
     let primaries = scaled(2).min(3) as usize;
-    println!("{} worlds", explore(primaries, None).expect("no invariant is violated"));
+    println!(
+        "{} worlds",
+        explore(primaries, None).expect("no invariant is violated")
+    );
 }
 
 #[test]
@@ -296,7 +341,11 @@ fn four_primaries_in_random_interleavings_lose_nothing() {
         for _ in 0..40 {
             let primary_index = random.below(4) as usize;
             for _ in 0..=random.below(8) {
-                let outcome = if random.one_in(5) { *random.choose(&OUTCOMES) } else { Outcome::Done };
+                let outcome = if random.one_in(5) {
+                    *random.choose(&OUTCOMES)
+                } else {
+                    Outcome::Done
+                };
                 world.step(primary_index, outcome, None);
                 assert_eq!(world.violation(), None, "{world:?}");
             }
@@ -317,7 +366,9 @@ fn model_detects_known_bugs() {
         Fault::ConditionalPut,
         Fault::ReadBackOnly,
     ] {
-        let Err(found) = explore(2, Some(fault)) else { panic!("{fault:?} was not detected") };
+        let Err(found) = explore(2, Some(fault)) else {
+            panic!("{fault:?} was not detected")
+        };
         println!("{fault:?}: {found}");
     }
 }

@@ -13,12 +13,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[test]
 fn existing_drive_is_backed_up_and_restored_lazily() {
     let machine = Machine::new();
-    let store = LogStore::open(&machine.folder, machine.log, &machine.deps).expect("the store opens");
+    let store =
+        LogStore::open(&machine.folder, machine.log, &machine.deps).expect("the store opens");
     let drive = fill(&store, 0..40);
     drop(store);
     let store = machine.open();
     assert!(!backup(&store).status().is_complete);
-    assert_eq!(backup(&store).offload_all().unwrap_or(0), 0, "nothing is backed up yet");
+    assert_eq!(
+        backup(&store).offload_all().unwrap_or(0),
+        0,
+        "nothing is backed up yet"
+    );
     flush(&store);
     assert!(backup(&store).status().is_complete);
     let next = machine.other_machine();
@@ -36,10 +41,20 @@ fn restore_reports_its_progress() {
     flush(&store);
     let next = machine.other_machine();
     let stop = Stop::new();
-    stop.scope(|| restore(&next.folder, &next.deps, &next.backup_deps(), RestoreMode::TakeOver))
-        .expect("the drive is restored");
+    stop.scope(|| {
+        restore(
+            &next.folder,
+            &next.deps,
+            &next.backup_deps(),
+            RestoreMode::TakeOver,
+        )
+    })
+    .expect("the drive is restored");
     let progress = stop.progress();
-    assert_eq!((progress.phase, progress.done), (Some("Restoring metadata"), progress.total.max(1)));
+    assert_eq!(
+        (progress.phase, progress.done),
+        (Some("Restoring metadata"), progress.total.max(1))
+    );
 }
 
 #[test]
@@ -53,7 +68,13 @@ fn uploads_within_the_interval_and_nothing_when_idle() {
         machine.advance(SECOND);
     }
     assert_eq!(machine.backed_up_files(), drive);
-    assert_eq!((backup(&store).status().lag_ns, backup(&store).status().unsent_bytes), (0, 0));
+    assert_eq!(
+        (
+            backup(&store).status().lag_ns,
+            backup(&store).status().unsent_bytes
+        ),
+        (0, 0)
+    );
     // After one quiet interval, the number of the last entry is recorded.
     machine.advance(60 * SECOND);
     backup(&store).tick().expect("due uploads succeed");
@@ -72,10 +93,17 @@ fn flush_after_a_lost_response_uploads_everything() {
     let store = machine.open();
     flush(&store);
     fill(&store, 0..1);
-    machine.objects.set_faults(0, Faults { lost_response: 1, ..Faults::default() });
+    machine.objects.set_faults(
+        0,
+        Faults {
+            lost_response: 1,
+            ..Faults::default()
+        },
+    );
     assert!(backup(&store).flush().is_err());
     machine.objects.set_faults(0, Faults::default());
-    std::fs::write(machine.folder.join("secret.pem"), "a certificate").expect("the file is written");
+    std::fs::write(machine.folder.join("secret.pem"), "a certificate")
+        .expect("the file is written");
     flush(&store);
     machine.advance(HOUR);
     assert_eq!(backup(&store).status().lag_ns, 0);
@@ -109,7 +137,10 @@ fn inspecting_restore_points_leaves_the_backup_unchanged() {
         }
     }
     let names = machine.objects.names("");
-    let oldest = backup(&store).status().oldest_restore_point.expect("there is a restore point");
+    let oldest = backup(&store)
+        .status()
+        .oldest_restore_point
+        .expect("there is a restore point");
     past.push((Timestamp(machine.now().0 - 10 * DAY), Files::new()));
     for (at, expected) in past {
         let viewer = machine.other_machine();
@@ -118,7 +149,11 @@ fn inspecting_restore_points_leaves_the_backup_unchanged() {
                 let found = files(&inspected);
                 assert!(expected.is_empty() || found == expected, "{at:?}");
                 fill(&inspected, 50..51);
-                println!("{:?} {:?}", viewer.expire(&inspected), backup(&inspected).tick());
+                println!(
+                    "{:?} {:?}",
+                    viewer.expire(&inspected),
+                    backup(&inspected).tick()
+                );
             }
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
@@ -128,7 +163,13 @@ fn inspecting_restore_points_leaves_the_backup_unchanged() {
                 );
             }
         }
-        assert_eq!((viewer.objects.counts().puts, viewer.objects.counts().deletes), (0, 0));
+        assert_eq!(
+            (
+                viewer.objects.counts().puts,
+                viewer.objects.counts().deletes
+            ),
+            (0, 0)
+        );
     }
     assert_eq!(machine.objects.names(""), names);
     assert_intact(&store, &drive);
@@ -150,7 +191,9 @@ fn daily_pruning_deletes_at_most_a_tenth_unless_forced() {
         machine.advance(HOUR);
     }
     assert!((before * 8 / 10..before).contains(&machine.objects.stored_bytes()));
-    backup(&store).delete_expired(true).expect("the rest is deleted");
+    backup(&store)
+        .delete_expired(true)
+        .expect("the rest is deleted");
     assert!(machine.objects.stored_bytes() < before / 3);
 }
 
@@ -168,14 +211,18 @@ fn full_bucket_can_be_pruned() {
     let quota_bytes = machine.objects.stored_bytes();
     let bucket = machine.objects.other_client();
     machine.objects.set_hook(move |method, _| match method {
-        Method::Put if bucket.stored_bytes() >= quota_bytes => Err(Error::denied("the bucket is full")),
+        Method::Put if bucket.stored_bytes() >= quota_bytes => {
+            Err(Error::denied("the bucket is full"))
+        }
         _ => Ok(()),
     });
     machine.advance(2 * DAY);
     let store = machine.open();
     assert!(backup(&store).delete_expired(false).is_err());
     assert_eq!(machine.objects.stored_bytes(), quota_bytes);
-    backup(&store).delete_expired(true).expect("deleting makes room for the next manifest");
+    backup(&store)
+        .delete_expired(true)
+        .expect("deleting makes room for the next manifest");
     assert!(machine.objects.stored_bytes() < quota_bytes / 2);
     assert_eq!(machine.backed_up_files(), drive);
 }
@@ -183,7 +230,12 @@ fn full_bucket_can_be_pruned() {
 #[test]
 fn failed_restore_reports_why_and_claims_nothing() {
     let machine = Machine::new();
-    let kind = |machine: &Machine| machine.try_restore(RestoreMode::TakeOver).err().map(|error| error.kind());
+    let kind = |machine: &Machine| {
+        machine
+            .try_restore(RestoreMode::TakeOver)
+            .err()
+            .map(|error| error.kind())
+    };
     assert_eq!(kind(&machine.other_machine()), Some(ErrorKind::NotFound));
     assert_eq!(machine.objects.names(""), [""; 0]);
     let store = machine.open();
@@ -207,20 +259,38 @@ fn extra_files_are_restored_and_everything_is_encrypted() {
     store.checkpoint().expect("the index is written");
     // Return to the first content at the end, to check that the name of an object that is pending deletion is
     // not reused.
-    for text in ["the first certificate", "the second certificate", "the first certificate"] {
+    for text in [
+        "the first certificate",
+        "the second certificate",
+        "the first certificate",
+    ] {
         std::fs::write(machine.folder.join("secret.pem"), text).expect("the file is written");
         flush(&store);
     }
-    let secrets = [&body(0)[..16], &body(3)[..16], &id(3).0, &entry(4)[8..24], b"certificate", b"some-host"];
+    let secrets = [
+        &body(0)[..16],
+        &body(3)[..16],
+        &id(3).0,
+        &entry(4)[8..24],
+        b"certificate",
+        b"some-host",
+    ];
     for name in machine.objects.names("") {
         let object = machine.objects.body(&name).expect("the object exists");
-        assert!(secrets.iter().all(|secret| !object.windows(secret.len()).any(|part| part == *secret)));
+        assert!(
+            secrets
+                .iter()
+                .all(|secret| !object.windows(secret.len()).any(|part| part == *secret))
+        );
     }
     machine.expire(&store).expect("expired objects are deleted");
     let next = machine.other_machine();
     drop(next.restore());
     let path = next.folder.join("secret.pem");
-    assert_eq!(std::fs::read_to_string(&path).expect("the file is restored"), "the first certificate");
+    assert_eq!(
+        std::fs::read_to_string(&path).expect("the file is restored"),
+        "the first certificate"
+    );
     let mode = std::os::unix::fs::MetadataExt::mode(&path.metadata().expect("the file exists"));
     assert_eq!(mode & 0o077, 0, "a private key is private");
 }
@@ -239,20 +309,33 @@ fn offloaded_store_needs_its_backup_until_detached() {
     drop(second.restore());
     let viewer = first.other_machine();
     drop(
-        viewer.try_restore(RestoreMode::Inspect { at: None }).expect("the drive is restored for inspection"),
+        viewer
+            .try_restore(RestoreMode::Inspect { at: None })
+            .expect("the drive is restored for inspection"),
     );
     for machine in [viewer, first, second] {
-        assert_eq!(version(&machine), 4, "older versions would quarantine every hole");
+        assert_eq!(
+            version(&machine),
+            4,
+            "older versions would quarantine every hole"
+        );
         assert!(LogStore::open(&machine.folder, machine.log, &machine.deps).is_err());
         let store = machine.open();
         machine.objects.set_unreachable(true);
         assert!(backup(&store).detach(&mut |_| ()).is_err() && has_backup(&machine.folder));
         machine.objects.set_unreachable(false);
-        backup(&store).detach(&mut |_| ()).expect("everything is fetched");
-        println!("{:?} {:?}", backup(&store).flush(), backup(&store).offload_all());
+        backup(&store)
+            .detach(&mut |_| ())
+            .expect("everything is fetched");
+        println!(
+            "{:?} {:?}",
+            backup(&store).flush(),
+            backup(&store).offload_all()
+        );
         drop(store);
         assert!(!has_backup(&machine.folder));
-        let store = LogStore::open(&machine.folder, machine.log, &machine.deps).expect("the store opens");
+        let store =
+            LogStore::open(&machine.folder, machine.log, &machine.deps).expect("the store opens");
         assert_intact(&store, &drive);
         store.rebuild().expect("the log is intact");
     }
@@ -267,9 +350,15 @@ fn disk_usage_stays_within_the_local_limit() {
     for _ in 0..2 {
         for _ in 0..3 {
             machine.advance(61 * SECOND);
-            backup(&store).tick().expect("due uploads and offloading succeed");
+            backup(&store)
+                .tick()
+                .expect("due uploads and offloading succeed");
         }
-        assert!(machine.occupied_bytes() <= 1 << 20, "{}", machine.occupied_bytes());
+        assert!(
+            machine.occupied_bytes() <= 1 << 20,
+            "{}",
+            machine.occupied_bytes()
+        );
         assert_eq!(files(&store), drive);
     }
 }
@@ -277,19 +366,28 @@ fn disk_usage_stays_within_the_local_limit() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn a_drive_grows_beyond_its_disk() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let mut machine = Machine::new();
     machine.folder = disk.store();
-    machine.log = LogSettings { segment_bytes: 1 << 20, reserve_bytes: 64 << 20, ..TINY };
+    machine.log = LogSettings {
+        segment_bytes: 1 << 20,
+        reserve_bytes: 64 << 20,
+        ..TINY
+    };
     let store = machine.open();
     machine.objects.set_unreachable(true);
-    let files_that_fit =
-        (0..).find(|seed| try_write(&store, *seed, *seed).is_err()).expect("the disk gets full");
+    let files_that_fit = (0..)
+        .find(|seed| try_write(&store, *seed, *seed).is_err())
+        .expect("the disk gets full");
     assert_eq!(backup(&store).offload_all().unwrap_or(0), 0);
     machine.objects.set_unreachable(false);
     for seed in files_that_fit..files_that_fit * 3 / 2 {
         machine.advance(SECOND);
-        backup(&store).tick().expect("a full disk does not stop the backup");
+        backup(&store)
+            .tick()
+            .expect("a full disk does not stop the backup");
         fill(&store, seed..seed + 1);
     }
     // Nothing is offloaded during these reads, so fetched chunks that do not fit are not written back.
@@ -304,7 +402,9 @@ fn a_drive_grows_beyond_its_disk() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn offloading_frees_a_disk_filled_by_another_process() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let mut machine = Machine::new();
     machine.folder = disk.store();
     let store = machine.open();
@@ -313,7 +413,8 @@ fn offloading_frees_a_disk_filled_by_another_process() {
     assert_eq!(files(&store), drive);
     drive.extend(fill(&store, 10..14));
     std::fs::remove_file(machine.folder.join("reserve")).expect("the reserve is used up");
-    std::fs::write(machine.folder.with_file_name("other"), vec![1; 24 << 20]).expect_err("the disk is full");
+    std::fs::write(machine.folder.with_file_name("other"), vec![1; 24 << 20])
+        .expect_err("the disk is full");
     for _ in 0..3 {
         machine.advance(HOUR);
         println!("{:?}", backup(&store).tick());
@@ -332,7 +433,11 @@ fn failed_index_upload_leaves_no_orphans() {
     let counted = puts.clone();
     machine.objects.set_hook(move |_, name| {
         let fails = name.starts_with("file/") && counted.fetch_add(1, Ordering::Relaxed) > 0;
-        if fails { Err(Error::unavailable("the line is weak")) } else { Ok(()) }
+        if fails {
+            Err(Error::unavailable("the line is weak"))
+        } else {
+            Ok(())
+        }
     });
     let attempts = (1..10).find(|_| {
         puts.store(0, Ordering::Relaxed);

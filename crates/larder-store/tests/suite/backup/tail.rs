@@ -19,7 +19,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 /// A window of about eight chunks. Writers do not wait, because the tests run the uploader themselves.
-const TINY_BYPASS: BypassSettings = BypassSettings { window_bytes: 512 << 10, timeout: Duration::ZERO };
+const TINY_BYPASS: BypassSettings = BypassSettings {
+    window_bytes: 512 << 10,
+    timeout: Duration::ZERO,
+};
 
 #[derive(Clone, Default)]
 struct Database {
@@ -39,7 +42,9 @@ struct RequestBudget(AtomicI64);
 impl RequestBudget {
     fn spend(&self) -> Result<()> {
         let is_alive = self.0.fetch_sub(1, Ordering::Relaxed) > 0;
-        is_alive.then_some(()).ok_or_else(|| Error::unavailable("the primary is cut off"))
+        is_alive
+            .then_some(())
+            .ok_or_else(|| Error::unavailable("the primary is cut off"))
     }
 }
 
@@ -82,9 +87,15 @@ impl TailStore for MemoryTail {
         !database.is_down && database.epoch == self.epoch
     }
 
-    fn for_each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()> {
+    fn for_each_row(
+        &self,
+        position: u64,
+        visit: &mut dyn FnMut(TailRow) -> Result<()>,
+    ) -> Result<()> {
         let rows = self.fenced(|database| database.rows.clone())?;
-        rows.into_iter().filter(|row| row.end > position).try_for_each(visit)
+        rows.into_iter()
+            .filter(|row| row.end > position)
+            .try_for_each(visit)
     }
 
     fn reset(&self, position: u64) -> Result<()> {
@@ -99,7 +110,10 @@ impl TailStore for MemoryTail {
             let hook = self.database.lock().before_append.clone();
             hook.inspect(|hook| hook());
             self.fenced(|database| {
-                assert!(database.tail_end == row.start && row.start < row.end, "rows are contiguous");
+                assert!(
+                    database.tail_end == row.start && row.start < row.end,
+                    "rows are contiguous"
+                );
                 assert!(row.body.len() < (4 << 20) + (8 << 10));
                 database.tail_end = row.end;
                 database.appended_bytes += row.body.len();
@@ -118,18 +132,35 @@ fn standby(machine: &Machine) -> Standby {
 }
 
 /// Makes `machine` the primary. It is cut off after `requests` requests.
-fn take_over(machine: &Machine, database: &Arc<Mutex<Database>>, requests: i64) -> Result<Arc<LogStore>> {
+fn take_over(
+    machine: &Machine,
+    database: &Arc<Mutex<Database>>,
+    requests: i64,
+) -> Result<Arc<LogStore>> {
     machine.objects.clear_hook();
     let last = standby(machine).latest_epoch()?;
     let budget = Arc::new(RequestBudget(AtomicI64::new(requests)));
     let mut locked = database.lock();
     locked.epoch = locked.epoch.max(last) + 1;
-    let Database { epoch, tail_end, .. } = *locked;
+    let Database {
+        epoch, tail_end, ..
+    } = *locked;
     drop(locked);
-    let tail = MemoryTail { database: database.clone(), epoch, tail_end, budget: budget.clone() };
+    let tail = MemoryTail {
+        database: database.clone(),
+        epoch,
+        tail_end,
+        budget: budget.clone(),
+    };
     machine.objects.set_hook(move |_, _| budget.spend());
     let tail = Some(Arc::new(tail) as Arc<dyn TailStore>);
-    LogStore::open_with_backup(&machine.folder, machine.log, &machine.deps, machine.backup_deps(), tail)
+    LogStore::open_with_backup(
+        &machine.folder,
+        machine.log,
+        &machine.deps,
+        machine.backup_deps(),
+        tail,
+    )
 }
 
 /// The state as observed by clients.
@@ -153,9 +184,14 @@ impl Clients {
 
     /// Checks the files that a new primary has, and forgets the unacknowledged writes that it lost.
     fn check_new_primary(&mut self, found: &Files) {
-        let count = (self.durable_writes..=self.writes.len()).find(|count| self.files(*count) == *found);
-        let count = count
-            .unwrap_or_else(|| panic!("{found:?} is missing some of {:?}", self.files(self.durable_writes)));
+        let count =
+            (self.durable_writes..=self.writes.len()).find(|count| self.files(*count) == *found);
+        let count = count.unwrap_or_else(|| {
+            panic!(
+                "{found:?} is missing some of {:?}",
+                self.files(self.durable_writes)
+            )
+        });
         self.writes.truncate(count);
         self.durable_writes = count;
     }
@@ -185,7 +221,12 @@ impl Clients {
     }
 
     /// Uses the drive until the first error.
-    fn run_workload(&mut self, machine: &Machine, store: &Arc<LogStore>, random: &mut Random) -> Result<()> {
+    fn run_workload(
+        &mut self,
+        machine: &Machine,
+        store: &Arc<LogStore>,
+        random: &mut Random,
+    ) -> Result<()> {
         self.check_new_primary(&list_files(store)?);
         self.read_feed(store)?;
         for _ in 0..random.below(8) {
@@ -196,12 +237,18 @@ impl Clients {
             let position = try_write(store, name, seed)?;
             self.writes.push((name, seed));
             if random.one_in(2) {
-                if random.one_in(2) { store.kv().wait_durable(position) } else { store.wait_replicated() }?;
+                if random.one_in(2) {
+                    store.kv().wait_durable(position)
+                } else {
+                    store.wait_replicated()
+                }?;
                 self.durable_writes = self.writes.len();
             }
             match random.below(12) {
                 0 => store.checkpoint()?,
-                1 | 2 => backup(store).flush().and_then(|()| backup(store).offload_all().map(drop))?,
+                1 | 2 => backup(store)
+                    .flush()
+                    .and_then(|()| backup(store).offload_all().map(drop))?,
                 3 if self.writes.len() > 12 => {
                     self.is_compacted = true;
                     try_collect(store)?;
@@ -218,7 +265,12 @@ impl Clients {
 
 /// Stores the chunk of `seed` as part of a large upload, while the uploader runs now and then and the bucket
 /// comes and goes.
-fn upload_with_outages(machine: &Machine, store: &LogStore, seed: u64, random: &mut Random) -> Result<()> {
+fn upload_with_outages(
+    machine: &Machine,
+    store: &LogStore,
+    seed: u64,
+    random: &mut Random,
+) -> Result<()> {
     let lease = store.lease();
     let count = 1 + random.below(10);
     let own = random.below(count);
@@ -229,7 +281,11 @@ fn upload_with_outages(machine: &Machine, store: &LogStore, seed: u64, random: &
             0..3 => backup(store).tick()?,
             3 => drop(backup(store).offload_all()?),
             4 => {
-                let faults = Faults { busy: 1 + random.below(8), lost_response: 4, ..Faults::default() };
+                let faults = Faults {
+                    busy: 1 + random.below(8),
+                    lost_response: 4,
+                    ..Faults::default()
+                };
                 machine.objects.set_faults(random.next(), faults);
                 println!("outage: {:?}", backup(store).tick());
                 machine.objects.set_faults(0, Faults::default());
@@ -241,7 +297,12 @@ fn upload_with_outages(machine: &Machine, store: &LogStore, seed: u64, random: &
 }
 
 /// Resumes a paused primary, which learns that it has been superseded only when it makes requests.
-fn resume_fenced(machine: &Machine, store: &Arc<LogStore>, clients: &mut Clients, random: &mut Random) {
+fn resume_fenced(
+    machine: &Machine,
+    store: &Arc<LogStore>,
+    clients: &mut Clients,
+    random: &mut Random,
+) {
     let (name, seed) = random_file(random);
     if let Ok(position) = try_write(store, name, seed) {
         clients.writes.push((name, seed));
@@ -249,10 +310,17 @@ fn resume_fenced(machine: &Machine, store: &Arc<LogStore>, clients: &mut Clients
             println!("uploaded although fenced: {:?}", backup(store).flush());
         }
         assert!(!store.is_replicated());
-        assert!(store.kv().wait_durable(position).is_err(), "a fenced primary acknowledged a write");
+        assert!(
+            store.kv().wait_durable(position).is_err(),
+            "a fenced primary acknowledged a write"
+        );
         assert!(store.wait_replicated().is_err());
     }
-    println!("resumed: {:?} {:?}", try_collect(store).map(drop), machine.expire(store));
+    println!(
+        "resumed: {:?} {:?}",
+        try_collect(store).map(drop),
+        machine.expire(store)
+    );
 }
 
 fn run_failovers(random: &mut Random, bypass: BypassSettings) {
@@ -274,10 +342,17 @@ fn run_failovers(random: &mut Random, bypass: BypassSettings) {
         if random.one_in(5) {
             machines[machine_index] = machines[machine_index].other_machine();
         }
-        let requests = if random.one_in(2) { random.below(80) as i64 } else { i64::MAX };
+        let requests = if random.one_in(2) {
+            random.below(80) as i64
+        } else {
+            i64::MAX
+        };
         let machine = machines[machine_index].clone();
         let store = take_over(&machine, &database, requests);
-        println!("machine {machine_index} for {requests} requests: {:?}", store.as_ref().err());
+        println!(
+            "machine {machine_index} for {requests} requests: {:?}",
+            store.as_ref().err()
+        );
         if let Some((other, store)) = former {
             resume_fenced(&machines[other], &store, &mut clients, random);
         }
@@ -295,7 +370,10 @@ fn run_failovers(random: &mut Random, bypass: BypassSettings) {
             outcome
         });
         if let Err(error) = outcome {
-            assert!(requests < i64::MAX && error.kind() == ErrorKind::Unavailable, "{error:?}");
+            assert!(
+                requests < i64::MAX && error.kind() == ErrorKind::Unavailable,
+                "{error:?}"
+            );
         }
         let other = &machines[(machine_index + 1 + random.below(2) as usize) % 3];
         if random.one_in(2) {
@@ -303,8 +381,8 @@ fn run_failovers(random: &mut Random, bypass: BypassSettings) {
             standby(other).catch_up().expect("the standby catches up");
         }
     }
-    let store =
-        take_over(&machines[0].other_machine(), &database, i64::MAX).expect("the last primary starts");
+    let store = take_over(&machines[0].other_machine(), &database, i64::MAX)
+        .expect("the last primary starts");
     clients.check_new_primary(&files(&store));
     clients.read_feed(&store).expect("the feed continues");
     assert_intact(&store, &clients.files(clients.durable_writes));
@@ -331,9 +409,14 @@ fn sync_spanning_many_segments_reaches_the_next_primary() {
     machine.objects.set_unreachable(true);
     let drive = fill(&store, 0..110);
     store.sync().expect("a sync does not need the bucket");
-    let contains_plaintext = |row: &TailRow| row.body.windows(16).any(|part| part == &entry(109)[8..24]);
-    assert!(!database.lock().rows.last().is_some_and(contains_plaintext), "rows are encrypted");
-    let next = take_over(&machine.other_machine(), &database, i64::MAX).expect("the next primary starts");
+    let contains_plaintext =
+        |row: &TailRow| row.body.windows(16).any(|part| part == &entry(109)[8..24]);
+    assert!(
+        !database.lock().rows.last().is_some_and(contains_plaintext),
+        "rows are encrypted"
+    );
+    let next =
+        take_over(&machine.other_machine(), &database, i64::MAX).expect("the next primary starts");
     assert_eq!(files(&next), drive);
     assert_eq!(database.lock().rows, []);
 }
@@ -353,7 +436,8 @@ fn rolled_back_database_loses_no_backed_up_data() {
     drop(store);
     for lost in [backup, Database::default()] {
         *database.lock() = lost;
-        let store = take_over(&machine.other_machine(), &database, i64::MAX).expect("a primary starts");
+        let store =
+            take_over(&machine.other_machine(), &database, i64::MAX).expect("a primary starts");
         assert_intact(&store, &drive);
     }
 }
@@ -392,7 +476,10 @@ fn stale_snapshot_of_the_last_primary_catches_up() {
         if is_sent {
             flush(&store);
         }
-        assert_intact(&take_over(&snapshot, &database, i64::MAX).expect("the snapshot starts"), &drive);
+        assert_intact(
+            &take_over(&snapshot, &database, i64::MAX).expect("the snapshot starts"),
+            &drive,
+        );
     }
 }
 
@@ -423,11 +510,16 @@ fn last_primary_keeps_its_writes_if_the_database_is_lost() {
     let drive = fill(&store, 3..5);
     store.sync().expect("the files are stored");
     // Simulate an exit without closing the store, followed by a reboot.
-    let superblock = std::fs::read(machine.folder.join("superblock")).expect("there is a superblock");
+    let superblock =
+        std::fs::read(machine.folder.join("superblock")).expect("there is a superblock");
     drop(store);
-    std::fs::write(machine.folder.join("superblock"), superblock).expect("the superblock is written");
+    std::fs::write(machine.folder.join("superblock"), superblock)
+        .expect("the superblock is written");
     machine.reboot();
-    assert_intact(&take_over(&machine, &Arc::default(), i64::MAX).expect("the primary starts"), &drive);
+    assert_intact(
+        &take_over(&machine, &Arc::default(), i64::MAX).expect("the primary starts"),
+        &drive,
+    );
 }
 
 #[test]
@@ -442,8 +534,11 @@ fn primary_uploads_acknowledged_writes_as_soon_as_the_database_is_down() {
         database.lock().is_down = true;
         fill(&store, 16..17);
         assert!(store.sync().is_err());
-        backup(&store).tick().expect("the upload does not need the database");
-        let next = take_over(&machine.other_machine(), &Arc::default(), i64::MAX).expect("a primary starts");
+        backup(&store)
+            .tick()
+            .expect("the upload does not need the database");
+        let next = take_over(&machine.other_machine(), &Arc::default(), i64::MAX)
+            .expect("a primary starts");
         assert_intact(&next, &drive);
     }
 }
@@ -454,7 +549,8 @@ fn writes_without_the_database_are_never_overwritten() {
     let database = Arc::default();
     drop(take_over(&machine, &database, i64::MAX).expect("the primary starts"));
     let drive = fill(&machine.open(), 3..5);
-    let _next = take_over(&machine.other_machine(), &database, i64::MAX).expect("the next primary starts");
+    let _next =
+        take_over(&machine.other_machine(), &database, i64::MAX).expect("the next primary starts");
     assert!(standby(&machine).catch_up().is_err());
     assert_eq!(files(&machine.open()), drive);
 }

@@ -49,13 +49,21 @@ fn create_node(catalog: &KvCatalog, parent: NodeId, name: &str, kind: NodeKind) 
     let id = catalog.new_id().expect("an id is reserved");
     let ops = vec![create(id, parent, name, kind, false)];
     let at = Timestamp(0);
-    let commit = Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
+    let commit = Commit {
+        at,
+        op_id: None,
+        preconditions: Vec::new(),
+        ops,
+        durability: Durability::Process,
+    };
     catalog.commit(commit).expect("the node is created");
     id
 }
 
 fn tokens(catalog: &KvCatalog, folders: [NodeId; 2], at_us: i64) -> Vec<u64> {
-    catalog.change_tokens(&folders, Timestamp(at_us * 1000)).expect("the folders have change tokens")
+    catalog
+        .change_tokens(&folders, Timestamp(at_us * 1000))
+        .expect("the folders have change tokens")
 }
 
 #[test]
@@ -69,7 +77,10 @@ fn restart_renews_only_unpersisted_tokens() {
     drop(catalog);
     let after = tokens(&open(&kv), folders, 300);
     assert_eq!(after[0], before[0]);
-    assert!(after[1] > before[1], "an unpersisted token must not be reused for different content");
+    assert!(
+        after[1] > before[1],
+        "an unpersisted token must not be reused for different content"
+    );
 }
 
 #[test]
@@ -80,7 +91,13 @@ fn losing_the_feed_invalidates_all_tokens() {
     let before = tokens(&catalog, folders, 100);
     kv.has_lost_feed.store(true, Ordering::Relaxed);
     let after = tokens(&catalog, folders, 100);
-    assert!(after.iter().zip(&before).all(|(after, before)| after > before), "{before:?} {after:?}");
+    assert!(
+        after
+            .iter()
+            .zip(&before)
+            .all(|(after, before)| after > before),
+        "{before:?} {after:?}"
+    );
     assert_eq!(tokens(&catalog, folders, 200), after);
 }
 
@@ -115,7 +132,11 @@ fn purge_deletes_the_folder_token() {
     let kv = Arc::new(FlakyKv::default());
     let catalog = open(&kv);
     let folder = create_node(&catalog, ROOT, "folder", NodeKind::Folder);
-    let stored = || kv.scan(b"S", None, usize::MAX).expect("the index lookup succeeds").len();
+    let stored = || {
+        kv.scan(b"S", None, usize::MAX)
+            .expect("the index lookup succeeds")
+            .len()
+    };
     tokens(&catalog, [ROOT, folder], 100);
     assert_eq!(stored(), 0);
     // Make enough changes for the change tokens to be persisted.
@@ -125,12 +146,28 @@ fn purge_deletes_the_folder_token() {
     tokens(&catalog, [ROOT, folder], 200);
     assert_eq!(stored(), 2);
     let before = Timestamp(i64::MAX);
-    let unlink = Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree };
-    for op in [unlink, Op::PurgeHistory { before, interim_before: before, limit: 10_000 }] {
+    let unlink = Op::Unlink {
+        parent: ROOT,
+        name: name("folder"),
+        mode: Unlink::Tree,
+    };
+    for op in [
+        unlink,
+        Op::PurgeHistory {
+            before,
+            interim_before: before,
+            limit: 10_000,
+        },
+    ] {
         let at = Timestamp(0);
         let ops = vec![op];
-        let commit =
-            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        };
         catalog.commit(commit).expect("the folder is removed");
     }
     assert_eq!(stored(), 1, "only the root is left");

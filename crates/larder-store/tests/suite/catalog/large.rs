@@ -17,25 +17,50 @@ fn the_depth_limit_applies_to_large_trees() {
     let files: Vec<usize> = (0..70_000).collect();
     for files in files.chunks(1000) {
         let file = |i: &usize| create(f.new_id(), large, &format!("f{i}"), NodeKind::File, false);
-        f.commit(files.iter().map(file).collect()).expect("node was created");
+        f.commit(files.iter().map(file).collect())
+            .expect("node was created");
     }
     let low = create_nested_folders(&f, ROOT, "low", half);
-    let into_low =
-        || Op::Rename { from: (ROOT, name("large")), to: (low, name("l")), replace: Replace::Posix };
-    let out = Op::Rename { from: (low, name("l")), to: (ROOT, name("large")), replace: Replace::Posix };
-    f.commit(vec![into_low(), out]).expect("the tree is large, but not deep");
+    let into_low = || Op::Rename {
+        from: (ROOT, name("large")),
+        to: (low, name("l")),
+        replace: Replace::Posix,
+    };
+    let out = Op::Rename {
+        from: (low, name("l")),
+        to: (ROOT, name("large")),
+        replace: Replace::Posix,
+    };
+    f.commit(vec![into_low(), out])
+        .expect("the tree is large, but not deep");
     create_nested_folders(&f, large, "z", half);
-    assert_eq!(f.commit(vec![into_low()]).expect_err("the tree is too deep").kind(), ErrorKind::Invalid);
-    // The limit also applies when an earlier operation in the same commit moves the deep folder into the
-    // tree.
-    let aside = Op::Rename { from: (large, name("z")), to: (ROOT, name("z")), replace: Replace::Posix };
-    f.commit(vec![aside]).expect("the change is committed");
-    let back = Op::Rename { from: (ROOT, name("z")), to: (large, name("z")), replace: Replace::Posix };
     assert_eq!(
-        f.commit(vec![back, into_low()]).expect_err("the tree is too deep").kind(),
+        f.commit(vec![into_low()])
+            .expect_err("the tree is too deep")
+            .kind(),
         ErrorKind::Invalid
     );
-    f.commit(vec![into_low()]).expect("it fits without the deep folder");
+    // The limit also applies when an earlier operation in the same commit moves the deep folder into the
+    // tree.
+    let aside = Op::Rename {
+        from: (large, name("z")),
+        to: (ROOT, name("z")),
+        replace: Replace::Posix,
+    };
+    f.commit(vec![aside]).expect("the change is committed");
+    let back = Op::Rename {
+        from: (ROOT, name("z")),
+        to: (large, name("z")),
+        replace: Replace::Posix,
+    };
+    assert_eq!(
+        f.commit(vec![back, into_low()])
+            .expect_err("the tree is too deep")
+            .kind(),
+        ErrorKind::Invalid
+    );
+    f.commit(vec![into_low()])
+        .expect("it fits without the deep folder");
 }
 
 #[test]
@@ -56,13 +81,23 @@ fn filling_a_folder_takes_few_lookups() {
         })
     };
     let file = |text: &str| {
-        create(reopened.new_id().expect("an id is reserved"), folder, text, NodeKind::File, false)
+        create(
+            reopened.new_id().expect("an id is reserved"),
+            folder,
+            text,
+            NodeKind::File,
+            false,
+        )
     };
     let before = reads.load(Ordering::Relaxed);
     commit((0..FILES).map(|i| file(&format!("f{i:04}"))).collect()).expect("node was created");
     let lookups = reads.load(Ordering::Relaxed) - before;
     assert!(lookups < 50, "{lookups} lookups");
-    for texts in [["g1", "g2", "f0500x"], ["g2", "g1", "f0999"], ["g1", "g2", "g1"]] {
+    for texts in [
+        ["g1", "g2", "f0500x"],
+        ["g2", "g1", "f0999"],
+        ["g1", "g2", "g1"],
+    ] {
         let taken = commit(texts.map(file).into()).expect_err("one of the names is taken");
         assert_eq!(taken.kind(), ErrorKind::Exists, "{texts:?}");
     }
@@ -77,15 +112,29 @@ fn free_name_precondition_costs_no_extra_lookup() {
     let lookups = |text: &str, preconditions: Vec<Expect>| {
         let before = reads.load(Ordering::Relaxed);
         let at = Timestamp(100);
-        let ops =
-            vec![create(reopened.new_id().expect("an id is free"), folder, text, NodeKind::File, false)];
+        let ops = vec![create(
+            reopened.new_id().expect("an id is free"),
+            folder,
+            text,
+            NodeKind::File,
+            false,
+        )];
         reopened
-            .commit(Commit { at, op_id: None, preconditions, ops, durability: Durability::Process })
+            .commit(Commit {
+                at,
+                op_id: None,
+                preconditions,
+                ops,
+                durability: Durability::Process,
+            })
             .expect("the name is free");
         reads.load(Ordering::Relaxed) - before
     };
     let plain = lookups("a", Vec::new());
-    assert_eq!(lookups("b", vec![Expect::Name(folder, name("b"), None)]), plain);
+    assert_eq!(
+        lookups("b", vec![Expect::Name(folder, name("b"), None)]),
+        plain
+    );
 }
 
 #[test]
@@ -96,16 +145,37 @@ fn deleted_ancestors_are_read_once_for_all_hard_links() {
     let f = Fixture::new();
     let low = create_nested_folders(&f, ROOT, "deep", FOLDERS);
     let node = f.create_node(low, "file", NodeKind::File);
-    let link = |i| Op::Link { node, parent: low, name: name(&format!("f{i}")) };
-    f.commit((0..NAMES).map(link).collect()).expect("the file has more names");
-    f.commit(vec![Op::Unlink { parent: ROOT, name: name("deep"), mode: Unlink::Tree }])
-        .expect("the folders are deleted");
+    let link = |i| Op::Link {
+        node,
+        parent: low,
+        name: name(&format!("f{i}")),
+    };
+    f.commit((0..NAMES).map(link).collect())
+        .expect("the file has more names");
+    f.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("deep"),
+        mode: Unlink::Tree,
+    }])
+    .expect("the folders are deleted");
     let (reopened, reads) = f.reopen();
     let before = reads.load(Ordering::Relaxed);
     let at = Timestamp(10_000);
-    let ops = vec![Op::SetContent { node, root: manifest_root(1), mtime: at, interim: None, base: None }];
+    let ops = vec![Op::SetContent {
+        node,
+        root: manifest_root(1),
+        mtime: at,
+        interim: None,
+        base: None,
+    }];
     let lost = reopened
-        .commit(Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process })
+        .commit(Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        })
         .expect_err("no path leads to the file");
     assert_eq!(lost.kind(), ErrorKind::NotFound);
     let lookups = reads.load(Ordering::Relaxed) - before;
@@ -117,10 +187,15 @@ fn delete_many(f: &Fixture) -> Vec<NodeId> {
     let files: Vec<NodeId> = (0..20_000).map(|_| f.new_id()).collect();
     for files in files.chunks(1000) {
         let deleted = |file: &NodeId| {
-            let unlink = Op::Unlink { parent: ROOT, name: name("a"), mode: Unlink::File };
+            let unlink = Op::Unlink {
+                parent: ROOT,
+                name: name("a"),
+                mode: Unlink::File,
+            };
             [create(*file, ROOT, "a", NodeKind::File, false), unlink]
         };
-        f.commit(files.iter().flat_map(deleted).collect()).expect("the files are deleted");
+        f.commit(files.iter().flat_map(deleted).collect())
+            .expect("the files are deleted");
     }
     files
 }
@@ -131,14 +206,21 @@ fn undelete_is_cheap_among_many_deletions_of_a_name() {
     let same_name = delete_many(&f);
     let [first, deleted_once] = ["b", "c"].map(|text| {
         let file = f.create_node(ROOT, text, NodeKind::File);
-        f.commit(vec![Op::Unlink { parent: ROOT, name: name(text), mode: Unlink::File }])
-            .expect("it is deleted");
+        f.commit(vec![Op::Unlink {
+            parent: ROOT,
+            name: name(text),
+            mode: Unlink::File,
+        }])
+        .expect("it is deleted");
         file
     });
     let (reopened, reads) = f.reopen();
     let lookups = |node: NodeId, to: &str| {
         let before = reads.load(Ordering::Relaxed);
-        let ops = vec![Op::Undelete { node, to: (ROOT, name(to)) }];
+        let ops = vec![Op::Undelete {
+            node,
+            to: (ROOT, name(to)),
+        }];
         let at = Timestamp(100);
         reopened
             .commit(Commit {
@@ -158,7 +240,13 @@ fn undelete_is_cheap_among_many_deletions_of_a_name() {
         let many = lookups(node, to);
         assert!(many < baseline + 10, "{many} lookups instead of {baseline}");
     }
-    assert_eq!(reopened.deleted(ROOT, None).expect("the history is readable").len(), same_name.len() - 2);
+    assert_eq!(
+        reopened
+            .deleted(ROOT, None)
+            .expect("the history is readable")
+            .len(),
+        same_name.len() - 2
+    );
 }
 
 #[test]
@@ -167,14 +255,29 @@ fn expire_is_cheap_among_many_deletions_of_a_name() {
     let files = delete_many(&f);
     let (reopened, reads) = f.reopen();
     let before = reads.load(Ordering::Relaxed);
-    let ops = files[files.len() - 10..].iter().map(|file| Op::Expire { node: *file }).collect();
+    let ops = files[files.len() - 10..]
+        .iter()
+        .map(|file| Op::Expire { node: *file })
+        .collect();
     let at = Timestamp(100);
     reopened
-        .commit(Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process })
+        .commit(Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        })
         .expect("the files are permanently deleted");
     let lookups = reads.load(Ordering::Relaxed) - before;
     assert!(lookups < 100, "{lookups} lookups");
-    assert_eq!(reopened.deleted(ROOT, None).expect("the history is readable").len(), files.len() - 10);
+    assert_eq!(
+        reopened
+            .deleted(ROOT, None)
+            .expect("the history is readable")
+            .len(),
+        files.len() - 10
+    );
 }
 
 #[test]
@@ -182,15 +285,31 @@ fn purge_keeps_nodes_restored_between_its_steps() {
     let f = Fixture::new();
     let files = ["a", "b", "c"].map(|text| {
         let file = f.create_node(ROOT, text, NodeKind::File);
-        f.commit(vec![Op::Unlink { parent: ROOT, name: name(text), mode: Unlink::File }])
-            .expect("the change is committed");
+        f.commit(vec![Op::Unlink {
+            parent: ROOT,
+            name: name(text),
+            mode: Unlink::File,
+        }])
+        .expect("the change is committed");
         file
     });
     assert_eq!(f.purge(1), 1);
-    f.commit(vec![Op::Undelete { node: files[1], to: (ROOT, name("b")) }]).expect("the change is committed");
+    f.commit(vec![Op::Undelete {
+        node: files[1],
+        to: (ROOT, name("b")),
+    }])
+    .expect("the change is committed");
     while f.purge(1) > 0 {}
-    assert_eq!(files.map(|file| f.0.node(file).is_ok()), [false, true, false]);
-    assert_eq!(f.0.lookup(ROOT, &name("b")).expect("the lookup succeeds").id, files[1]);
+    assert_eq!(
+        files.map(|file| f.0.node(file).is_ok()),
+        [false, true, false]
+    );
+    assert_eq!(
+        f.0.lookup(ROOT, &name("b"))
+            .expect("the lookup succeeds")
+            .id,
+        files[1]
+    );
 }
 
 /// An index in which another project commits a change before each scan.
@@ -203,7 +322,13 @@ impl Kv for BusyIndex {
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {
         self.scans.fetch_add(1, Ordering::Relaxed);
         let changes = vec![CatalogChange::Content(ROOT)];
-        self.kv.apply_for(ProjectNumber(7), WriteBatch { edits: Vec::new(), changes })?;
+        self.kv.apply_for(
+            ProjectNumber(7),
+            WriteBatch {
+                edits: Vec::new(),
+                changes,
+            },
+        )?;
         self.kv.scan(prefix, after, limit)
     }
 
@@ -215,9 +340,13 @@ fn nodes_are_counted_once_while_other_projects_change() {
     const FILES: usize = 5000;
     let f = Fixture::new();
     let file = |i| create(f.new_id(), ROOT, &format!("f{i}"), NodeKind::File, false);
-    f.commit((0..FILES).map(file).collect()).expect("the files are created");
+    f.commit((0..FILES).map(file).collect())
+        .expect("the files are created");
     let scans = Arc::<AtomicUsize>::default();
-    let busy = BusyIndex { kv: f.0.kv().clone(), scans: scans.clone() };
+    let busy = BusyIndex {
+        kv: f.0.kv().clone(),
+        scans: scans.clone(),
+    };
     let catalog = KvCatalog::open(busy, Timestamp(99), (0, 0)).expect("the catalog opens");
     let before = scans.load(Ordering::Relaxed);
     assert_eq!(catalog.recount().expect("the nodes are counted"), None);

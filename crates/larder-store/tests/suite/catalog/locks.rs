@@ -17,7 +17,13 @@ fn lock_checks_add_few_reads_and_none_without_locks() {
     let commit = |preconditions, ops| {
         let before = reads.load(Ordering::Relaxed);
         let at = Timestamp(100);
-        let commit = Commit { at, op_id: None, preconditions, ops, durability: Durability::Process };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions,
+            ops,
+            durability: Durability::Process,
+        };
         reopened.commit(commit).expect("the change is committed");
         reads.load(Ordering::Relaxed) - before
     };
@@ -28,7 +34,11 @@ fn lock_checks_add_few_reads_and_none_without_locks() {
         };
         commit(expect, (0..FILES).map(create_file).collect())
     };
-    let holder = LockHolder { user: "ben".into(), tokens: Vec::new(), uptime: Duration::ZERO };
+    let holder = LockHolder {
+        user: "ben".into(),
+        tokens: Vec::new(),
+        uptime: Duration::ZERO,
+    };
     let unlocked = || vec![Expect::Unlocked(holder.clone())];
     let baseline = fill("a", Vec::new());
     assert_eq!(fill("b", unlocked()), baseline);
@@ -44,8 +54,22 @@ fn lock_checks_add_few_reads_and_none_without_locks() {
         exempts_holder: false,
     };
     let deadline = Duration::from_secs(60);
-    let lock = Box::new(HeldLock { lock, deadline, boot_id: None, unconfirmed_boot_id: None });
-    commit(Vec::new(), vec![Op::Lock(LockOp::Acquire { lock, uptime: Duration::ZERO })]);
+    let lock = Box::new(HeldLock {
+        lock,
+        deadline,
+        boot_id: None,
+        unconfirmed_boot_id: None,
+    });
+    commit(
+        Vec::new(),
+        vec![Op::Lock(LockOp::Acquire {
+            lock,
+            uptime: Duration::ZERO,
+        })],
+    );
     let reads = fill("c", unlocked());
-    assert!(reads < baseline + 5, "{reads} reads instead of {baseline}: the folder is checked once");
+    assert!(
+        reads < baseline + 5,
+        "{reads} reads instead of {baseline}: the folder is checked once"
+    );
 }

@@ -21,8 +21,14 @@ fn reachable_bytes(catalog: &dyn Catalog) -> u64 {
     let mut bytes = 0;
     let mut folders = vec![ROOT];
     while let Some(folder) = folders.pop() {
-        for entry in catalog.list(folder, None, usize::MAX).expect("the folder is listed") {
-            bytes += entry.node.manifest_root().map_or(0, |root| root.allocated_bytes);
+        for entry in catalog
+            .list(folder, None, usize::MAX)
+            .expect("the folder is listed")
+        {
+            bytes += entry
+                .node
+                .manifest_root()
+                .map_or(0, |root| root.allocated_bytes);
             folders.extend(entry.node.is_folder().then_some(entry.node.id));
         }
     }
@@ -37,7 +43,9 @@ fn random_change(f: &Fixture, random: &mut Random) -> Op {
             return ROOT;
         }
         let from = NodeId(ROOT.0 + random.below(new.0));
-        f.0.first_node_from(from).expect("the nodes are readable").unwrap_or(ROOT)
+        f.0.first_node_from(from)
+            .expect("the nodes are readable")
+            .unwrap_or(ROOT)
     };
     let text = |random: &mut Random| NAMES[random.below(NAMES.len() as u64) as usize];
     let parent = node(random);
@@ -45,16 +53,33 @@ fn random_change(f: &Fixture, random: &mut Random) -> Op {
     match random.below(8) {
         0 | 1 => create(new, parent, to, NodeKind::Folder, false),
         2 | 3 => create(new, parent, to, NodeKind::File, false),
-        4 => Op::Unlink { parent, name: name(to), mode: Unlink::Tree },
+        4 => Op::Unlink {
+            parent,
+            name: name(to),
+            mode: Unlink::Tree,
+        },
         5 => {
             let from = (node(random), name(text(random)));
-            Op::Rename { from, to: (parent, name(to)), replace: Replace::Tree }
+            Op::Rename {
+                from,
+                to: (parent, name(to)),
+                replace: Replace::Tree,
+            }
         }
-        6 => Op::Undelete { node: node(random), to: (parent, name(to)) },
+        6 => Op::Undelete {
+            node: node(random),
+            to: (parent, name(to)),
+        },
         _ => {
             let file = f.0.lookup(parent, &name(to)).map_or(ROOT, |node| node.id);
             let root = manifest_root(1 + random.below(1000));
-            Op::SetContent { node: file, root, mtime: Timestamp(1), interim: None, base: None }
+            Op::SetContent {
+                node: file,
+                root,
+                mtime: Timestamp(1),
+                interim: None,
+                base: None,
+            }
         }
     }
 }
@@ -71,7 +96,10 @@ fn used_bytes_match_the_reachable_files() {
             changes += u64::from(f.commit(vec![random_change(&f, &mut random)]).is_ok());
         }
         if random.one_in(3) {
-            assert_eq!(f.0.used_bytes().expect("the files are counted"), reachable_bytes(&f.0));
+            assert_eq!(
+                f.0.used_bytes().expect("the files are counted"),
+                reachable_bytes(&f.0)
+            );
         }
     }
     assert!(changes > STEPS / 50, "only {changes} changes were possible");
@@ -104,7 +132,13 @@ fn concurrent_restore_does_not_reject_a_write_within_quota() {
     let catalog = Arc::new(catalog);
     let run = |catalog: &dyn Catalog, preconditions, ops| -> Result<Committed> {
         let at = Timestamp(1);
-        catalog.commit(Commit { at, op_id: None, preconditions, ops, durability: Durability::Process })
+        catalog.commit(Commit {
+            at,
+            op_id: None,
+            preconditions,
+            ops,
+            durability: Durability::Process,
+        })
     };
     let set = |node, len| Op::SetContent {
         node,
@@ -123,7 +157,11 @@ fn concurrent_restore_does_not_reject_a_write_within_quota() {
     let ops = vec![create(empty, ROOT, "empty", NodeKind::File, false)];
     run(&*catalog, Vec::new(), ops).expect("the file is created");
     for text in ["gone", "back", "empty"] {
-        let ops = vec![Op::Unlink { parent: ROOT, name: name(text), mode: Unlink::File }];
+        let ops = vec![Op::Unlink {
+            parent: ROOT,
+            name: name(text),
+            mode: Unlink::File,
+        }];
         run(&*catalog, Vec::new(), ops).expect("the file is deleted");
     }
     let [_, _, back, new] = files;
@@ -133,13 +171,34 @@ fn concurrent_restore_does_not_reject_a_write_within_quota() {
     // The check's first read counts the files that the commit itself restores.
     let other = catalog.clone();
     *kv.before_next_get.lock() = Some(Box::new(move || {
-        let ops = vec![Op::Undelete { node: back, to: (ROOT, name("back")) }];
+        let ops = vec![Op::Undelete {
+            node: back,
+            to: (ROOT, name("back")),
+        }];
         run(&*other, Vec::new(), ops).expect("the file is restored");
     }));
-    let restore = Op::Undelete { node: empty, to: (ROOT, name("empty")) };
-    run(&*catalog, vec![Expect::WithinQuota(100)], vec![set(new, 60), restore]).expect("it fits");
-    assert!(kv.before_next_get.lock().is_none(), "the file was restored meanwhile");
+    let restore = Op::Undelete {
+        node: empty,
+        to: (ROOT, name("empty")),
+    };
+    run(
+        &*catalog,
+        vec![Expect::WithinQuota(100)],
+        vec![set(new, 60), restore],
+    )
+    .expect("it fits");
+    assert!(
+        kv.before_next_get.lock().is_none(),
+        "the file was restored meanwhile"
+    );
     assert_eq!(catalog.used_bytes().expect("the files are counted"), 100);
-    let rejected = run(&*catalog, vec![Expect::WithinQuota(100)], vec![set(new, 61)]);
-    assert_eq!(rejected.expect_err("the file is too large").kind(), ErrorKind::QuotaExceeded);
+    let rejected = run(
+        &*catalog,
+        vec![Expect::WithinQuota(100)],
+        vec![set(new, 61)],
+    );
+    assert_eq!(
+        rejected.expect_err("the file is too large").kind(),
+        ErrorKind::QuotaExceeded
+    );
 }

@@ -13,7 +13,10 @@ pub struct SharedKv {
 
 impl SharedKv {
     pub fn new(kv: &Arc<dyn Kv>) -> Self {
-        SharedKv { kv: kv.clone(), reads: Arc::default() }
+        SharedKv {
+            kv: kv.clone(),
+            reads: Arc::default(),
+        }
     }
 }
 

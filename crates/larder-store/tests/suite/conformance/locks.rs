@@ -8,13 +8,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub(super) const CASES: &[Case] = &[
-    ("a lock blocks everyone without its token", a_lock_blocks_everyone_without_its_token),
+    (
+        "a lock blocks everyone without its token",
+        a_lock_blocks_everyone_without_its_token,
+    ),
     ("a lock can exempt its holder", a_lock_can_exempt_its_holder),
-    ("a deep lock covers descendants", a_deep_lock_covers_descendants),
-    ("an expired lock does not count", an_expired_lock_does_not_count),
-    ("renaming or deleting a node releases its lock", rename_or_delete_releases_a_lock),
-    ("locks overlap only if they are shared", locks_overlap_only_if_they_are_shared),
-    ("a lock and a commit exclude each other", a_lock_and_a_commit_exclude_each_other),
+    (
+        "a deep lock covers descendants",
+        a_deep_lock_covers_descendants,
+    ),
+    (
+        "an expired lock does not count",
+        an_expired_lock_does_not_count,
+    ),
+    (
+        "renaming or deleting a node releases its lock",
+        rename_or_delete_releases_a_lock,
+    ),
+    (
+        "locks overlap only if they are shared",
+        locks_overlap_only_if_they_are_shared,
+    ),
+    (
+        "a lock and a commit exclude each other",
+        a_lock_and_a_commit_exclude_each_other,
+    ),
 ];
 
 /// The uptime at which all locks are acquired.
@@ -35,11 +53,19 @@ pub(super) fn lock(root: NodeId, user: &str, deep: bool) -> HeldLock {
         timeout_s: 60,
         exempts_holder: false,
     };
-    HeldLock { lock, deadline: EXPIRES_AT, boot_id: None, unconfirmed_boot_id: None }
+    HeldLock {
+        lock,
+        deadline: EXPIRES_AT,
+        boot_id: None,
+        unconfirmed_boot_id: None,
+    }
 }
 
 pub(super) fn acquire(lock: HeldLock) -> Op {
-    Op::Lock(LockOp::Acquire { lock: Box::new(lock), uptime: ACQUIRED_AT })
+    Op::Lock(LockOp::Acquire {
+        lock: Box::new(lock),
+        uptime: ACQUIRED_AT,
+    })
 }
 
 pub(super) fn release(token: &str) -> Op {
@@ -49,7 +75,11 @@ pub(super) fn release(token: &str) -> Op {
 /// Returns the lock precondition for a commit by `user`, who presents `tokens`.
 fn unlocked(user: &str, tokens: &[&str], uptime: Duration) -> Vec<Expect> {
     let tokens = tokens.iter().map(|token| (*token).to_owned()).collect();
-    vec![Expect::Unlocked(LockHolder { user: user.to_owned(), tokens, uptime })]
+    vec![Expect::Unlocked(LockHolder {
+        user: user.to_owned(),
+        tokens,
+        uptime,
+    })]
 }
 
 impl Session<'_> {
@@ -66,8 +96,16 @@ fn a_lock_blocks_everyone_without_its_token(s: &Session<'_>) {
     s.apply(acquire(lock(file, "ann", false)));
     let set = |user: &str, tokens: &[&str]| s.change(user, tokens, set_content(file, 5));
     assert_eq!(set("ben", &[]), Err(ErrorKind::Locked));
-    assert_eq!(set("ben", &["ann"]), Err(ErrorKind::Locked), "the token belongs to another user");
-    assert_eq!(set("ann", &[]), Err(ErrorKind::Locked), "another of her applications may hold the lock");
+    assert_eq!(
+        set("ben", &["ann"]),
+        Err(ErrorKind::Locked),
+        "the token belongs to another user"
+    );
+    assert_eq!(
+        set("ann", &[]),
+        Err(ErrorKind::Locked),
+        "another of her applications may hold the lock"
+    );
     assert_eq!(s.node(file).size_bytes(), 0);
     assert_eq!(set("ann", &["ann"]), Ok(()));
     assert_eq!(s.change("ben", &[], set_content(other, 5)), Ok(()));
@@ -81,9 +119,16 @@ fn a_lock_can_exempt_its_holder(s: &Session<'_>) {
     let mut exempting = lock(file, "ann", false);
     exempting.lock.exempts_holder = true;
     s.apply(acquire(exempting));
-    let remove = Op::Unlink { parent: ROOT, name: name("top"), mode: Unlink::Tree };
+    let remove = Op::Unlink {
+        parent: ROOT,
+        name: name("top"),
+        mode: Unlink::Tree,
+    };
     for op in [set_content(file, 5), remove] {
-        assert_eq!(s.change("ben", &["ann"], op.clone()), Err(ErrorKind::Locked));
+        assert_eq!(
+            s.change("ben", &["ann"], op.clone()),
+            Err(ErrorKind::Locked)
+        );
         assert_eq!(s.change("ann", &[], op), Ok(()));
     }
 }
@@ -111,7 +156,10 @@ fn an_expired_lock_does_not_count(s: &Session<'_>) {
         result.map(drop).map_err(|error| error.kind())
     };
     let renewal = || {
-        let held = HeldLock { deadline: EXPIRES_AT + second, ..lock(file, "ann", false) };
+        let held = HeldLock {
+            deadline: EXPIRES_AT + second,
+            ..lock(file, "ann", false)
+        };
         Op::Lock(LockOp::Renew(Box::new(held)))
     };
     s.apply(acquire(lock(file, "ann", false)));
@@ -127,8 +175,16 @@ fn rename_or_delete_releases_a_lock(s: &Session<'_>) {
     let file = s.file(top, "file");
     let from = location(ROOT, "top");
     let removals = [
-        Op::Rename { from, to: location(ROOT, "moved"), replace: Replace::Nothing },
-        Op::Unlink { parent: ROOT, name: name("moved"), mode: Unlink::Tree },
+        Op::Rename {
+            from,
+            to: location(ROOT, "moved"),
+            replace: Replace::Nothing,
+        },
+        Op::Unlink {
+            parent: ROOT,
+            name: name("moved"),
+            mode: Unlink::Tree,
+        },
     ];
     for op in removals {
         s.apply(acquire(lock(file, "ann", false)));
@@ -145,16 +201,30 @@ fn locks_overlap_only_if_they_are_shared(s: &Session<'_>) {
     let file = s.file(top, "file");
     let try_acquire = |mut new: HeldLock, shared| {
         new.lock.shared = shared;
-        s.run(vec![acquire(new)]).map(drop).map_err(|error| error.kind())
+        s.run(vec![acquire(new)])
+            .map(drop)
+            .map_err(|error| error.kind())
     };
     assert_eq!(try_acquire(lock(file, "ann", false), true), Ok(()));
-    assert_eq!(try_acquire(lock(top, "ben", true), false), Err(ErrorKind::Locked));
+    assert_eq!(
+        try_acquire(lock(top, "ben", true), false),
+        Err(ErrorKind::Locked)
+    );
     assert_eq!(try_acquire(lock(top, "ben", true), true), Ok(()));
-    assert_eq!(try_acquire(lock(file, "cid", false), false), Err(ErrorKind::Locked));
+    assert_eq!(
+        try_acquire(lock(file, "cid", false), false),
+        Err(ErrorKind::Locked)
+    );
     // The token of one shared lock is enough.
     assert_eq!(s.change("ann", &["ann"], set_content(file, 5)), Ok(()));
-    assert_eq!(s.change("cid", &[], set_content(file, 6)), Err(ErrorKind::Locked));
-    assert_eq!(try_acquire(lock(NodeId(999), "cid", false), false), Err(ErrorKind::NotFound));
+    assert_eq!(
+        s.change("cid", &[], set_content(file, 6)),
+        Err(ErrorKind::Locked)
+    );
+    assert_eq!(
+        try_acquire(lock(NodeId(999), "cid", false), false),
+        Err(ErrorKind::NotFound)
+    );
 }
 
 fn a_lock_and_a_commit_exclude_each_other(s: &Session<'_>) {
@@ -188,5 +258,8 @@ fn a_lock_and_a_commit_exclude_each_other(s: &Session<'_>) {
         is_done.store(true, Ordering::Release);
         is_stable
     });
-    assert!(is_stable, "a commit was checked before the lock was acquired and applied after it");
+    assert!(
+        is_stable,
+        "a commit was checked before the lock was acquired and applied after it"
+    );
 }

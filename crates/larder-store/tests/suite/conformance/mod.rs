@@ -16,11 +16,12 @@ mod quota;
 mod versioned_records;
 
 use larder_core::{
-    ChunkId, ErrorKind, Extent, Location, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result,
-    Timestamp,
+    ChunkId, ErrorKind, Extent, Location, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind,
+    Result, Timestamp,
 };
 use larder_store::catalog::{
-    Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Durability, Expect, NewNode, Op, SizeEstimate,
+    Catalog, CatalogChange, Commit, Committed, Counts, Cursor, Durability, Expect, NewNode, Op,
+    SizeEstimate,
 };
 use larder_store::chunks::ChunkStore;
 use std::cell::Cell;
@@ -56,7 +57,10 @@ pub fn catalog<C: Catalog>(mut make: impl FnMut() -> C) {
     ];
     for (name, case) in cases.concat() {
         println!("{name}");
-        case(&Session { catalog: &make(), clock: Cell::new(0) });
+        case(&Session {
+            catalog: &make(),
+            clock: Cell::new(0),
+        });
     }
 }
 
@@ -98,7 +102,10 @@ impl Session<'_> {
         let kind = self.run(vec![op]).expect_err("the operation fails").kind();
         // Compare changes rather than cursors, because in a database backend even a rejected commit may
         // advance the cursor.
-        assert_eq!((self.counts(), self.changes_after(&before.1)), (before.0, Vec::new()));
+        assert_eq!(
+            (self.counts(), self.changes_after(&before.1)),
+            (before.0, Vec::new())
+        );
         kind
     }
 
@@ -111,15 +118,22 @@ impl Session<'_> {
     }
 
     fn estimate_size(&self) -> SizeEstimate {
-        self.catalog.estimate_size().expect("the catalog is readable")
+        self.catalog
+            .estimate_size()
+            .expect("the catalog is readable")
     }
 
     fn latest_cursor(&self) -> Cursor {
-        self.catalog.latest_cursor().expect("the catalog is readable")
+        self.catalog
+            .latest_cursor()
+            .expect("the catalog is readable")
     }
 
     fn changes_after(&self, cursor: &Cursor) -> Vec<CatalogChange> {
-        self.catalog.changes(cursor, usize::MAX).expect("the feed is readable").0
+        self.catalog
+            .changes(cursor, usize::MAX)
+            .expect("the feed is readable")
+            .0
     }
 
     fn create_node(&self, parent: NodeId, text: &str, kind: NodeKind) -> NodeId {
@@ -151,7 +165,10 @@ impl Session<'_> {
     }
 
     fn names(&self, folder: NodeId) -> Vec<String> {
-        let listed = self.catalog.list(folder, None, usize::MAX).expect("the folder is listed");
+        let listed = self
+            .catalog
+            .list(folder, None, usize::MAX)
+            .expect("the folder is listed");
         listed.iter().map(|entry| entry.name.to_string()).collect()
     }
 }
@@ -171,19 +188,46 @@ fn new_node(id: NodeId, kind: NodeKind) -> NewNode {
         NodeKind::CharDevice | NodeKind::BlockDevice => NodeContent::Device(0x0103),
         NodeKind::Folder | NodeKind::Fifo | NodeKind::Socket => NodeContent::None,
     };
-    NewNode { id, kind, mode: 0o640, uid: 7, gid: 8, content, mtime: None, draft: false }
+    NewNode {
+        id,
+        kind,
+        mode: 0o640,
+        uid: 7,
+        gid: 8,
+        content,
+        mtime: None,
+        draft: false,
+    }
 }
 
 fn create(id: NodeId, parent: NodeId, text: &str, kind: NodeKind) -> Op {
-    Op::Create { parent, name: name(text), node: Box::new(new_node(id, kind)) }
+    Op::Create {
+        parent,
+        name: name(text),
+        node: Box::new(new_node(id, kind)),
+    }
 }
 
 fn manifest_root(size_bytes: u64) -> ManifestRoot {
     let id = ChunkId::from_body(&size_bytes.to_le_bytes());
-    let extents = vec![Extent { id, len_bytes: size_bytes }];
-    ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 0, extents }
+    let extents = vec![Extent {
+        id,
+        len_bytes: size_bytes,
+    }];
+    ManifestRoot {
+        size_bytes,
+        allocated_bytes: size_bytes,
+        depth: 0,
+        extents,
+    }
 }
 
 fn set_content(node: NodeId, size_bytes: u64) -> Op {
-    Op::SetContent { node, root: manifest_root(size_bytes), mtime: Timestamp(-5), interim: None, base: None }
+    Op::SetContent {
+        node,
+        root: manifest_root(size_bytes),
+        mtime: Timestamp(-5),
+        interim: None,
+        base: None,
+    }
 }

@@ -6,10 +6,22 @@ use larder_core::{ErrorKind, Result};
 use larder_store::catalog::{Expect, Op, SizeEstimate};
 
 pub(super) const CASES: &[Case] = &[
-    ("a commit stays within its quota", a_commit_stays_within_its_quota),
-    ("deleted files do not count against the quota", deleted_files_do_not_count_against_the_quota),
-    ("restored files count against the quota", restored_files_count_against_the_quota),
-    ("the size estimate is an upper bound", the_size_estimate_is_an_upper_bound),
+    (
+        "a commit stays within its quota",
+        a_commit_stays_within_its_quota,
+    ),
+    (
+        "deleted files do not count against the quota",
+        deleted_files_do_not_count_against_the_quota,
+    ),
+    (
+        "restored files count against the quota",
+        restored_files_count_against_the_quota,
+    ),
+    (
+        "the size estimate is an upper bound",
+        the_size_estimate_is_an_upper_bound,
+    ),
     (
         "hard-linked files count until all links are deleted",
         hard_linked_files_count_until_all_links_are_deleted,
@@ -42,19 +54,29 @@ fn a_commit_stays_within_its_quota(s: &Session<'_>) {
 fn deleted_files_do_not_count_against_the_quota(s: &Session<'_>) {
     let top = s.folder(ROOT, "top");
     let sub = s.folder(top, "sub");
-    let files = [(ROOT, "one"), (top, "two"), (sub, "three")].map(|(parent, text)| s.file(parent, text));
+    let files =
+        [(ROOT, "one"), (top, "two"), (sub, "three")].map(|(parent, text)| s.file(parent, text));
     for file in files {
         assert_eq!(s.apply_with_quota(100, set_content(file, 30)), Ok(()));
     }
-    assert_eq!(s.apply_with_quota(100, set_content(files[0], 41)), Err(ErrorKind::QuotaExceeded));
+    assert_eq!(
+        s.apply_with_quota(100, set_content(files[0], 41)),
+        Err(ErrorKind::QuotaExceeded)
+    );
     assert_eq!(s.used_bytes(), 90);
     s.apply(unlink(ROOT, "one"));
     let other = s.file(ROOT, "other");
-    assert_eq!(s.apply_with_quota(100, set_content(other, 41)), Err(ErrorKind::QuotaExceeded));
+    assert_eq!(
+        s.apply_with_quota(100, set_content(other, 41)),
+        Err(ErrorKind::QuotaExceeded)
+    );
     assert_eq!(s.apply_with_quota(100, set_content(other, 40)), Ok(()));
     // Deleting a folder does not visit its files, but they must stop counting all the same.
     s.apply(unlink(ROOT, "top"));
-    assert_eq!(s.apply_with_quota(100, set_content(other, 101)), Err(ErrorKind::QuotaExceeded));
+    assert_eq!(
+        s.apply_with_quota(100, set_content(other, 101)),
+        Err(ErrorKind::QuotaExceeded)
+    );
     assert_eq!(s.apply_with_quota(100, set_content(other, 100)), Ok(()));
     assert_eq!((s.used_bytes(), s.counts().allocated_bytes), (100, 190));
     purge(s, i64::MAX);
@@ -68,22 +90,41 @@ fn restored_files_count_against_the_quota(s: &Session<'_>) {
     s.apply(unlink(ROOT, "top"));
     let other = s.file(ROOT, "other");
     assert_eq!(s.apply_with_quota(100, set_content(other, 60)), Ok(()));
-    let restore = || Op::Undelete { node: top, to: location(ROOT, "back") };
-    assert_eq!(s.apply_with_quota(100, restore()), Err(ErrorKind::QuotaExceeded));
+    let restore = || Op::Undelete {
+        node: top,
+        to: location(ROOT, "back"),
+    };
+    assert_eq!(
+        s.apply_with_quota(100, restore()),
+        Err(ErrorKind::QuotaExceeded)
+    );
     assert_eq!(s.apply_with_quota(120, restore()), Ok(()));
     assert_eq!(s.used_bytes(), 120);
 }
 
 fn hard_linked_files_count_until_all_links_are_deleted(s: &Session<'_>) {
     let [top, sub] = ["top", "sub"].map(|text| s.folder(ROOT, text));
-    let files = [(top, "first", 30), (ROOT, "outside", 40), (ROOT, "deleted", 20), (ROOT, "kept", 10)];
+    let files = [
+        (top, "first", 30),
+        (ROOT, "outside", 40),
+        (ROOT, "deleted", 20),
+        (ROOT, "kept", 10),
+    ];
     let [twice, linked, ..] = files.map(|(parent, text, len)| {
         let file = s.file(parent, text);
         s.apply(set_content(file, len));
         file
     });
-    s.apply(Op::Link { node: twice, parent: top, name: name("second") });
-    s.apply(Op::Link { node: linked, parent: sub, name: name("inside") });
+    s.apply(Op::Link {
+        node: twice,
+        parent: top,
+        name: name("second"),
+    });
+    s.apply(Op::Link {
+        node: linked,
+        parent: sub,
+        name: name("inside"),
+    });
     assert_eq!(s.used_bytes(), 100);
     s.apply(unlink(ROOT, "top"));
     s.apply(unlink(ROOT, "sub"));
@@ -95,7 +136,10 @@ fn hard_linked_files_count_until_all_links_are_deleted(s: &Session<'_>) {
     // Purge only the folders.
     purge(s, cutoff);
     assert_eq!(s.used_bytes(), 10);
-    assert_eq!(s.apply_with_quota(100, set_content(s.file(ROOT, "new"), 90)), Ok(()));
+    assert_eq!(
+        s.apply_with_quota(100, set_content(s.file(ROOT, "new"), 90)),
+        Ok(())
+    );
     purge(s, i64::MAX);
     assert_eq!((s.used_bytes(), s.counts().allocated_bytes), (100, 100));
 }
@@ -105,12 +149,22 @@ fn the_size_estimate_is_an_upper_bound(s: &Session<'_>) {
     for (parent, text) in [(top, "inside"), (ROOT, "outside")] {
         s.apply(set_content(s.file(parent, text), 30));
     }
-    let size = |used_bytes, is_exact| SizeEstimate { used_bytes, is_exact };
+    let size = |used_bytes, is_exact| SizeEstimate {
+        used_bytes,
+        is_exact,
+    };
     assert_eq!((s.used_bytes(), s.estimate_size()), (60, size(60, true)));
     s.apply(unlink(ROOT, "top"));
-    assert_eq!(s.estimate_size(), size(60, false), "the folder was not counted");
+    assert_eq!(
+        s.estimate_size(),
+        size(60, false),
+        "the folder was not counted"
+    );
     assert_eq!((s.used_bytes(), s.estimate_size()), (30, size(30, true)));
-    s.apply(Op::Undelete { node: top, to: location(ROOT, "top") });
+    s.apply(Op::Undelete {
+        node: top,
+        to: location(ROOT, "top"),
+    });
     assert_eq!(s.estimate_size(), size(60, false));
     assert_eq!((s.used_bytes(), s.estimate_size()), (60, size(60, true)));
 }

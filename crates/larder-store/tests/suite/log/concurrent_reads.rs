@@ -14,11 +14,20 @@ const ROUNDS: u64 = 2;
 #[test]
 fn readers_miss_no_key_while_checkpoints_write() {
     let folder = scratch();
-    let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
+    let store =
+        LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     let key = |number: usize, suffix: char| format!("nkey{number:05}{suffix}").into_bytes();
     let apply = |suffix: char, value: Option<&[u8]>| {
-        let edits = (0..KEYS).map(|number| (key(number, suffix), value.map(<[u8]>::to_vec))).collect();
-        store.kv().apply(WriteBatch { edits, changes: Vec::new() }).expect("the batch is applied");
+        let edits = (0..KEYS)
+            .map(|number| (key(number, suffix), value.map(<[u8]>::to_vec)))
+            .collect();
+        store
+            .kv()
+            .apply(WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })
+            .expect("the batch is applied");
         store.checkpoint().expect("the index is written");
     };
     apply('a', Some(b"stays"));
@@ -29,13 +38,21 @@ fn readers_miss_no_key_while_checkpoints_write() {
                 scope.spawn(|| {
                     let mut reads = 0;
                     while !is_done.load(Ordering::Acquire) || reads == 0 {
-                        let pairs =
-                            store.kv().scan(b"n", None, usize::MAX).expect("the index lookup succeeds");
-                        let permanent: Vec<&Vec<u8>> =
-                            pairs.iter().map(|(key, _)| key).filter(|key| key.ends_with(b"a")).collect();
+                        let pairs = store
+                            .kv()
+                            .scan(b"n", None, usize::MAX)
+                            .expect("the index lookup succeeds");
+                        let permanent: Vec<&Vec<u8>> = pairs
+                            .iter()
+                            .map(|(key, _)| key)
+                            .filter(|key| key.ends_with(b"a"))
+                            .collect();
                         assert_eq!(permanent.len(), KEYS);
                         assert!(permanent.is_sorted());
-                        let one = store.kv().get(&key(reads % KEYS, 'a')).expect("the index lookup succeeds");
+                        let one = store
+                            .kv()
+                            .get(&key(reads % KEYS, 'a'))
+                            .expect("the index lookup succeeds");
                         assert_eq!(one.as_deref(), Some(&b"stays"[..]));
                         reads += 1;
                     }
@@ -47,6 +64,8 @@ fn readers_miss_no_key_while_checkpoints_write() {
             apply('b', None);
         }
         is_done.store(true, Ordering::Release);
-        readers.into_iter().for_each(|reader| reader.join().expect("no reader failed"));
+        readers
+            .into_iter()
+            .for_each(|reader| reader.join().expect("no reader failed"));
     });
 }

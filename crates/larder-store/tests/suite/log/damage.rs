@@ -29,28 +29,40 @@ fn assert_rebuilt_after(damage: impl Fn(&Path)) {
         let digest = store.digest().expect("the index is readable");
         drop(store);
         damage(folder.path());
-        let store =
-            LogStore::open(folder.path(), SMALL, &log_deps_for_boot("second boot")).expect("the store opens");
+        let store = LogStore::open(folder.path(), SMALL, &log_deps_for_boot("second boot"))
+            .expect("the store opens");
         assert_eq!(store.digest().expect("the index is readable"), digest);
         assert!(store.was_rebuilt());
         store
     };
-    assert!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged.is_empty());
+    assert!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged
+            .is_empty()
+    );
     assert_eq!(value(&store, "nkey0123"), Some(noise(123, 200)));
 }
 
 #[test]
 fn missing_index_files_cause_a_rebuild() {
-    assert_rebuilt_after(|folder| fs::remove_file(&index_files(folder)[0]).expect("the file is deleted"));
-    assert_rebuilt_after(|folder| fs::remove_dir_all(folder.join("index")).expect("the folder is deleted"));
+    assert_rebuilt_after(|folder| {
+        fs::remove_file(&index_files(folder)[0]).expect("the file is deleted")
+    });
+    assert_rebuilt_after(|folder| {
+        fs::remove_dir_all(folder.join("index")).expect("the folder is deleted")
+    });
 }
 
 #[test]
 fn truncated_index_is_rebuilt() {
     for part in [0, 3, 10] {
         assert_rebuilt_after(|folder| {
-            let file =
-                fs::OpenOptions::new().write(true).open(&index_files(folder)[0]).expect("the file opens");
+            let file = fs::OpenOptions::new()
+                .write(true)
+                .open(&index_files(folder)[0])
+                .expect("the file opens");
             file.set_len(file.metadata().expect("the file exists").len() * part / 11)
                 .expect("the file is truncated");
         });
@@ -64,7 +76,9 @@ fn index_with_a_flipped_bit_is_rebuilt() {
             let value = noise(key, 200);
             let damaged = index_files(folder).into_iter().filter(|path| {
                 let mut bytes = fs::read(path).expect("the file is read");
-                let Some(at) = bytes.windows(200).position(|bytes| bytes == value) else { return false };
+                let Some(at) = bytes.windows(200).position(|bytes| bytes == value) else {
+                    return false;
+                };
                 bytes[at + 100] ^= 0x10;
                 fs::write(path, bytes).expect("the file is written");
                 true
@@ -89,12 +103,17 @@ fn chunks_corrupted_after_verification_are_not_returned() {
     let ids: Vec<_> = bodies.iter().map(|body| put(&store, body)).collect();
     let cached = |index: usize| (0..100).find_map(|_| store.try_get(&ids[index]));
     for _ in 0..3 {
-        (0..3).for_each(|index| assert!(cached(index).expect("the data is in memory") == bodies[index]));
+        (0..3).for_each(|index| {
+            assert!(cached(index).expect("the data is in memory") == bodies[index])
+        });
     }
     let path = folder.path().join("segments/00000001");
     let mut segment = fs::read(&path).expect("the segment is read");
     let offset_of = |body: &[u8]| {
-        segment.windows(64).position(|bytes| *bytes == body[..64]).expect("the chunk is stored")
+        segment
+            .windows(64)
+            .position(|bytes| *bytes == body[..64])
+            .expect("the chunk is stored")
     };
     let [first, second, third] = [0, 1, 2].map(|index| offset_of(&bodies[index]));
     // Flip one bit in the first chunk, and overwrite the second with the intact record of another chunk.
@@ -103,7 +122,10 @@ fn chunks_corrupted_after_verification_are_not_returned() {
     fs::write(&path, segment).expect("the file is written");
     for id in &ids[..2] {
         assert_eq!(store.try_get(id), None);
-        assert_eq!(store.get(id).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            store.get(id).expect_err("the chunk is damaged").kind(),
+            ErrorKind::Corrupt
+        );
     }
     assert!(cached(2).expect("the data is in memory") == bodies[2]);
 }
@@ -118,7 +140,9 @@ fn rejects_an_unknown_format_version() {
     let crc = crc32c::crc32c(&bytes[..124]);
     bytes[124..].copy_from_slice(&crc.to_le_bytes());
     fs::write(&path, bytes).expect("the file is written");
-    let error = LogStore::open(folder.path(), SMALL, &log_deps()).err().expect("the call is rejected");
+    let error = LogStore::open(folder.path(), SMALL, &log_deps())
+        .err()
+        .expect("the call is rejected");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
 }
 
@@ -130,25 +154,45 @@ fn corrupt_chunk_is_detected_and_repaired_by_a_put() {
     let bad = ChunkId::from_body(&noise(70, 10_000));
     let body = noise(70, 10_000);
     flip_bit(folder.path(), &body[..64], 5000);
-    assert_eq!(store.get(&bad).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        store.get(&bad).expect_err("the chunk is damaged").kind(),
+        ErrorKind::Corrupt
+    );
     assert_eq!(store.try_get(&bad), None, "damaged");
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.chunks, scrubbed.damaged.as_slice()), (149, &[bad][..]));
+    assert_eq!(
+        (scrubbed.chunks, scrubbed.damaged.as_slice()),
+        (149, &[bad][..])
+    );
     let again = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
     assert_eq!(again.damaged, [bad], "it is still damaged");
-    assert_eq!(store.get(&bad).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        store.get(&bad).expect_err("the chunk is damaged").kind(),
+        ErrorKind::Corrupt
+    );
     assert_eq!(store.missing(&[bad]).expect("store is readable"), [bad]);
     let digest = store.digest().expect("the index is readable");
     store.rebuild().expect("the index is rebuilt");
     assert_eq!(store.digest().expect("the index is readable"), digest);
-    assert_eq!(store.get(&bad).expect_err("the chunk is damaged").kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        store.get(&bad).expect_err("the chunk is damaged").kind(),
+        ErrorKind::Corrupt
+    );
     assert!(matches!(
-        store.put(&store.lease(), &bad, &body).expect("the content is stored"),
+        store
+            .put(&store.lease(), &bad, &body)
+            .expect("the content is stored"),
         PutOutcome::New { .. }
     ));
     let check = |store: &Arc<LogStore>| {
         assert_eq!(store.get(&bad).expect("the chunk is repaired"), body);
-        assert!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged.is_empty());
+        assert!(
+            store
+                .scrub(&mut |_| ())
+                .expect("the store can be scrubbed")
+                .damaged
+                .is_empty()
+        );
         assert_eq!(store.stats().expect("the store is readable").quarantined, 0);
     };
     check(&store);
@@ -167,7 +211,9 @@ fn damaged_manifest_page_does_not_stop_gc() {
     let mut page = None;
     for (file, chunks) in [("long", 100), ("short", 3)] {
         let mut manifest = Manifest::default();
-        (0..chunks).for_each(|i| manifest.push(put(&store, &noise(i, 300 + chunks as usize)), 300 + chunks));
+        (0..chunks).for_each(|i| {
+            manifest.push(put(&store, &noise(i, 300 + chunks as usize)), 300 + chunks)
+        });
         let root = manifest.to_root(|id, bytes| {
             page = Some((id, bytes.to_vec()));
             store.put(&store.lease(), &id, bytes).map(drop)
@@ -185,7 +231,11 @@ fn damaged_manifest_page_does_not_stop_gc() {
             draft: false,
         };
         let name = Name::new(file).expect("the name is valid");
-        let ops = vec![Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) }];
+        let ops = vec![Op::Create {
+            parent: NodeId::ROOT,
+            name,
+            node: Box::new(node),
+        }];
         catalog
             .commit(Commit {
                 at: Timestamp(1),
@@ -199,18 +249,31 @@ fn damaged_manifest_page_does_not_stop_gc() {
     let (id, bytes) = page.expect("the long file has one");
     flip_bit(folder.path(), &noise(99, 400)[..64], 0);
     assert_eq!(
-        store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged,
         [ChunkId::from_body(&noise(99, 400))]
     );
     let collect = || store.collect(|mark| catalog.mark(&*store, |id| mark(id)), &mut |_| ());
-    assert_eq!(collect().expect("the garbage is collected").chunks, 0, "damaged bodies are not pages");
+    assert_eq!(
+        collect().expect("the garbage is collected").chunks,
+        0,
+        "damaged bodies are not pages"
+    );
     store.checkpoint().expect("the index is written");
     // Damage the page's payload. Find it through the id in the preceding header, which works whether or not
     // the payload is compressed.
     flip_bit(folder.path(), &id.0, 60);
-    assert!(collect().is_err(), "damage that no scrub has confirmed may be in memory only");
+    assert!(
+        collect().is_err(),
+        "damage that no scrub has confirmed may be in memory only"
+    );
     assert_eq!(
-        store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged,
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged,
         [ChunkId::from_body(&noise(99, 400)), id]
     );
     let collected = collect().expect("the garbage is collected");
@@ -220,15 +283,29 @@ fn damaged_manifest_page_does_not_stop_gc() {
         "chunks of an unreadable page may be in use"
     );
     trace.fail(IoOperation::Read, 0, 1, 5);
-    assert_eq!(collect().expect("an unreadable disk does not stop it either").unreadable_pages, 1);
+    assert_eq!(
+        collect()
+            .expect("an unreadable disk does not stop it either")
+            .unreadable_pages,
+        1
+    );
     trace.clear_faults();
     // Undo the damage, as if it had been caused by a bad cable.
     flip_bit(folder.path(), &id.0, 60);
     flip_bit(folder.path(), &noise(99, 400)[1..64], -1);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, []);
+    assert_eq!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged,
+        []
+    );
     let collected = collect().expect("the garbage is collected");
     assert_eq!((collected.chunks, collected.unreadable_pages), (0, 0));
-    assert!((0..100).all(|i| store.get(&ChunkId::from_body(&noise(i, 400))).is_ok()), "the file is readable");
+    assert!(
+        (0..100).all(|i| store.get(&ChunkId::from_body(&noise(i, 400))).is_ok()),
+        "the file is readable"
+    );
     assert_eq!(store.get(&id).expect("the chunk is repaired"), bytes);
 }
 
@@ -240,14 +317,28 @@ fn scrub_rewrites_a_chunk_with_a_damaged_header() {
     let digest = store.digest().expect("the index is readable");
     flip_bit(folder.path(), &noise(70, 10_000)[..64], -60);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.chunks, scrubbed.damaged.len(), scrubbed.damaged_records), (150, 0, 1));
-    assert_ne!(store.digest().expect("the index is readable"), digest, "the chunk has moved");
+    assert_eq!(
+        (
+            scrubbed.chunks,
+            scrubbed.damaged.len(),
+            scrubbed.damaged_records
+        ),
+        (150, 0, 1)
+    );
+    assert_ne!(
+        store.digest().expect("the index is readable"),
+        digest,
+        "the chunk has moved"
+    );
     store.close().expect("the store is closed");
     drop(store);
     fs::remove_dir_all(folder.path().join("index")).expect("the folder is deleted");
     let store = open(folder.path());
     for i in 0..150 {
-        assert!(store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(), "chunk {i}");
+        assert!(
+            store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(),
+            "chunk {i}"
+        );
         assert_eq!(value(&store, &format!("nkey{i:04}")), Some(noise(i, 200)));
     }
 }
@@ -263,7 +354,11 @@ fn damaged_header_loses_only_its_own_record() {
     fs::remove_dir_all(folder.path().join("index")).expect("the folder is deleted");
     let store = open(folder.path());
     for i in 0..150 {
-        assert_eq!(store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(), i != 70, "chunk {i}");
+        assert_eq!(
+            store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(),
+            i != 70,
+            "chunk {i}"
+        );
         assert_eq!(value(&store, &format!("nkey{i:04}")), Some(noise(i, 200)));
     }
 }
@@ -271,9 +366,16 @@ fn damaged_header_loses_only_its_own_record() {
 #[test]
 fn encrypted_store_needs_its_key_and_leaks_no_plaintext() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let settings = LogSettings { segment_bytes: 8 << 20, ..SMALL };
+    let settings = LogSettings {
+        segment_bytes: 8 << 20,
+        ..SMALL
+    };
     let open_with_key = |key: Option<[u8; 32]>| {
-        LogStore::open(folder.path(), settings, &larder_store::log::LogDeps { key, ..log_deps() })
+        LogStore::open(
+            folder.path(),
+            settings,
+            &larder_store::log::LogDeps { key, ..log_deps() },
+        )
     };
     let store = open_with_key(Some([1; 32])).expect("the store opens");
     let text = b"the quick brown fox ".repeat(1000);
@@ -283,9 +385,20 @@ fn encrypted_store_needs_its_key_and_leaks_no_plaintext() {
     set(&store, "xlong", Some(&b"long secret ".repeat(1000)));
     drop(store);
     for wrong in [None, Some([2; 32])] {
-        assert_eq!(open_with_key(wrong).err().expect("the call is rejected").kind(), ErrorKind::Denied);
+        assert_eq!(
+            open_with_key(wrong)
+                .err()
+                .expect("the call is rejected")
+                .kind(),
+            ErrorKind::Denied
+        );
     }
-    for needle in [&b"quick brown"[..], b"plain secret", b"long secret", &noise(3, 10_000)[..32]] {
+    for needle in [
+        &b"quick brown"[..],
+        b"plain secret",
+        b"long secret",
+        &noise(3, 10_000)[..32],
+    ] {
         for file in files(folder.path()) {
             let bytes = fs::read(&file).expect("the file is read");
             let is_visible = bytes.windows(needle.len()).any(|window| window == needle);
@@ -296,15 +409,27 @@ fn encrypted_store_needs_its_key_and_leaks_no_plaintext() {
     let store = open_with_key(Some([1; 32])).expect("the store opens");
     assert_eq!(store.get(&id).expect("chunk exists"), text);
     assert_eq!(value(&store, "xlong"), Some(b"long secret ".repeat(1000)));
-    assert_eq!(value(&store, "nsecret").as_deref(), Some(&b"plain secret"[..]));
-    assert!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged.is_empty());
+    assert_eq!(
+        value(&store, "nsecret").as_deref(),
+        Some(&b"plain secret"[..])
+    );
+    assert!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged
+            .is_empty()
+    );
 }
 
 /// Returns a store whose index does not fit into its cache.
 fn open_with_large_index(folder: &Path) -> Arc<LogStore> {
     // Use a small cache, so that reads hit the files. Prevent further checkpoints, because the merge after a
     // checkpoint would replace the files.
-    let settings = LogSettings { index_cache_bytes: 256 << 10, ..MANUAL_CHECKPOINTS };
+    let settings = LogSettings {
+        index_cache_bytes: 256 << 10,
+        ..MANUAL_CHECKPOINTS
+    };
     let store = LogStore::open(folder, settings, &log_deps()).expect("the store opens");
     for i in 0..20_000u64 {
         set(&store, &format!("nkey{i:05}"), Some(&noise(i, 200)));
@@ -323,12 +448,19 @@ fn index_that_fails_while_in_use_is_rebuilt() {
         let key = format!("nkey{i:05}");
         let mut found = store.kv().get(key.as_bytes());
         while let Err(error) = found {
-            assert!(matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unavailable), "{error}");
+            assert!(
+                matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unavailable),
+                "{error}"
+            );
             failed += 1;
             std::thread::yield_now();
             found = store.kv().get(key.as_bytes());
         }
-        assert_eq!(found.expect("the loop ended with a value"), Some(noise(i, 200)), "{key}");
+        assert_eq!(
+            found.expect("the loop ended with a value"),
+            Some(noise(i, 200)),
+            "{key}"
+        );
     }
     assert!(failed > 0, "the files were read");
 }
@@ -349,7 +481,10 @@ fn failed_index_is_rebuilt_by_the_next_start() {
         },
         &mut |_| (),
     );
-    assert_eq!(collected.expect_err("the files were read").kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        collected.expect_err("the files were read").kind(),
+        ErrorKind::Corrupt
+    );
     drop(store);
     // The files look intact again, but the store may have written to the index while they were damaged.
     let files_remain = restore_index(&good);
@@ -365,20 +500,36 @@ fn a_damaged_attribute_is_listed_and_can_be_replaced() {
     let catalog = KvCatalog::open(store.kv(), Timestamp(0), (0, 0)).expect("the catalog opens");
     let set = |name: &[u8], value: &[u8]| {
         let mode = XattrMode::Any;
-        let op = Op::SetXattr { node: NodeId::ROOT, name: name.to_vec(), value: Some(value.to_vec()), mode };
+        let op = Op::SetXattr {
+            node: NodeId::ROOT,
+            name: name.to_vec(),
+            value: Some(value.to_vec()),
+            mode,
+        };
         let durability = Durability::Process;
-        let commit =
-            Commit { at: Timestamp(1), op_id: None, preconditions: Vec::new(), ops: vec![op], durability };
+        let commit = Commit {
+            at: Timestamp(1),
+            op_id: None,
+            preconditions: Vec::new(),
+            ops: vec![op],
+            durability,
+        };
         catalog.commit(commit).expect("the attribute is set");
     };
-    let read = || catalog.xattr(NodeId::ROOT, b"user.a").map_err(|error| error.kind());
+    let read = || {
+        catalog
+            .xattr(NodeId::ROOT, b"user.a")
+            .map_err(|error| error.kind())
+    };
     // Values this long are stored outside the index.
     let long = noise(1, 5000);
     set(b"user.a", &long);
     set(b"user.b", b"short");
     flip_bit(folder.path(), &long[..64], 4000);
     assert_eq!(read(), Err(ErrorKind::Corrupt));
-    let names = catalog.xattrs(NodeId::ROOT).expect("the names are readable");
+    let names = catalog
+        .xattrs(NodeId::ROOT)
+        .expect("the names are readable");
     assert_eq!(names, [b"user.a", b"user.b"]);
     set(b"user.a", b"new");
     assert_eq!(read(), Ok(b"new".to_vec()));
@@ -391,11 +542,29 @@ fn damaged_chunks_are_not_returned_in_compressed_form() {
     let pattern = noise(1, 1000);
     let body = pattern.repeat(20);
     let [id, plain] = [&body, &noise(2, 20_000)].map(|body| put(&store, body));
-    assert_eq!([id, plain].map(|id| store.is_compressed(&id)), [true, false]);
-    assert_eq!(store.get_compressed(&plain).expect("the store is readable"), None);
-    let compressed = store.get_compressed(&id).expect("the store is readable").expect("it is compressed");
-    assert!(larder_store::compression::decompress(&compressed, body.len()).expect("it is valid") == body);
+    assert_eq!(
+        [id, plain].map(|id| store.is_compressed(&id)),
+        [true, false]
+    );
+    assert_eq!(
+        store.get_compressed(&plain).expect("the store is readable"),
+        None
+    );
+    let compressed = store
+        .get_compressed(&id)
+        .expect("the store is readable")
+        .expect("it is compressed");
+    assert!(
+        larder_store::compression::decompress(&compressed, body.len()).expect("it is valid")
+            == body
+    );
     // zstd does not notice a damaged literal.
     flip_bit(folder.path(), &pattern[..64], 10);
-    assert_eq!(store.get_compressed(&id).expect_err("the hash differs").kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        store
+            .get_compressed(&id)
+            .expect_err("the hash differs")
+            .kind(),
+        ErrorKind::Corrupt
+    );
 }

@@ -19,8 +19,14 @@ fn evict(store: &Arc<LogStore>, log_bytes: u64, lru: &LruClock, kept: &[ChunkId]
         kept.iter().for_each(mark);
         Ok(0)
     };
-    let target = EvictionTarget { log_bytes, available_bytes: 0 };
-    store.evict(target, lru, mark, &|| true).expect("the chunk is evicted").gc
+    let target = EvictionTarget {
+        log_bytes,
+        available_bytes: 0,
+    };
+    store
+        .evict(target, lru, mark, &|| true)
+        .expect("the chunk is evicted")
+        .gc
 }
 
 fn stored_chunks(store: &LogStore) -> Vec<u64> {
@@ -33,20 +39,39 @@ fn evicts_least_recently_used_chunks_down_to_the_target() {
     let store = open(folder.path());
     (0..200).for_each(|i| _ = put(&store, &body(i)));
     let full_size = store.log_bytes().expect("the length is known");
-    assert_eq!(full_size, store.stats().expect("the store is readable").log_bytes);
+    assert_eq!(
+        full_size,
+        store.stats().expect("the store is readable").log_bytes
+    );
     let lru = LruClock::default();
     // Use the oldest chunks again. The other chunks have no recorded use.
     (0..20).for_each(|i| lru.touch(&id(i)));
-    assert_eq!(evict(&store, full_size, &lru, &[]).chunks, 0, "the log is small enough");
+    assert_eq!(
+        evict(&store, full_size, &lru, &[]).chunks,
+        0,
+        "the log is small enough"
+    );
     let stats = evict(&store, full_size / 2, &lru, &[]);
-    assert!(store.log_bytes().expect("the length is known") <= full_size / 2, "{stats:?}");
-    let remaining = stored_chunks(&store);
-    assert!(remaining.starts_with(&(0..20).collect::<Vec<_>>()), "{remaining:?}");
     assert!(
-        remaining[20..].windows(2).all(|pair| pair[0] + 1 == pair[1]) && remaining.ends_with(&[199]),
+        store.log_bytes().expect("the length is known") <= full_size / 2,
+        "{stats:?}"
+    );
+    let remaining = stored_chunks(&store);
+    assert!(
+        remaining.starts_with(&(0..20).collect::<Vec<_>>()),
         "{remaining:?}"
     );
-    assert!(remaining.len() >= 60, "no more than necessary is evicted: {remaining:?}");
+    assert!(
+        remaining[20..]
+            .windows(2)
+            .all(|pair| pair[0] + 1 == pair[1])
+            && remaining.ends_with(&[199]),
+        "{remaining:?}"
+    );
+    assert!(
+        remaining.len() >= 60,
+        "no more than necessary is evicted: {remaining:?}"
+    );
     let digest = store.digest().expect("the index is readable");
     store.rebuild().expect("the index is rebuilt");
     assert_eq!(store.digest().expect("the index is readable"), digest);
@@ -59,25 +84,45 @@ fn marked_leased_and_newly_used_chunks_are_not_evicted() {
     (0..100).for_each(|i| _ = put(&store, &body(i)));
     let lru = LruClock::default();
     let lease = store.lease();
-    store.put(&lease, &id(1), &body(1)).expect("chunk is stored");
+    store
+        .put(&lease, &id(1), &body(1))
+        .expect("chunk is stored");
     let kept = [id(0)];
     let mark = |mark: larder_store::log::MarkFn<'_>| {
         kept.iter().for_each(mark);
         Ok(0)
     };
     let evict_all = EvictionTarget::default();
-    store.evict(evict_all, &lru, mark, &|| true).expect("the chunk is evicted");
+    store
+        .evict(evict_all, &lru, mark, &|| true)
+        .expect("the chunk is evicted");
     assert_eq!(stored_chunks(&store), [0, 1]);
-    let failed = store.evict(evict_all, &lru, |_| Err(larder_core::Error::corrupt("a page")), &|| true);
-    assert_eq!(failed.expect_err("the mark failed").kind(), ErrorKind::Corrupt);
-    let with_unreadable_page = store.evict(evict_all, &lru, |_| Ok(1), &|| true).expect("nothing to do");
-    assert_eq!((with_unreadable_page.gc.chunks, stored_chunks(&store)), (0, vec![0, 1]));
+    let failed = store.evict(
+        evict_all,
+        &lru,
+        |_| Err(larder_core::Error::corrupt("a page")),
+        &|| true,
+    );
+    assert_eq!(
+        failed.expect_err("the mark failed").kind(),
+        ErrorKind::Corrupt
+    );
+    let with_unreadable_page = store
+        .evict(evict_all, &lru, |_| Ok(1), &|| true)
+        .expect("nothing to do");
+    assert_eq!(
+        (with_unreadable_page.gc.chunks, stored_chunks(&store)),
+        (0, vec![0, 1])
+    );
 }
 
 #[test]
 fn an_empty_mirror_reserves_no_disk_space() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let settings = LogSettings { is_cache: true, ..SMALL };
+    let settings = LogSettings {
+        is_cache: true,
+        ..SMALL
+    };
     let store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     let reserve = folder.path().join("reserve");
     set(&store, "name", Some(b"value"));

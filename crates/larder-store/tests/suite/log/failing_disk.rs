@@ -11,7 +11,10 @@ const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
 
 fn batch(i: u64) -> WriteBatch {
-    WriteBatch { edits: vec![(format!("nkey{i:04}").into_bytes(), Some(noise(i, 300)))], changes: Vec::new() }
+    WriteBatch {
+        edits: vec![(format!("nkey{i:04}").into_bytes(), Some(noise(i, 300)))],
+        changes: Vec::new(),
+    }
 }
 
 #[test]
@@ -20,7 +23,11 @@ fn full_disk_rejects_writes_and_recovers() {
     let (store, trace) = open_with_trace(folder.path());
     let mut outcomes = Vec::new();
     for i in 0..300 {
-        let action = if i % 7 == 3 { IoOperation::Create } else { IoOperation::Write };
+        let action = if i % 7 == 3 {
+            IoOperation::Create
+        } else {
+            IoOperation::Write
+        };
         let reject = i % 3 == 1;
         let body = noise(i, 9000);
         if reject {
@@ -29,17 +36,38 @@ fn full_disk_rejects_writes_and_recovers() {
         let stored = store.put(&store.lease(), &ChunkId::from_body(&body), &body);
         let applied = store.kv().apply(batch(i));
         trace.clear_faults();
-        let rejected = stored.as_ref().err().or(applied.as_ref().err()).map(|e| e.kind());
-        assert!(rejected.is_none_or(|kind| reject && kind == ErrorKind::NoSpace), "{rejected:?}");
+        let rejected = stored
+            .as_ref()
+            .err()
+            .or(applied.as_ref().err())
+            .map(|e| e.kind());
+        assert!(
+            rejected.is_none_or(|kind| reject && kind == ErrorKind::NoSpace),
+            "{rejected:?}"
+        );
         outcomes.push((stored.is_ok(), applied.is_ok()));
     }
     assert!(outcomes.iter().any(|k| !k.0));
     let check = |store: &Arc<LogStore>| {
         for (i, (stored, applied)) in (0..).zip(&outcomes) {
-            assert_eq!(store.get(&ChunkId::from_body(&noise(i, 9000))).is_ok(), *stored, "chunk {i}");
-            assert_eq!(value(store, &format!("nkey{i:04}")).is_some(), *applied, "batch {i}");
+            assert_eq!(
+                store.get(&ChunkId::from_body(&noise(i, 9000))).is_ok(),
+                *stored,
+                "chunk {i}"
+            );
+            assert_eq!(
+                value(store, &format!("nkey{i:04}")).is_some(),
+                *applied,
+                "batch {i}"
+            );
         }
-        assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged_records, 0);
+        assert_eq!(
+            store
+                .scrub(&mut |_| ())
+                .expect("the store can be scrubbed")
+                .damaged_records,
+            0
+        );
     };
     check(&store);
     drop(store);
@@ -53,7 +81,14 @@ fn failed_write_changes_nothing_and_the_next_succeeds() {
     let (store, trace) = open_with_trace(folder.path());
     store.kv().apply(batch(1)).expect("the change is committed");
     trace.fail(IoOperation::Write, 0, 1, EIO);
-    assert_eq!(store.kv().apply(batch(2)).expect_err("the write fails").kind(), ErrorKind::Unavailable);
+    assert_eq!(
+        store
+            .kv()
+            .apply(batch(2))
+            .expect_err("the write fails")
+            .kind(),
+        ErrorKind::Unavailable
+    );
     assert_eq!(value(&store, "nkey0002"), None);
     store.kv().apply(batch(3)).expect("the change is committed");
     assert_eq!(value(&store, "nkey0003"), Some(noise(3, 300)));
@@ -66,8 +101,11 @@ fn store_is_unavailable_without_its_data_directory() {
     let store = LogStore::open(&dir, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     let write = |i| {
         let body = noise(i, 9000);
-        let stored = store.put(&store.lease(), &ChunkId::from_body(&body), &body).map(drop);
-        [stored, store.kv().apply(batch(i)).map(drop)].map(|outcome| outcome.map_err(|error| error.kind()))
+        let stored = store
+            .put(&store.lease(), &ChunkId::from_body(&body), &body)
+            .map(drop);
+        [stored, store.kv().apply(batch(i)).map(drop)]
+            .map(|outcome| outcome.map_err(|error| error.kind()))
     };
     assert_eq!(write(0), [Ok(()); 2]);
     std::fs::rename(&dir, &aside).expect("the folder is moved");
@@ -89,10 +127,20 @@ fn failed_sync_stops_writes_until_the_store_is_reopened() {
     let position = store.kv().apply(batch(1)).expect("the change is committed");
     trace.fail(IoOperation::Sync, 0, 1, EIO);
     assert!(store.kv().wait_durable(position).is_err());
-    assert!(store.kv().wait_durable(position).is_err(), "a second try must not claim success");
-    let rejected = store.kv().apply(batch(2)).expect_err("the content of the disk is uncertain");
+    assert!(
+        store.kv().wait_durable(position).is_err(),
+        "a second try must not claim success"
+    );
+    let rejected = store
+        .kv()
+        .apply(batch(2))
+        .expect_err("the content of the disk is uncertain");
     assert_eq!(rejected.kind(), ErrorKind::Unavailable);
-    assert_eq!(value(&store, "nkey0001"), Some(noise(1, 300)), "reads continue");
+    assert_eq!(
+        value(&store, "nkey0001"),
+        Some(noise(1, 300)),
+        "reads continue"
+    );
     drop(store);
     let store = open(folder.path());
     assert_eq!(value(&store, "nkey0001"), Some(noise(1, 300)));
@@ -110,21 +158,33 @@ fn read_errors_never_return_wrong_bytes() {
     let (store, trace) = open_with_trace(folder.path());
     trace.fail(IoOperation::Read, 0, 1, EIO);
     assert!(store.get(&id).is_err());
-    assert_eq!(store.get(&id).expect("the chunk is readable again"), noise(1, 5000));
+    assert_eq!(
+        store.get(&id).expect("the chunk is readable again"),
+        noise(1, 5000)
+    );
 }
 
 #[test]
 fn failed_checkpoints_lose_nothing() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let trace = Arc::new(IoTrace::default());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
     // Prevent background checkpoints, which could leave the failing checkpoints with nothing to write.
     let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     for i in 0..200 {
         store.kv().apply(batch(i)).expect("the change is committed");
     }
     trace.fail(IoOperation::Create, 0, 3, ENOSPC);
-    assert_eq!(store.checkpoint().expect_err("the superblock cannot be written").kind(), ErrorKind::NoSpace);
+    assert_eq!(
+        store
+            .checkpoint()
+            .expect_err("the superblock cannot be written")
+            .kind(),
+        ErrorKind::NoSpace
+    );
     assert!((0..200).all(|i| value(&store, &format!("nkey{i:04}")) == Some(noise(i, 300))));
     trace.clear_faults();
     store.checkpoint().expect("the index is written");
@@ -139,8 +199,11 @@ fn format_upgrade_works_on_a_full_disk() {
     let folder = scratch();
     let (store, trace) = open_with_trace(folder.path());
     set(&store, "nkey", Some(b"known to earlier programs"));
-    store.checkpoint().expect("the index is written and the reserve is created");
-    let version = || std::fs::read(folder.path().join("superblock")).expect("the superblock is read")[8];
+    store
+        .checkpoint()
+        .expect("the index is written and the reserve is created");
+    let version =
+        || std::fs::read(folder.path().join("superblock")).expect("the superblock is read")[8];
     assert_eq!(version(), 1);
     trace.fail(IoOperation::Write, 0, 1, ENOSPC);
     set(&store, "znew", Some(b"unknown to earlier programs"));
@@ -148,7 +211,11 @@ fn format_upgrade_works_on_a_full_disk() {
     let text = b"compressed, which earlier programs cannot read\n".repeat(1000);
     trace.fail(IoOperation::Write, 0, 1, ENOSPC);
     set(&store, "nkey", Some(&text));
-    assert_eq!(version(), 2, "the reserve is used up, so the value is stored uncompressed");
+    assert_eq!(
+        version(),
+        2,
+        "the reserve is used up, so the value is stored uncompressed"
+    );
     set(&store, "nkey", Some(&text));
     assert_eq!(version(), 3);
 }
@@ -169,7 +236,10 @@ fn failed_sync_ends_the_log_before_the_first_lost_commit() {
     let path = folder.path().join("segments/00000001");
     let mut bytes = std::fs::read(&path).expect("the segment is read");
     let lost = noise(2, 300);
-    let at = bytes.windows(lost.len()).position(|window| window == lost).expect("commit 2 is in the segment");
+    let at = bytes
+        .windows(lost.len())
+        .position(|window| window == lost)
+        .expect("commit 2 is in the segment");
     bytes[at..at + lost.len()].fill(0);
     std::fs::write(&path, bytes).expect("the file is written");
     for start in 0..2 {
@@ -190,13 +260,18 @@ fn gc_after_a_failed_checkpoint_loses_no_change() {
     let dir = folder.path().join("store");
     let killed = folder.path().join("killed");
     let trace = Arc::new(IoTrace::default());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
     let store = LogStore::open(&dir, MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     set(&store, "nkey", Some(b"deleted later"));
     store.checkpoint().expect("the index is written");
     set(&store, "nother", Some(b"kept"));
     trace.fail(IoOperation::Create, 0, 3, ENOSPC);
-    store.checkpoint().expect_err("the superblock cannot be written");
+    store
+        .checkpoint()
+        .expect_err("the superblock cannot be written");
     trace.clear_faults();
     // This deletion is newer than the frozen memtable that the next checkpoint writes, and is in the only
     // segment that gets compacted.
@@ -206,7 +281,10 @@ fn gc_after_a_failed_checkpoint_loses_no_change() {
     copy_dir(&dir, &killed);
     let store = open(&killed);
     assert!(!store.was_rebuilt());
-    assert_eq!((value(&store, "nkey"), value(&store, "nother")), (None, Some(b"kept".to_vec())));
+    assert_eq!(
+        (value(&store, "nkey"), value(&store, "nother")),
+        (None, Some(b"kept".to_vec()))
+    );
 }
 
 #[test]
@@ -215,7 +293,10 @@ fn an_index_that_is_ahead_of_the_superblock_is_used() {
     let dir = folder.path().join("store");
     let after_power_cut = folder.path().join("cut");
     let trace = Arc::new(IoTrace::default());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
     let store = LogStore::open(&dir, MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     set(&store, "nchanged", Some(b"before"));
     set(&store, "ndeleted", Some(b"before"));
@@ -223,12 +304,21 @@ fn an_index_that_is_ahead_of_the_superblock_is_used() {
     set(&store, "nchanged", Some(b"after"));
     set(&store, "ndeleted", None);
     trace.fail(IoOperation::Create, 0, 3, ENOSPC);
-    store.checkpoint().expect_err("the superblock cannot be written");
+    store
+        .checkpoint()
+        .expect_err("the superblock cannot be written");
     copy_dir(&dir, &after_power_cut);
-    let store = LogStore::open(&after_power_cut, MANUAL_CHECKPOINTS, &log_deps_for_boot("second boot"))
-        .expect("the store opens");
+    let store = LogStore::open(
+        &after_power_cut,
+        MANUAL_CHECKPOINTS,
+        &log_deps_for_boot("second boot"),
+    )
+    .expect("the store opens");
     assert!(!store.was_rebuilt());
-    assert_eq!((value(&store, "nchanged"), value(&store, "ndeleted")), (Some(b"after".to_vec()), None));
+    assert_eq!(
+        (value(&store, "nchanged"), value(&store, "ndeleted")),
+        (Some(b"after".to_vec()), None)
+    );
 }
 
 fn collect(store: &Arc<LogStore>, alive: &[ChunkId]) -> u64 {
@@ -236,7 +326,10 @@ fn collect(store: &Arc<LogStore>, alive: &[ChunkId]) -> u64 {
         alive.iter().for_each(mark);
         Ok(0)
     };
-    store.collect(mark, &mut |_| ()).expect("unreadable chunks do not stop a collection").segments
+    store
+        .collect(mark, &mut |_| ())
+        .expect("unreadable chunks do not stop a collection")
+        .segments
 }
 
 #[test]
@@ -247,15 +340,35 @@ fn temporarily_unreadable_body_is_not_lost() {
     // The second read of a scrub is the first chunk body.
     trace.fail(IoOperation::Read, 1, 1, EIO);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.damaged.as_slice(), scrubbed.unreadable, scrubbed.chunks), (&ids[..1], 0, 299));
+    assert_eq!(
+        (
+            scrubbed.damaged.as_slice(),
+            scrubbed.unreadable,
+            scrubbed.chunks
+        ),
+        (&ids[..1], 0, 299)
+    );
     assert_eq!(store.missing(&ids).expect("store is readable"), &ids[..1]);
-    assert_eq!(store.get(&ids[0]).expect("the chunk is readable again"), noise(0, 9000));
+    assert_eq!(
+        store.get(&ids[0]).expect("the chunk is readable again"),
+        noise(0, 9000)
+    );
     let alive: Vec<ChunkId> = ids.iter().step_by(10).copied().collect();
     trace.fail(IoOperation::Read, 0, u64::MAX, EIO);
-    assert_eq!(collect(&store, &alive), 0, "a segment that cannot be read stays");
+    assert_eq!(
+        collect(&store, &alive),
+        0,
+        "a segment that cannot be read stays"
+    );
     trace.clear_faults();
     assert!(collect(&store, &alive) > 0);
-    assert!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged.is_empty());
+    assert!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged
+            .is_empty()
+    );
     assert_eq!(store.stats().expect("the store is readable").quarantined, 0);
     for (i, id) in (0..300).step_by(10).zip(&alive) {
         assert_eq!(store.get(id).expect("the chunk is kept"), noise(i, 9000));
@@ -268,8 +381,20 @@ fn scrub_restores_quarantined_chunks_that_are_readable_again() {
     let (store, trace) = open_with_trace(folder.path());
     let id = put(&store, &noise(1, 9000));
     trace.fail(IoOperation::Read, 1, 1, EIO);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, [id]);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged, []);
+    assert_eq!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged,
+        [id]
+    );
+    assert_eq!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged,
+        []
+    );
     assert_eq!(store.stats().expect("the store is readable").quarantined, 0);
     assert_eq!(store.missing(&[id]).expect("store is readable"), []);
 }
@@ -305,11 +430,19 @@ fn rebuild_skips_unreadable_blocks_but_fails_on_a_dead_disk() {
         // Fail four reads, because one bad block is read with read-ahead, then on its own, and twice more
         // during the search for the next header.
         trace.fail(IoOperation::Read, successful_reads, 4, EIO);
-        let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
-        let store = LogStore::open(&dir, SMALL, &deps).expect("the store opens in spite of one bad block");
+        let deps = LogDeps {
+            trace: Some(trace.clone()),
+            ..log_deps()
+        };
+        let store =
+            LogStore::open(&dir, SMALL, &deps).expect("the store opens in spite of one bad block");
         trace.clear_faults();
-        let chunks = (0..150).filter(|i| store.get(&ChunkId::from_body(&noise(*i, 10_000))).is_err()).count();
-        let batches = (0..150).filter(|i| value(&store, &format!("nkey{i:04}")).is_none()).count();
+        let chunks = (0..150)
+            .filter(|i| store.get(&ChunkId::from_body(&noise(*i, 10_000))).is_err())
+            .count();
+        let batches = (0..150)
+            .filter(|i| value(&store, &format!("nkey{i:04}")).is_none())
+            .count();
         assert!(
             (1..4).contains(&(chunks + batches)),
             "{successful_reads}: {chunks} chunks, {batches} batches"
@@ -317,6 +450,16 @@ fn rebuild_skips_unreadable_blocks_but_fails_on_a_dead_disk() {
     }
     let trace = Arc::new(IoTrace::default());
     trace.fail(IoOperation::Read, 10, u64::MAX, EIO);
-    let opened = LogStore::open(&intact, SMALL, &LogDeps { trace: Some(trace), ..log_deps() });
-    assert_eq!(opened.err().expect("most of the log is missing").kind(), ErrorKind::Unavailable);
+    let opened = LogStore::open(
+        &intact,
+        SMALL,
+        &LogDeps {
+            trace: Some(trace),
+            ..log_deps()
+        },
+    );
+    assert_eq!(
+        opened.err().expect("most of the log is missing").kind(),
+        ErrorKind::Unavailable
+    );
 }

@@ -13,13 +13,19 @@ const EIO: i32 = 5;
 fn commit_changes(store: &Arc<LogStore>, numbers: std::ops::Range<u64>) {
     let changes = numbers.map(|n| CatalogChange::Content(NodeId(n))).collect();
     let edits = vec![(b"nkey".to_vec(), Some(noise(1, 500)))];
-    store.kv().apply(WriteBatch { edits, changes }).expect("the batch is applied");
+    store
+        .kv()
+        .apply(WriteBatch { edits, changes })
+        .expect("the batch is applied");
 }
 
 fn read_all(store: &Arc<LogStore>, mut cursor: Cursor, step: usize) -> (Vec<u64>, Cursor) {
     let mut seen = Vec::new();
     loop {
-        let (changes, next) = store.kv().changes(&cursor, step).expect("the feed reaches back");
+        let (changes, next) = store
+            .kv()
+            .changes(&cursor, step)
+            .expect("the feed reaches back");
         cursor = next;
         if changes.is_empty() {
             return (seen, cursor);
@@ -45,8 +51,16 @@ fn every_change_is_read_once_in_steps_of_any_size() {
     }
     let all: Vec<u64> = (0..next).collect();
     for step in [1, 2, 3, 1000, usize::MAX] {
-        assert_eq!(read_all(&store, begin.clone(), step).0, all, "steps of {step}");
-        assert_eq!(read_all(&store, Cursor::default(), step).0, all, "steps of {step}");
+        assert_eq!(
+            read_all(&store, begin.clone(), step).0,
+            all,
+            "steps of {step}"
+        );
+        assert_eq!(
+            read_all(&store, Cursor::default(), step).0,
+            all,
+            "steps of {step}"
+        );
     }
     let (_, end) = read_all(&store, begin.clone(), 10);
     commit_changes(&store, 7..9);
@@ -62,7 +76,10 @@ fn reading_resumes_in_the_middle_of_a_record() {
     let store = open(folder.path());
     let begin = store.kv().latest_cursor();
     commit_changes(&store, 0..9);
-    let (_, inside) = store.kv().changes(&begin, 4).expect("the feed reaches back");
+    let (_, inside) = store
+        .kv()
+        .changes(&begin, 4)
+        .expect("the feed reaches back");
     assert_eq!(read_all(&store, inside, usize::MAX).0, [4, 5, 6, 7, 8]);
 }
 
@@ -89,9 +106,15 @@ fn cursor_into_a_compacted_segment_is_a_conflict() {
         put(&store, &noise(i, 10_000));
     }
     let later_cursor = store.kv().latest_cursor();
-    store.collect(|_| Ok(0), &mut |_| ()).expect("the garbage is collected");
+    store
+        .collect(|_| Ok(0), &mut |_| ())
+        .expect("the garbage is collected");
     assert_eq!(
-        store.kv().changes(&begin, 10).expect_err("the segment was compacted").kind(),
+        store
+            .kv()
+            .changes(&begin, 10)
+            .expect_err("the segment was compacted")
+            .kind(),
         ErrorKind::Conflict
     );
     commit_changes(&store, 5..6);
@@ -102,7 +125,10 @@ fn cursor_into_a_compacted_segment_is_a_conflict() {
 fn very_old_cursor_is_a_conflict_after_a_restart() {
     let folder = scratch();
     // Each chunk fills a segment.
-    let settings = LogSettings { segment_bytes: 64 << 10, ..MANUAL_CHECKPOINTS };
+    let settings = LogSettings {
+        segment_bytes: 64 << 10,
+        ..MANUAL_CHECKPOINTS
+    };
     let open = || LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     let fill = |store: &LogStore, seeds: std::ops::Range<u64>| {
         seeds.for_each(|seed| _ = put(store, &noise(seed, 60_000)));
@@ -114,16 +140,28 @@ fn very_old_cursor_is_a_conflict_after_a_restart() {
     let later_cursor = store.kv().latest_cursor();
     fill(&store, 100..300);
     commit_changes(&store, 1..2);
-    assert_eq!(read_all(&store, begin.clone(), 10).0, [0, 1], "the positions are known");
+    assert_eq!(
+        read_all(&store, begin.clone(), 10).0,
+        [0, 1],
+        "the positions are known"
+    );
     drop(store);
     let store = open();
     fill(&store, 300..400);
     commit_changes(&store, 2..3);
     assert_eq!(
-        store.kv().changes(&begin, 10).expect_err("the scan would be too long").kind(),
+        store
+            .kv()
+            .changes(&begin, 10)
+            .expect_err("the scan would be too long")
+            .kind(),
         ErrorKind::Conflict
     );
-    assert_eq!(read_all(&store, later_cursor, 10).0, [1, 2], "only the log before the restart is scanned");
+    assert_eq!(
+        read_all(&store, later_cursor, 10).0,
+        [1, 2],
+        "only the log before the restart is scanned"
+    );
 }
 
 #[test]
@@ -140,14 +178,22 @@ fn cursor_to_commits_lost_in_a_power_cut_is_a_conflict() {
     let reopened =
         LogStore::open(&second, SMALL, &log_deps_for_boot("second boot")).expect("the store opens");
     assert_eq!(
-        reopened.kv().changes(&lost, 10).expect_err("the commits are lost").kind(),
+        reopened
+            .kv()
+            .changes(&lost, 10)
+            .expect_err("the commits are lost")
+            .kind(),
         ErrorKind::Conflict
     );
     for i in 0..50 {
         commit_changes(&reopened, i..i + 5);
     }
     assert_eq!(
-        reopened.kv().changes(&lost, 10).expect_err("the commits are lost").kind(),
+        reopened
+            .kv()
+            .changes(&lost, 10)
+            .expect_err("the commits are lost")
+            .kind(),
         ErrorKind::Conflict
     );
 }
@@ -157,7 +203,11 @@ fn malformed_cursors_are_invalid() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     assert_eq!(
-        store.kv().changes(&Cursor(vec![1, 2]), 10).expect_err("the cursor is malformed").kind(),
+        store
+            .kv()
+            .changes(&Cursor(vec![1, 2]), 10)
+            .expect_err("the cursor is malformed")
+            .kind(),
         ErrorKind::Invalid
     );
 }

@@ -21,15 +21,23 @@ pub const SMALL: LogSettings = LogSettings {
 
 /// Settings with which a store checkpoints only when the test requests it, so that its files can be copied
 /// while it is open.
-pub const MANUAL_CHECKPOINTS: LogSettings =
-    LogSettings { memtable_bytes: 1 << 30, checkpoint_log_bytes: 1 << 40, ..SMALL };
+pub const MANUAL_CHECKPOINTS: LogSettings = LogSettings {
+    memtable_bytes: 1 << 30,
+    checkpoint_log_bytes: 1 << 40,
+    ..SMALL
+};
 
 pub fn log_deps() -> LogDeps {
     log_deps_for_boot("first boot")
 }
 
 pub fn log_deps_for_boot(id: &str) -> LogDeps {
-    LogDeps { boot_id: id.into(), random: |bytes| bytes.fill(7), key: None, trace: None }
+    LogDeps {
+        boot_id: id.into(),
+        random: |bytes| bytes.fill(7),
+        key: None,
+        trace: None,
+    }
 }
 
 pub fn open(folder: &Path) -> Arc<LogStore> {
@@ -38,8 +46,14 @@ pub fn open(folder: &Path) -> Arc<LogStore> {
 
 pub fn open_with_trace(folder: &Path) -> (Arc<LogStore>, Arc<IoTrace>) {
     let trace = Arc::new(IoTrace::default());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
-    (LogStore::open(folder, SMALL, &deps).expect("the store opens"), trace)
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
+    (
+        LogStore::open(folder, SMALL, &deps).expect("the store opens"),
+        trace,
+    )
 }
 
 /// Returns incompressible bytes that depend only on the seed.
@@ -55,13 +69,24 @@ pub fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder)
         .expect("the folder is listed")
         .map(|entry| entry.expect("the entry is readable").path());
-    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+    entries
+        .flat_map(|path| {
+            if path.is_dir() {
+                files(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .collect()
 }
 
 /// Returns the index files that contain entries, largest first.
 pub fn index_files(folder: &Path) -> Vec<PathBuf> {
     let mut found = files(&folder.join("index"));
-    found.retain(|path| path.parent().is_some_and(|parent| parent.ends_with("tables")));
+    found.retain(|path| {
+        path.parent()
+            .is_some_and(|parent| parent.ends_with("tables"))
+    });
     found.sort_by_key(|path| std::cmp::Reverse(path.metadata().map_or(0, |file| file.len())));
     found
 }
@@ -69,7 +94,9 @@ pub fn index_files(folder: &Path) -> Vec<PathBuf> {
 /// Overwrites all index entries with garbage. Returns the files and their previous content.
 pub fn corrupt_index(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     // A merge may have deleted some of the files.
-    let found = index_files(folder).into_iter().filter_map(|path| fs::read(&path).ok().map(|b| (path, b)));
+    let found = index_files(folder)
+        .into_iter()
+        .filter_map(|path| fs::read(&path).ok().map(|b| (path, b)));
     let found: Vec<_> = found.collect();
     for (path, bytes) in &found {
         fs::write(path, vec![0xAA; bytes.len()]).expect("the file is written");
@@ -88,17 +115,28 @@ pub fn restore_index(originals: &[(PathBuf, Vec<u8>)]) -> bool {
 
 pub fn put(store: &LogStore, body: &[u8]) -> ChunkId {
     let id = ChunkId::from_body(body);
-    store.put(&store.lease(), &id, body).expect("the chunk is stored");
+    store
+        .put(&store.lease(), &id, body)
+        .expect("the chunk is stored");
     id
 }
 
 pub fn set(store: &Arc<LogStore>, key: &str, value: Option<&[u8]>) -> u64 {
     let edits = vec![(key.as_bytes().to_vec(), value.map(<[u8]>::to_vec))];
-    store.kv().apply(WriteBatch { edits, changes: Vec::new() }).expect("the batch is applied")
+    store
+        .kv()
+        .apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })
+        .expect("the batch is applied")
 }
 
 pub fn value(store: &Arc<LogStore>, key: &str) -> Option<Vec<u8>> {
-    store.kv().get(key.as_bytes()).expect("the index lookup succeeds")
+    store
+        .kv()
+        .get(key.as_bytes())
+        .expect("the index lookup succeeds")
 }
 
 /// Copies the files of an open store, as a crash of the process would leave them.
@@ -124,8 +162,13 @@ pub fn flip_bit(folder: &Path, needle: &[u8], at: isize) {
     paths.sort();
     for path in paths {
         let mut bytes = std::fs::read(&path).expect("the segment is read");
-        if let Some(found) = bytes.windows(needle.len()).position(|window| window == needle) {
-            bytes[found.checked_add_signed(at).expect("the offset is in the file")] ^= 0x10;
+        if let Some(found) = bytes
+            .windows(needle.len())
+            .position(|window| window == needle)
+        {
+            bytes[found
+                .checked_add_signed(at)
+                .expect("the offset is in the file")] ^= 0x10;
             std::fs::write(&path, bytes).expect("the file is written");
             return;
         }
@@ -135,5 +178,7 @@ pub fn flip_bit(folder: &Path, needle: &[u8], at: isize) {
 
 /// Returns a temporary folder, in memory if possible so that syncs are free.
 pub fn scratch() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("the folder is created")
+    tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("the folder is created")
 }

@@ -2,13 +2,15 @@
 
 use super::fixture::{SMALL, log_deps, noise, put, set, value};
 use larder_core::{
-    ChunkId, ErrorKind, ManifestRoot, Name, NodeContent, NodeId, NodeKind, OpId, ProjectNumber, Timestamp,
+    ChunkId, ErrorKind, ManifestRoot, Name, NodeContent, NodeId, NodeKind, OpId, ProjectNumber,
+    Timestamp,
 };
 use larder_store::catalog::{NewNode, Unlink};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{EvictionTarget, GcStats, LogSettings, LogStore};
 use larder_store::{
-    Catalog, CatalogChange, ChunkStore, Commit, Durability, KvCatalog, Lease, LruClock, Op, ProjectKv,
+    Catalog, CatalogChange, ChunkStore, Commit, Durability, KvCatalog, Lease, LruClock, Op,
+    ProjectKv,
 };
 use larder_testkit::skip;
 use std::path::{Path, PathBuf};
@@ -17,9 +19,15 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// Keeps an eighth of the disk free, like the default settings.
-const WITH_RESERVE: LogSettings = LogSettings { reserve_bytes: 64 << 20, ..SMALL };
+const WITH_RESERVE: LogSettings = LogSettings {
+    reserve_bytes: 64 << 20,
+    ..SMALL
+};
 /// Settings with the largest segments used on this disk.
-const LARGE_SEGMENTS: LogSettings = LogSettings { segment_bytes: 4 << 20, ..WITH_RESERVE };
+const LARGE_SEGMENTS: LogSettings = LogSettings {
+    segment_bytes: 4 << 20,
+    ..WITH_RESERVE
+};
 
 fn open(folder: &Path) -> Arc<LogStore> {
     LogStore::open(folder, WITH_RESERVE, &log_deps()).expect("the store opens")
@@ -33,10 +41,15 @@ impl SmallDisk {
     pub fn mount() -> Option<Self> {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=24m", "larder-test"]).arg(folder.path());
+        mount
+            .args(["-t", "tmpfs", "-o", "size=24m", "larder-test"])
+            .arg(folder.path());
         let output = mount.output().expect("mount(8) starts");
         if !output.status.success() {
-            skip(&format!("cannot mount a tmpfs: {}", String::from_utf8_lossy(&output.stderr).trim()));
+            skip(&format!(
+                "cannot mount a tmpfs: {}",
+                String::from_utf8_lossy(&output.stderr).trim()
+            ));
             return None;
         }
         Some(SmallDisk(folder))
@@ -75,7 +88,12 @@ fn fill(store: &Arc<LogStore>, from: u64) -> u64 {
 
 fn assert_files_intact(store: &Arc<LogStore>, files: impl Iterator<Item = u64>) {
     for i in files {
-        assert_eq!(store.get(&ChunkId::from_body(&body(i))).expect("chunk exists"), body(i));
+        assert_eq!(
+            store
+                .get(&ChunkId::from_body(&body(i)))
+                .expect("chunk exists"),
+            body(i)
+        );
         assert_eq!(value(store, &format!("nfile{i:03}")), Some(noise(i, 150)));
     }
 }
@@ -86,7 +104,9 @@ fn collect_keeping(store: &Arc<LogStore>, files: impl Iterator<Item = u64>) -> G
         alive.iter().for_each(mark);
         Ok(0)
     };
-    store.collect(mark, &mut |_| ()).expect("a collection works on a full disk")
+    store
+        .collect(mark, &mut |_| ())
+        .expect("a collection works on a full disk")
 }
 
 /// Evicts chunks other than those in `kept`, until another chunk fits and the log is at most `percent` of its
@@ -98,14 +118,24 @@ fn evict(store: &Arc<LogStore>, percent: u64, kept: impl Iterator<Item = u64>) -
         Ok(0)
     };
     let log_bytes = store.log_bytes().expect("the length is known") * percent / 100;
-    let target = EvictionTarget { log_bytes, available_bytes: 100_000 };
-    store.evict(target, &LruClock::default(), mark, &|| true).expect("an eviction works").gc
+    let target = EvictionTarget {
+        log_bytes,
+        available_bytes: 100_000,
+    };
+    store
+        .evict(target, &LruClock::default(), mark, &|| true)
+        .expect("an eviction works")
+        .gc
 }
 
 fn ballast(folder: &Path, free_bytes: usize) -> PathBuf {
     let path = folder.join("ballast");
-    let free =
-        Command::new("df").args(["--output=avail", "-B1"]).arg(folder).output().expect("df runs").stdout;
+    let free = Command::new("df")
+        .args(["--output=avail", "-B1"])
+        .arg(folder)
+        .output()
+        .expect("df runs")
+        .stdout;
     let free: usize = String::from_utf8_lossy(&free)
         .lines()
         .last()
@@ -117,8 +147,13 @@ fn ballast(folder: &Path, free_bytes: usize) -> PathBuf {
 
 /// Returns a store with `chunks` chunks in large segments, and a ballast file that leaves only `free_bytes`
 /// bytes free.
-fn open_with_large_segments(disk: &SmallDisk, chunks: u64, free_bytes: usize) -> (Arc<LogStore>, PathBuf) {
-    let store = LogStore::open(&disk.store(), LARGE_SEGMENTS, &log_deps()).expect("the store opens");
+fn open_with_large_segments(
+    disk: &SmallDisk,
+    chunks: u64,
+    free_bytes: usize,
+) -> (Arc<LogStore>, PathBuf) {
+    let store =
+        LogStore::open(&disk.store(), LARGE_SEGMENTS, &log_deps()).expect("the store opens");
     (0..chunks).for_each(|i| _ = put(&store, &body(i)));
     store.checkpoint().expect("the index is written");
     (store, ballast(disk.0.path(), free_bytes))
@@ -138,7 +173,14 @@ fn on_full_disk(disk: &SmallDisk) -> (Arc<LogStore>, PathBuf, u64) {
     let ballast = ballast(disk.0.path(), 0);
     let rejected = (0..2000u64).find_map(|i| {
         let edits = vec![(format!("nlate{i:04}").into_bytes(), Some(noise(i, 900)))];
-        store.kv().apply(WriteBatch { edits, changes: Vec::new() }).err().map(|error| (i, error))
+        store
+            .kv()
+            .apply(WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })
+            .err()
+            .map(|error| (i, error))
     });
     let (applied, error) = rejected.expect("the disk is full");
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
@@ -148,17 +190,26 @@ fn on_full_disk(disk: &SmallDisk) -> (Arc<LogStore>, PathBuf, u64) {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn full_disk_accepts_chunks_again_after_a_collection() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let store = open(&disk.store());
     let chunks_that_fit = fill(&store, 0);
     assert_files_intact(&store, 0..chunks_that_fit);
     for i in (0..chunks_that_fit).filter(|i| i % 4 != 0) {
         set(&store, &format!("nfile{i:03}"), None);
     }
-    store.kv().wait_durable(0).expect("removing is durable on a full disk");
+    store
+        .kv()
+        .wait_durable(0)
+        .expect("removing is durable on a full disk");
     collect_keeping(&store, (0..chunks_that_fit).step_by(4));
     let more = fill(&store, 2000);
-    assert!(more - 2000 > chunks_that_fit / 2, "{} of {chunks_that_fit} fit again", more - 2000);
+    assert!(
+        more - 2000 > chunks_that_fit / 2,
+        "{} of {chunks_that_fit} fit again",
+        more - 2000
+    );
     assert_files_intact(&store, (0..chunks_that_fit).step_by(4).chain(2000..more));
     store.close().expect("the store is closed");
     drop(store);
@@ -170,24 +221,45 @@ fn full_disk_accepts_chunks_again_after_a_collection() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn half_full_segments_are_compacted_on_a_full_disk() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     // The live data in a segment is larger than the reserve.
-    let settings = LogSettings { segment_bytes: 2 << 20, reserve_bytes: 256 << 10, ..SMALL };
+    let settings = LogSettings {
+        segment_bytes: 2 << 20,
+        reserve_bytes: 256 << 10,
+        ..SMALL
+    };
     let store = LogStore::open(&disk.store(), settings, &log_deps()).expect("the store opens");
-    let fits = |i: u64| store.put(&store.lease(), &ChunkId::from_body(&body(i)), &body(i)).is_ok();
+    let fits = |i: u64| {
+        store
+            .put(&store.lease(), &ChunkId::from_body(&body(i)), &body(i))
+            .is_ok()
+    };
     let chunks_that_fit = (0..1000).find(|i| !fits(*i)).expect("the disk is full");
     let kept = || (0..chunks_that_fit).step_by(2);
     let freed = collect_keeping(&store, kept());
-    assert!(freed.segments > 0 && freed.shortfall_bytes == 0, "{freed:?}");
-    let more = (2000..3000).find(|i| !fits(*i)).expect("the disk is full again") - 2000;
-    assert!(more > chunks_that_fit / 4, "{more} of {chunks_that_fit} fit again");
+    assert!(
+        freed.segments > 0 && freed.shortfall_bytes == 0,
+        "{freed:?}"
+    );
+    let more = (2000..3000)
+        .find(|i| !fits(*i))
+        .expect("the disk is full again")
+        - 2000;
+    assert!(
+        more > chunks_that_fit / 4,
+        "{more} of {chunks_that_fit} fit again"
+    );
     assert!(kept().all(|i| store.get(&ChunkId::from_body(&body(i))).is_ok()));
 }
 
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn write_reuses_the_space_of_a_failed_write() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let store = open(&disk.store());
     let collecting = store.clone();
     let (sender, collected) = mpsc::channel();
@@ -199,10 +271,16 @@ fn write_reuses_the_space_of_a_failed_write() {
     });
     let lease = store.lease();
     let put = |lease: &Lease, i| store.put(lease, &ChunkId::from_body(&body(i)), &body(i));
-    let chunks_that_fit = (0..1000).find(|i| put(&lease, *i).is_err()).expect("the disk is full");
-    collected.recv_timeout(Duration::from_secs(60)).expect("the rejection requests a collection");
+    let chunks_that_fit = (0..1000)
+        .find(|i| put(&lease, *i).is_err())
+        .expect("the disk is full");
+    collected
+        .recv_timeout(Duration::from_secs(60))
+        .expect("the rejection requests a collection");
     assert_eq!(
-        put(&lease, 2000).expect_err("the failed copy still needs its chunks").kind(),
+        put(&lease, 2000)
+            .expect_err("the failed copy still needs its chunks")
+            .kind(),
         ErrorKind::NoSpace
     );
     drop(lease);
@@ -217,7 +295,9 @@ fn write_reuses_the_space_of_a_failed_write() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn disk_filled_by_another_process_loses_nothing() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let (store, ballast, applied) = on_full_disk(&disk);
     assert_files_intact(&store, 0..50);
     if let Err(error) = store.close() {
@@ -241,16 +321,26 @@ fn disk_filled_by_another_process_loses_nothing() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn changes_leave_enough_space_for_a_collection() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     // Two memtables of this size and a checkpoint of one take more space than a full disk has left.
-    let settings = LogSettings { memtable_bytes: 4 << 20, ..WITH_RESERVE };
+    let settings = LogSettings {
+        memtable_bytes: 4 << 20,
+        ..WITH_RESERVE
+    };
     let store = LogStore::open(&disk.store(), settings, &log_deps()).expect("the store opens");
     let chunks_that_fit = fill(&store, 0);
     // Short keys take much more memory than space in the log.
     let change = |i: u64, value: Option<&[u8]>| {
         let key = |j: u64| format!("nmany{i:05}{j:02}").into_bytes();
-        let edits = (0..100).map(|j| (key(j), value.map(<[u8]>::to_vec))).collect();
-        store.kv().apply(WriteBatch { edits, changes: Vec::new() })
+        let edits = (0..100)
+            .map(|j| (key(j), value.map(<[u8]>::to_vec)))
+            .collect();
+        store.kv().apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })
     };
     let rejected = (0..20_000).find_map(|i| change(i, Some(b"x")).err().map(|error| (i, error)));
     let (applied, error) = rejected.expect("the disk is full");
@@ -258,20 +348,34 @@ fn changes_leave_enough_space_for_a_collection() {
     for i in 0..10 {
         change(i, None).expect("removals still succeed");
     }
-    let edits = vec![(b"nmany0001000".to_vec(), None), (b"ntotals".to_vec(), Some(vec![1; 40]))];
+    let edits = vec![
+        (b"nmany0001000".to_vec(), None),
+        (b"ntotals".to_vec(), Some(vec![1; 40])),
+    ];
     store
         .kv()
-        .apply(WriteBatch { edits, changes: Vec::new() })
+        .apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })
         .expect("a removal that updates a counter succeeds, too");
     collect_keeping(&store, (0..chunks_that_fit).step_by(4));
     let more = fill(&store, 2000);
-    assert!(more - 2000 > chunks_that_fit / 2, "{} of {chunks_that_fit} fit again", more - 2000);
+    assert!(
+        more - 2000 > chunks_that_fit / 2,
+        "{} of {chunks_that_fit} fit again",
+        more - 2000
+    );
     store.close().expect("the store is closed");
     drop(store);
     let store = LogStore::open(&disk.store(), settings, &log_deps()).expect("the store opens");
     for i in 0..applied {
         let expected = Some(b"x".to_vec()).filter(|_| i >= 10);
-        assert_eq!(value(&store, &format!("nmany{i:05}99")), expected, "{i} of {applied}");
+        assert_eq!(
+            value(&store, &format!("nmany{i:05}99")),
+            expected,
+            "{i} of {applied}"
+        );
     }
 }
 
@@ -279,15 +383,27 @@ fn changes_leave_enough_space_for_a_collection() {
 #[ignore = "needs root; tests/run runs it"]
 fn only_permanent_deletions_may_use_the_space_reserved_for_a_collection() {
     for project in [ProjectNumber::HOME, ProjectNumber(7)] {
-        let Some(disk) = SmallDisk::mount() else { return };
+        let Some(disk) = SmallDisk::mount() else {
+            return;
+        };
         let store = open(&disk.store());
         let at = Timestamp(1);
-        let catalog = KvCatalog::open(ProjectKv::new(store.kv(), project), at, (0, 0)).expect("it opens");
+        let catalog =
+            KvCatalog::open(ProjectKv::new(store.kv(), project), at, (0, 0)).expect("it opens");
         let commit = |op| {
             let (op_id, durability) = (Some(OpId(catalog.new_id()?.0.into())), Durability::Power);
-            catalog.commit(Commit { at, op_id, preconditions: Vec::new(), ops: vec![op], durability })
+            catalog.commit(Commit {
+                at,
+                op_id,
+                preconditions: Vec::new(),
+                ops: vec![op],
+                durability,
+            })
         };
-        let root = |size_bytes| ManifestRoot { size_bytes, ..ManifestRoot::default() };
+        let root = |size_bytes| ManifestRoot {
+            size_bytes,
+            ..ManifestRoot::default()
+        };
         let replace = |node, size_bytes| Op::SetContent {
             node,
             root: root(size_bytes),
@@ -297,26 +413,55 @@ fn only_permanent_deletions_may_use_the_space_reserved_for_a_collection() {
         };
         let name = |text| Name::new(text).expect("the name is valid");
         let [edited, deleted] = ["edited", "deleted"].map(|text| {
-            let (id, content) = (catalog.new_id().expect("an id is reserved"), NodeContent::File(root(1)));
+            let (id, content) = (
+                catalog.new_id().expect("an id is reserved"),
+                NodeContent::File(root(1)),
+            );
             let kind = NodeKind::File;
-            let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
-            commit(Op::Create { parent: NodeId::ROOT, name: name(text), node: Box::new(node) })
-                .expect("the file is created");
+            let node = NewNode {
+                id,
+                kind,
+                mode: 0o644,
+                uid: 0,
+                gid: 0,
+                content,
+                mtime: None,
+                draft: false,
+            };
+            commit(Op::Create {
+                parent: NodeId::ROOT,
+                name: name(text),
+                node: Box::new(node),
+            })
+            .expect("the file is created");
             id
         });
         let version = catalog.node(edited).expect("the file exists").version;
         commit(replace(edited, 2)).expect("the content is replaced");
-        commit(Op::Unlink { parent: NodeId::ROOT, name: name("deleted"), mode: Unlink::File })
-            .expect("the file is deleted");
+        commit(Op::Unlink {
+            parent: NodeId::ROOT,
+            name: name("deleted"),
+            mode: Unlink::File,
+        })
+        .expect("the file is deleted");
         store.checkpoint().expect("the index is written");
         ballast(disk.0.path(), 0);
         let rejected = (3..20_000).find_map(|size_bytes| commit(replace(edited, size_bytes)).err());
-        assert_eq!(rejected.expect("the disk is full").kind(), ErrorKind::NoSpace);
+        assert_eq!(
+            rejected.expect("the disk is full").kind(),
+            ErrorKind::NoSpace
+        );
 
-        commit(Op::ExpireVersion { node: edited, version }).expect("the version is deleted permanently");
+        commit(Op::ExpireVersion {
+            node: edited,
+            version,
+        })
+        .expect("the version is deleted permanently");
         commit(Op::Expire { node: deleted }).expect("the file is deleted permanently");
         assert_eq!(
-            commit(replace(edited, 1)).expect_err("the disk is still full").kind(),
+            commit(replace(edited, 1))
+                .expect_err("the disk is still full")
+                .kind(),
             ErrorKind::NoSpace
         );
     }
@@ -325,7 +470,9 @@ fn only_permanent_deletions_may_use_the_space_reserved_for_a_collection() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn files_can_be_deleted_on_a_completely_full_disk() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let (store, ..) = on_full_disk(&disk);
     let remove = |store: &Arc<LogStore>, i: u64| {
         let key = |what: &str| format!("n{what}{i:03}").into_bytes();
@@ -338,7 +485,11 @@ fn files_can_be_deleted_on_a_completely_full_disk() {
             (key("root"), Some(noise(i, 100))),
         ];
         let name = Name::new(format!("file{i:03}")).expect("the name is valid");
-        let changes = vec![CatalogChange::Unlinked { parent: NodeId::ROOT, name, node: NodeId(i + 2) }];
+        let changes = vec![CatalogChange::Unlinked {
+            parent: NodeId::ROOT,
+            name,
+            node: NodeId(i + 2),
+        }];
         store.kv().apply(WriteBatch { edits, changes })
     };
     for i in 0..10 {
@@ -356,22 +507,33 @@ fn files_can_be_deleted_on_a_completely_full_disk() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn eviction_frees_space_in_segments_full_of_metadata() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let store = open(&disk.store());
     let long = |i: u64| noise(i, 90_000);
     let mut chunks_that_fit = 0;
     while store
-        .put(&store.lease(), &ChunkId::from_body(&body(chunks_that_fit)), &body(chunks_that_fit))
+        .put(
+            &store.lease(),
+            &ChunkId::from_body(&body(chunks_that_fit)),
+            &body(chunks_that_fit),
+        )
         .is_ok()
     {
         // These values take up half of each segment. Without them, the log would be small enough.
-        set(&store, &format!("nlong{chunks_that_fit:03}"), Some(&long(chunks_that_fit)));
+        set(
+            &store,
+            &format!("nlong{chunks_that_fit:03}"),
+            Some(&long(chunks_that_fit)),
+        );
         chunks_that_fit += 1;
     }
     evict(&store, 87, 0..0);
     put(&store, &body(chunks_that_fit));
-    let remaining =
-        (0..chunks_that_fit).filter(|i| store.get(&ChunkId::from_body(&body(*i))).is_ok()).count() as u64;
+    let remaining = (0..chunks_that_fit)
+        .filter(|i| store.get(&ChunkId::from_body(&body(*i))).is_ok())
+        .count() as u64;
     assert!(
         remaining > chunks_that_fit / 2,
         "no more than necessary is evicted: {remaining} of {chunks_that_fit} are left"
@@ -382,7 +544,9 @@ fn eviction_frees_space_in_segments_full_of_metadata() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn dead_space_in_fuller_segments_is_freed_on_a_full_disk() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let store = open(&disk.store());
     let chunks_that_fit = fill(&store, 0);
     // Only a fifth of each segment can be evicted, which would not normally justify a compaction.
@@ -395,11 +559,16 @@ fn dead_space_in_fuller_segments_is_freed_on_a_full_disk() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn chunks_of_the_current_segment_are_freed_on_a_full_disk() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     // Leave slightly less space free than the store keeps in reserve.
     let (store, _ballast) = open_with_large_segments(&disk, 30, 3_100_000);
     let chunks_that_fit = fill(&store, 30);
-    assert_eq!(store.stats().expect("the store is readable").segments.len(), 1);
+    assert_eq!(
+        store.stats().expect("the store is readable").segments.len(),
+        1
+    );
     evict(&store, 0, 0..0);
     put(&store, &body(chunks_that_fit));
 }
@@ -407,7 +576,9 @@ fn chunks_of_the_current_segment_are_freed_on_a_full_disk() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn a_segment_stays_while_its_records_cannot_be_moved() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let (store, ballast) = open_with_large_segments(&disk, 80, 200_000);
     let kept = || (0..80).step_by(2);
     assert_eq!(evict(&store, 87, kept()).segments, 0);
@@ -419,15 +590,27 @@ fn a_segment_stays_while_its_records_cannot_be_moved() {
 #[test]
 #[ignore = "needs root; tests/run runs it"]
 fn gc_reports_how_much_more_space_it_needs() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
     let (store, ballast) = open_with_large_segments(&disk, 80, 200_000);
     let kept = || (0..80).step_by(2);
     let stuck = collect_keeping(&store, kept());
-    assert!(stuck.segments == 0 && stuck.shortfall_bytes > 0, "{stuck:?}");
-    let file = std::fs::File::options().write(true).open(ballast).expect("the file is opened");
+    assert!(
+        stuck.segments == 0 && stuck.shortfall_bytes > 0,
+        "{stuck:?}"
+    );
+    let file = std::fs::File::options()
+        .write(true)
+        .open(ballast)
+        .expect("the file is opened");
     let len = file.metadata().expect("the length is known").len();
-    file.set_len(len - stuck.shortfall_bytes).expect("the file is shortened");
+    file.set_len(len - stuck.shortfall_bytes)
+        .expect("the file is shortened");
     let freed = collect_keeping(&store, kept());
-    assert!(freed.segments > 0 && freed.shortfall_bytes == 0, "{freed:?}");
+    assert!(
+        freed.segments > 0 && freed.shortfall_bytes == 0,
+        "{freed:?}"
+    );
     assert!(kept().all(|i| store.get(&ChunkId::from_body(&body(i))).is_ok()));
 }

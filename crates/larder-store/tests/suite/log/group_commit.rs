@@ -16,7 +16,10 @@ const ROUNDS: u64 = 20;
 fn callers_that_wait_together_share_a_sync() {
     let folder = scratch();
     let trace = Arc::new(IoTrace::recording());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
     let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     let all_have_committed = Barrier::new(CALLERS as usize);
     let before = trace.events().len();
@@ -28,12 +31,16 @@ fn callers_that_wait_together_share_a_sync() {
                 for round in 0..ROUNDS {
                     let position = set(store, &format!("nkey{caller}{round}"), Some(b"value"));
                     all_have_committed.wait();
-                    store.kv().wait_durable(position).expect("the log is durable");
+                    store
+                        .kv()
+                        .wait_durable(position)
+                        .expect("the log is durable");
                 }
             });
         }
     });
-    let is_sync = |event: &&IoEvent| matches!(event, IoEvent::Sync(name) if name.starts_with("segments/"));
+    let is_sync =
+        |event: &&IoEvent| matches!(event, IoEvent::Sync(name) if name.starts_with("segments/"));
     let syncs = trace.events()[before..].iter().filter(is_sync).count() as u64;
     assert_eq!(syncs, ROUNDS, "for {} durable commits", CALLERS * ROUNDS);
 }
@@ -42,13 +49,21 @@ fn callers_that_wait_together_share_a_sync() {
 fn chunks_that_are_stored_together_share_a_write() {
     let folder = scratch();
     let trace = Arc::new(IoTrace::recording());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
     let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     let chunk = |body: Vec<u8>| (ChunkId::from_body(&body), Bytes::from(body));
     let chunks: Vec<(ChunkId, Bytes)> = (0..20).map(|seed| chunk(noise(seed, 10_000))).collect();
     let before = trace.events().len();
-    store.put_all(&store.lease(), &chunks).expect("the chunks are stored");
-    let writes = trace.events()[before..].iter().filter(|event| matches!(event, IoEvent::Write(..))).count();
+    store
+        .put_all(&store.lease(), &chunks)
+        .expect("the chunks are stored");
+    let writes = trace.events()[before..]
+        .iter()
+        .filter(|event| matches!(event, IoEvent::Write(..)))
+        .count();
     assert_eq!(writes, 1);
     for (id, body) in &chunks {
         assert_eq!(store.get(id).expect("the chunk is readable"), body);

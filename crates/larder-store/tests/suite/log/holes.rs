@@ -23,8 +23,15 @@ fn fill(store: &Arc<LogStore>) {
 #[track_caller]
 fn assert_intact(store: &Arc<LogStore>) {
     for i in 0..150 {
-        assert!(store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(), "chunk {i}");
-        assert_eq!(value(store, &format!("nkey{i:04}")), Some(noise(i + 1000, 200)), "value {i}");
+        assert!(
+            store.get(&ChunkId::from_body(&noise(i, 10_000))).is_ok(),
+            "chunk {i}"
+        );
+        assert_eq!(
+            value(store, &format!("nkey{i:04}")),
+            Some(noise(i + 1000, 200)),
+            "value {i}"
+        );
     }
 }
 
@@ -51,9 +58,17 @@ fn rebuild_keeps_the_old_index_on_read_errors() {
     for successful_reads in [0, 1, 2, 3, 10, 50, 100] {
         trace.fail(IoOperation::Read, successful_reads, 4, EIO);
         let rejected = store.rebuild().expect_err("the current index has more");
-        assert_eq!(rejected.kind(), ErrorKind::Unavailable, "{successful_reads}: {rejected}");
+        assert_eq!(
+            rejected.kind(),
+            ErrorKind::Unavailable,
+            "{successful_reads}: {rejected}"
+        );
         trace.clear_faults();
-        assert_eq!(store.digest().expect("the index is readable"), digest, "{successful_reads}");
+        assert_eq!(
+            store.digest().expect("the index is readable"),
+            digest,
+            "{successful_reads}"
+        );
     }
     drop(store);
     let store = open(folder.path());
@@ -78,12 +93,21 @@ fn scrub_recovers_damaged_records_from_the_index() {
     let digest = store.digest().expect("the index is readable");
     let rejected = store.rebuild().expect_err("the current index has more");
     assert_eq!(rejected.kind(), ErrorKind::Corrupt);
-    assert!(rejected.to_string().contains("larder admin scrub"), "{rejected}");
+    assert!(
+        rejected.to_string().contains("larder admin scrub"),
+        "{rejected}"
+    );
     assert_eq!(store.digest().expect("the index is readable"), digest);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost), (2, 2, 0));
     assert_eq!(
-        store.scrub(&mut |_| ()).expect("the store can be scrubbed").recovered,
+        (scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost),
+        (2, 2, 0)
+    );
+    assert_eq!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .recovered,
         0,
         "nothing is left to append"
     );
@@ -113,12 +137,30 @@ fn hole_that_grows_counts_as_a_new_hole() {
     // Corrupt the header of chunk 70, and later the headers of the following records, which contain the
     // value.
     flip_bit(folder.path(), &noise(70, 10_000)[..64], -60);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").damaged_records, 1);
+    assert_eq!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .damaged_records,
+        1
+    );
     store.rebuild().expect("the log is complete");
     flip_bit(folder.path(), KEY.as_bytes(), -60);
     flip_bit(folder.path(), KEY.as_bytes(), 8 + 200 + 10);
-    assert_eq!(store.rebuild().expect_err("another record is damaged").kind(), ErrorKind::Corrupt);
-    assert_eq!(store.scrub(&mut |_| ()).expect("the store can be scrubbed").recovered, 1);
+    assert_eq!(
+        store
+            .rebuild()
+            .expect_err("another record is damaged")
+            .kind(),
+        ErrorKind::Corrupt
+    );
+    assert_eq!(
+        store
+            .scrub(&mut |_| ())
+            .expect("the store can be scrubbed")
+            .recovered,
+        1
+    );
     store.rebuild().expect("the log is complete");
     assert_intact(&store);
 }
@@ -138,11 +180,26 @@ fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
         assert_eq!(value(&store, KEY), None);
         let rejected = collect(&store).expect_err("chunks of a lost file are not marked");
         assert_eq!(rejected.kind(), ErrorKind::Corrupt);
-        assert!(rejected.to_string().contains("larder admin rebuild --accept-loss"), "{rejected}");
-        let incomplete = store.kv().check_complete().expect_err("a deleted project may have been restored");
+        assert!(
+            rejected
+                .to_string()
+                .contains("larder admin rebuild --accept-loss"),
+            "{rejected}"
+        );
+        let incomplete = store
+            .kv()
+            .check_complete()
+            .expect_err("a deleted project may have been restored");
         assert_eq!(incomplete.kind(), ErrorKind::Corrupt);
-        let rejected = store.rebuild().expect_err("the record is still missing from the log");
-        assert!(rejected.to_string().contains("larder admin rebuild --accept-loss"), "{rejected}");
+        let rejected = store
+            .rebuild()
+            .expect_err("the record is still missing from the log");
+        assert!(
+            rejected
+                .to_string()
+                .contains("larder admin rebuild --accept-loss"),
+            "{rejected}"
+        );
         let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
         assert!(scrubbed.recovered == 0 && scrubbed.lost > 0, "{scrubbed:?}");
         store.checkpoint().expect("the index is written");
@@ -158,7 +215,9 @@ fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
     assert!(!open(folder.path()).was_rebuilt());
     // In the copied directory, the corruption is permanent.
     let store = open(&accepted);
-    store.rebuild_accepting_loss().expect("the index is rebuilt");
+    store
+        .rebuild_accepting_loss()
+        .expect("the index is rebuilt");
     collect(&store).expect("the loss was accepted");
     drop(store);
     assert!(!open(&accepted).was_rebuilt());
@@ -174,7 +233,10 @@ fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
 fn checkpoint_does_not_mark_a_failed_index_as_valid() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let dir = folder.path().join("store");
-    let settings = LogSettings { index_cache_bytes: 256 << 10, ..MANUAL_CHECKPOINTS };
+    let settings = LogSettings {
+        index_cache_bytes: 256 << 10,
+        ..MANUAL_CHECKPOINTS
+    };
     let store = LogStore::open(&dir, settings, &log_deps()).expect("the store opens");
     for i in 0..20_000u64 {
         set(&store, &format!("nkey{i:05}"), Some(&noise(i, 200)));
@@ -221,8 +283,22 @@ fn value_in_a_missing_segment_is_corrupt_not_absent() {
     drop(store);
     std::fs::remove_file(folder.path().join("segments/00000001")).expect("the file is deleted");
     let store = open(folder.path());
-    assert_eq!(store.kv().get(b"xlong").expect_err("the value is damaged").kind(), ErrorKind::Corrupt);
-    assert_eq!(store.kv().scan(b"x", None, 10).expect_err("the value is damaged").kind(), ErrorKind::Corrupt);
+    assert_eq!(
+        store
+            .kv()
+            .get(b"xlong")
+            .expect_err("the value is damaged")
+            .kind(),
+        ErrorKind::Corrupt
+    );
+    assert_eq!(
+        store
+            .kv()
+            .scan(b"x", None, 10)
+            .expect_err("the value is damaged")
+            .kind(),
+        ErrorKind::Corrupt
+    );
 }
 
 #[test]
@@ -236,8 +312,15 @@ fn damaged_large_value_is_neither_returned_nor_rewritten() {
     let read = || store.kv().get(b"xlong").map_err(|error| error.kind());
     assert_eq!(read(), Err(ErrorKind::Corrupt));
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost), (1, 0, 1));
-    assert_eq!(read(), Err(ErrorKind::Corrupt), "a new record would hide the damage");
+    assert_eq!(
+        (scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost),
+        (1, 0, 1)
+    );
+    assert_eq!(
+        read(),
+        Err(ErrorKind::Corrupt),
+        "a new record would hide the damage"
+    );
     assert_eq!(value(&store, "xother"), Some(noise(2, 5000)));
     // Undo the damage, as if it had been caused by a bad cable.
     flip_bit(folder.path(), &long[..64], 4000);
@@ -258,7 +341,10 @@ fn large_value_with_a_damaged_header_is_still_verified() {
     assert_eq!(read(), Err(ErrorKind::Corrupt));
     flip_bit(folder.path(), &long[..64], 4000);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost), (1, 1, 0));
+    assert_eq!(
+        (scrubbed.damaged_records, scrubbed.recovered, scrubbed.lost),
+        (1, 1, 0)
+    );
     assert_eq!(read(), Ok(Some(long)));
 }
 
@@ -276,18 +362,28 @@ fn unreadable_end_of_the_log_is_not_truncated() {
         copy_dir(&dir, &killed);
         let trace = Arc::new(IoTrace::default());
         trace.fail(IoOperation::Read, successful_reads, u64::MAX, EIO);
-        let deps = LogDeps { trace: Some(trace), ..log_deps() };
+        let deps = LogDeps {
+            trace: Some(trace),
+            ..log_deps()
+        };
         match LogStore::open(&killed, MANUAL_CHECKPOINTS, &deps) {
             Ok(store) => drop(store),
             Err(error) => {
-                assert_eq!(error.kind(), ErrorKind::Unavailable, "{successful_reads}: {error}");
+                assert_eq!(
+                    error.kind(),
+                    ErrorKind::Unavailable,
+                    "{successful_reads}: {error}"
+                );
                 rejected += 1;
             }
         }
         let store = open(&killed);
         for i in 0..10 {
             let found = value(&store, &format!("nkey{i}"));
-            assert!(found == Some(noise(i, 10_000)), "{successful_reads}: value {i}");
+            assert!(
+                found == Some(noise(i, 10_000)),
+                "{successful_reads}: value {i}"
+            );
         }
         drop(store);
         std::fs::remove_dir_all(&killed).expect("the folder is deleted");

@@ -53,25 +53,33 @@ impl DiskImage {
     pub fn apply_event(&mut self, event: &IoEvent) {
         match event {
             IoEvent::Create(name) => self.create(name),
-            IoEvent::Write(name, at, bytes) => {
-                self.file(name).pending.push(Change::Write(*at, bytes.clone()))
-            }
+            IoEvent::Write(name, at, bytes) => self
+                .file(name)
+                .pending
+                .push(Change::Write(*at, bytes.clone())),
             IoEvent::Truncate(name, len) => self.file(name).pending.push(Change::Truncate(*len)),
             IoEvent::Sync(name) => {
                 let file = self.file(name);
                 let pending = std::mem::take(&mut file.pending);
-                pending.iter().for_each(|change| apply(&mut file.durable, change, |_| true));
+                pending
+                    .iter()
+                    .for_each(|change| apply(&mut file.durable, change, |_| true));
             }
             IoEvent::SyncFolder(folder) => self.sync_folder(folder),
             IoEvent::Rename(from, to) => {
                 let inode = self.current.remove(from).expect("the file exists");
                 self.current.insert(to.clone(), inode);
-                self.pending
-                    .push(NameChange { removed: Some(from.clone()), added: Some((to.clone(), inode)) });
+                self.pending.push(NameChange {
+                    removed: Some(from.clone()),
+                    added: Some((to.clone(), inode)),
+                });
             }
             IoEvent::Remove(name) => {
                 self.current.remove(name);
-                self.pending.push(NameChange { removed: Some(name.clone()), added: None });
+                self.pending.push(NameChange {
+                    removed: Some(name.clone()),
+                    added: None,
+                });
             }
             IoEvent::Mark(_) => {}
         }
@@ -113,7 +121,10 @@ impl DiskImage {
                 self.inodes.push(Inode::default());
                 let inode = self.inodes.len() - 1;
                 self.current.insert(name.to_owned(), inode);
-                self.pending.push(NameChange { removed: None, added: Some((name.to_owned(), inode)) });
+                self.pending.push(NameChange {
+                    removed: None,
+                    added: Some((name.to_owned(), inode)),
+                });
             }
         }
     }
@@ -123,9 +134,13 @@ impl DiskImage {
     }
 
     fn sync_folder(&mut self, folder: &str) {
-        let inside = |name: &String| name.rsplit_once('/').map_or("", |(folder, _)| folder) == folder;
+        let inside =
+            |name: &String| name.rsplit_once('/').map_or("", |(folder, _)| folder) == folder;
         for change in std::mem::take(&mut self.pending) {
-            let name = change.removed.as_ref().or(change.added.as_ref().map(|added| &added.0));
+            let name = change
+                .removed
+                .as_ref()
+                .or(change.added.as_ref().map(|added| &added.0));
             if name.is_some_and(inside) {
                 apply_name_change(&mut self.durable, &change);
             } else {
@@ -157,7 +172,8 @@ fn apply(bytes: &mut Vec<u8>, change: &Change, mut keep: impl FnMut(u64) -> bool
                 let to = ((from / SECTOR + 1) * SECTOR).min(end);
                 if keep(from as u64) {
                     bytes.resize(bytes.len().max(to), 0);
-                    bytes[from..to].copy_from_slice(&written[from - *at as usize..to - *at as usize]);
+                    bytes[from..to]
+                        .copy_from_slice(&written[from - *at as usize..to - *at as usize]);
                 }
                 from = to;
             }
@@ -172,7 +188,10 @@ struct SurvivalPicker {
 
 impl SurvivalPicker {
     fn new(survives: Survives, changes: usize, random: &mut Random) -> Self {
-        Self { survives, remaining: random.below(changes as u64 + 1) as usize }
+        Self {
+            survives,
+            remaining: random.below(changes as u64 + 1) as usize,
+        }
     }
 
     fn next(&mut self, random: &mut Random) -> bool {

@@ -13,7 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Settings for segments that hold six chunks.
-const SHORT_SEGMENTS: LogSettings = LogSettings { segment_bytes: 64 << 10, ..MANUAL_CHECKPOINTS };
+const SHORT_SEGMENTS: LogSettings = LogSettings {
+    segment_bytes: 64 << 10,
+    ..MANUAL_CHECKPOINTS
+};
 const COUNT: u64 = 40;
 const FIRST_SEGMENT: &str = "segments/00000001";
 const SECOND_SEGMENT: &str = "segments/00000002";
@@ -44,9 +47,15 @@ fn create_store(folder: &Path) {
 #[track_caller]
 fn unreadable_chunks(store: &Arc<LogStore>) -> Vec<u64> {
     for i in 0..COUNT {
-        assert_eq!(value(store, &format!("nkey{i:02}")), Some(noise(1000 + i, 100)), "value {i}");
+        assert_eq!(
+            value(store, &format!("nkey{i:02}")),
+            Some(noise(1000 + i, 100)),
+            "value {i}"
+        );
     }
-    (0..COUNT).filter(|i| store.get(&ChunkId::from_body(&body(*i))).is_err()).collect()
+    (0..COUNT)
+        .filter(|i| store.get(&ChunkId::from_body(&body(*i))).is_err())
+        .collect()
 }
 
 fn delete_index(folder: &Path) {
@@ -61,15 +70,25 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Asserts that opening the store fails, and returns the error.
 #[track_caller]
 fn assert_rejected(folder: &Path) -> Error {
-    let error = LogStore::open(folder, SHORT_SEGMENTS, &log_deps()).err().expect("a segment is missing");
+    let error = LogStore::open(folder, SHORT_SEGMENTS, &log_deps())
+        .err()
+        .expect("a segment is missing");
     assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
-    assert!(error.hint().is_some_and(|hint| hint.contains("put the missing segments back")), "{error:?}");
+    assert!(
+        error
+            .hint()
+            .is_some_and(|hint| hint.contains("put the missing segments back")),
+        "{error:?}"
+    );
     error
 }
 
 /// Deletes all chunks. Returns the number of deleted segments.
 fn collect(store: &LogStore) -> u64 {
-    store.collect(|_| Ok(0), &mut |_| ()).expect("the garbage is collected").segments
+    store
+        .collect(|_| Ok(0), &mut |_| ())
+        .expect("the garbage is collected")
+        .segments
 }
 
 /// Creates a store and deletes all of its chunks. Returns the segment list from before the deletion.
@@ -95,7 +114,10 @@ fn without_an_index_a_missing_segment_is_rejected() {
         fs::write(&superblock, bytes).expect("the file is written");
         let before = contents(&dir);
         let error = assert_rejected(&dir);
-        assert!(error.to_string().ends_with("segments/00000002 is missing"), "{error}");
+        assert!(
+            error.to_string().ends_with("segments/00000002 is missing"),
+            "{error}"
+        );
         assert!(contents(&dir) == before, "something was written");
     }
     fs::write(&superblock, intact).expect("the file is written");
@@ -131,7 +153,9 @@ fn scrub_recovers_the_metadata_of_a_missing_segment() {
     assert_eq!(store.missing_segments(), missing);
     let lost = unreadable_chunks(&store);
     assert!((1..10).contains(&lost.len()), "{lost:?}");
-    let error = store.rebuild().expect_err("the index has more than the log");
+    let error = store
+        .rebuild()
+        .expect_err("the index has more than the log");
     assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
     for is_first in [true, false] {
         let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
@@ -140,8 +164,14 @@ fn scrub_recovers_the_metadata_of_a_missing_segment() {
         assert_eq!(scrubbed.recovered > 0, is_first, "{scrubbed:?}");
     }
     put(&store, &body(lost[0]));
-    assert_eq!(unreadable_chunks(&store), lost[1..], "a new put repairs a chunk");
-    store.rebuild_accepting_loss().expect("the index is rebuilt");
+    assert_eq!(
+        unreadable_chunks(&store),
+        lost[1..],
+        "a new put repairs a chunk"
+    );
+    store
+        .rebuild_accepting_loss()
+        .expect("the index is rebuilt");
     assert_eq!(store.missing_segments(), None);
     store.close().expect("the store is closed");
     drop(store);
@@ -158,12 +188,23 @@ fn scrub_forgets_unreferenced_missing_segments() {
     let store = start(folder.path());
     assert!(store.missing_segments().is_some());
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
-    assert_eq!((scrubbed.missing_segments, scrubbed.damaged.len(), scrubbed.lost), (None, 0, 0));
+    assert_eq!(
+        (
+            scrubbed.missing_segments,
+            scrubbed.damaged.len(),
+            scrubbed.lost
+        ),
+        (None, 0, 0)
+    );
     assert_eq!(store.missing_segments(), None);
     store.close().expect("the store is closed");
     drop(store);
     delete_index(folder.path());
-    assert_eq!(unreadable_chunks(&start(folder.path())).len() as u64, COUNT, "all chunks were collected");
+    assert_eq!(
+        unreadable_chunks(&start(folder.path())).len() as u64,
+        COUNT,
+        "all chunks were collected"
+    );
 }
 
 #[test]
@@ -173,8 +214,13 @@ fn accepting_a_loss_keeps_the_indexed_data() {
     fs::remove_file(folder.path().join(SECOND_SEGMENT)).expect("the file is deleted");
     let store = start(folder.path());
     let lost = unreadable_chunks(&store);
-    store.rebuild_accepting_loss().expect("the index is rebuilt");
-    assert_eq!((unreadable_chunks(&store), store.missing_segments()), (lost, None));
+    store
+        .rebuild_accepting_loss()
+        .expect("the index is rebuilt");
+    assert_eq!(
+        (unreadable_chunks(&store), store.missing_segments()),
+        (lost, None)
+    );
 }
 
 #[test]
@@ -205,8 +251,12 @@ fn reappearing_segment_resurrects_no_deleted_data() {
 fn no_crash_makes_a_complete_store_look_incomplete() {
     let folder = scratch();
     let trace = Arc::new(IoTrace::recording());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
-    let store = LogStore::open(&folder.path().join("store"), SHORT_SEGMENTS, &deps).expect("the store opens");
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
+    let store = LogStore::open(&folder.path().join("store"), SHORT_SEGMENTS, &deps)
+        .expect("the store opens");
     for _ in 0..2 {
         (0..14).for_each(|i| _ = put(&store, &body(i)));
         store.checkpoint().expect("the index is written");
@@ -217,14 +267,23 @@ fn no_crash_makes_a_complete_store_look_incomplete() {
     let mut random = Random::new(1);
     for event in &trace.events() {
         image.apply_event(event);
-        if matches!(event, IoEvent::Write(name, ..) | IoEvent::Sync(name) if name.starts_with("segments/")) {
+        if matches!(event, IoEvent::Write(name, ..) | IoEvent::Sync(name) if name.starts_with("segments/"))
+        {
             continue;
         }
-        for survives in [Survives::Nothing, Survives::RandomSubset, Survives::Everything] {
+        for survives in [
+            Survives::Nothing,
+            Survives::RandomSubset,
+            Survives::Everything,
+        ] {
             // There is no index, so all segments in the list are needed.
             image.write_after_power_cut(&cut, survives, &mut random);
             let opened = LogStore::open(&cut, SHORT_SEGMENTS, &log_deps_for_boot("second boot"));
-            assert!(opened.is_ok(), "{event:?}, {survives:?} survives: {:?}", opened.err());
+            assert!(
+                opened.is_ok(),
+                "{event:?}, {survives:?} survives: {:?}",
+                opened.err()
+            );
             drop(opened);
             fs::remove_dir_all(&cut).expect("the folder is removed");
         }
@@ -267,11 +326,15 @@ fn small_store_does_not_rewrite_the_list_at_startup() {
     drop(open(folder.path()));
     for number in 0..3 {
         let trace = Arc::new(IoTrace::recording());
-        let deps = LogDeps { trace: Some(trace.clone()), ..log_deps_for_boot(&format!("boot {number}")) };
+        let deps = LogDeps {
+            trace: Some(trace.clone()),
+            ..log_deps_for_boot(&format!("boot {number}"))
+        };
         let store = LogStore::open(folder.path(), SMALL, &deps).expect("the store opens");
         set(&store, "nkey", Some(number.to_string().as_bytes()));
         store.close().expect("the store is closed");
-        let is_list = |event: &IoEvent| matches!(event, IoEvent::Create(name) if name.contains("list"));
+        let is_list =
+            |event: &IoEvent| matches!(event, IoEvent::Create(name) if name.contains("list"));
         assert!(!trace.events().iter().any(is_list), "start {number}");
     }
 }

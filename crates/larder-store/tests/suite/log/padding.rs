@@ -20,8 +20,14 @@ fn open_store(folder: &Path) -> Arc<LogStore> {
 
 fn open_recording(folder: &Path, settings: LogSettings) -> (Arc<LogStore>, Arc<IoTrace>) {
     let trace = Arc::new(IoTrace::recording());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
-    (LogStore::open(folder, settings, &deps).expect("the store opens"), trace)
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
+    (
+        LogStore::open(folder, settings, &deps).expect("the store opens"),
+        trace,
+    )
 }
 
 fn key(i: u64) -> String {
@@ -31,7 +37,10 @@ fn key(i: u64) -> String {
 /// Makes a small change, and waits until it is durable.
 fn commit(store: &Arc<LogStore>, i: u64) {
     let position = set(store, &key(i), Some(&noise(i, 100)));
-    store.kv().wait_durable(position).expect("the log is durable");
+    store
+        .kv()
+        .wait_durable(position)
+        .expect("the log is durable");
 }
 
 #[track_caller]
@@ -68,7 +77,10 @@ fn small_commits_rarely_change_the_length_of_the_log() {
         }
     }
     assert_eq!(syncs, 500);
-    assert!(changes <= 10, "{changes} of {syncs} syncs had to store a new length");
+    assert!(
+        changes <= 10,
+        "{changes} of {syncs} syncs had to store a new length"
+    );
 }
 
 #[test]
@@ -96,13 +108,23 @@ fn large_contents_are_written_once() {
 #[test]
 fn only_the_last_segment_of_an_open_store_is_padded() {
     let folder = scratch();
-    let settings = LogSettings { segment_bytes: 64 << 10, ..MANUAL_CHECKPOINTS };
+    let settings = LogSettings {
+        segment_bytes: 64 << 10,
+        ..MANUAL_CHECKPOINTS
+    };
     let store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     // No record ends with this many zeros.
-    let has_padding = |path: &PathBuf| std::fs::read(path).expect("the segment is read").ends_with(&[0; 64]);
+    let has_padding = |path: &PathBuf| {
+        std::fs::read(path)
+            .expect("the segment is read")
+            .ends_with(&[0; 64])
+    };
     let segments = || {
-        let entries = std::fs::read_dir(folder.path().join("segments")).expect("the folder is listed");
-        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("the entry is read").path()).collect();
+        let entries =
+            std::fs::read_dir(folder.path().join("segments")).expect("the folder is listed");
+        let mut paths: Vec<PathBuf> = entries
+            .map(|entry| entry.expect("the entry is read").path())
+            .collect();
         paths.sort();
         paths
     };
@@ -114,24 +136,37 @@ fn only_the_last_segment_of_an_open_store_is_padded() {
     let found = found.expect("there is padding");
     assert!(found.len() > 2 && !found[..found.len() - 1].iter().any(has_padding));
     let stats = store.stats().expect("the store is readable");
-    assert_eq!(stats.log_bytes, store.log_bytes().expect("the length is known"));
+    assert_eq!(
+        stats.log_bytes,
+        store.log_bytes().expect("the length is known")
+    );
     store.close().expect("the store is closed");
     assert!(!segments().iter().any(has_padding));
-    assert_eq!(stats.log_bytes, segments().iter().map(|path| len(path)).sum::<u64>());
+    assert_eq!(
+        stats.log_bytes,
+        segments().iter().map(|path| len(path)).sum::<u64>()
+    );
 }
 
 #[test]
 fn close_releases_preallocated_blocks() {
     // Use a real disk, because blocks are preallocated only on ext4.
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let settings = LogSettings { segment_bytes: 256 << 20, ..MANUAL_CHECKPOINTS };
+    let settings = LogSettings {
+        segment_bytes: 256 << 20,
+        ..MANUAL_CHECKPOINTS
+    };
     let store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     (0..9).for_each(|i| _ = put(&store, &noise(i, 1 << 20)));
     store.close().expect("the store is closed");
     let segment = std::fs::metadata(folder.path().join(FIRST_SEGMENT)).expect("the file exists");
     // Source: st_blocks in stat(3type).
     let allocated = segment.blocks() * 512;
-    assert!(allocated < segment.len() + (1 << 20), "{allocated} bytes for {}", segment.len());
+    assert!(
+        allocated < segment.len() + (1 << 20),
+        "{allocated} bytes for {}",
+        segment.len()
+    );
 }
 
 #[test]
@@ -148,10 +183,12 @@ fn zeros_of_any_length_are_not_damage() {
                 .write(true)
                 .open(killed.join(FIRST_SEGMENT))
                 .expect("the segment opens");
-            file.set_len(len(&dir.join(FIRST_SEGMENT)) + zeros).expect("the file is longer");
+            file.set_len(len(&dir.join(FIRST_SEGMENT)) + zeros)
+                .expect("the file is longer");
             for commits in [10, 11] {
-                let store = LogStore::open(&killed, MANUAL_CHECKPOINTS, &log_deps_for_boot(boot_id))
-                    .expect("the store opens");
+                let store =
+                    LogStore::open(&killed, MANUAL_CHECKPOINTS, &log_deps_for_boot(boot_id))
+                        .expect("the store opens");
                 assert_intact(&store, commits);
                 commit(&store, commits);
             }
@@ -175,7 +212,10 @@ fn damage_before_the_padding_is_detected() {
         copy_dir(&dir, &killed);
         flip_bit(&killed, key(damaged).as_bytes(), 3);
         let store = open_store(&killed);
-        assert_eq!(store.check_complete().expect_err("a change is lost").kind(), ErrorKind::Corrupt);
+        assert_eq!(
+            store.check_complete().expect_err("a change is lost").kind(),
+            ErrorKind::Corrupt
+        );
         for i in (0..10).filter(|i| *i != damaged) {
             assert_eq!(value(&store, &key(i)), Some(noise(i, 100)), "commit {i}");
         }
@@ -191,8 +231,14 @@ fn padding_is_skipped_on_a_full_disk() {
         let position = set(&store, &key(i), Some(&noise(i, 100)));
         // The next write must be the padding. If it were not, the injected fault would fail the next change.
         trace.fail(IoOperation::Write, 0, 1, ENOSPC);
-        store.kv().wait_durable(position).expect("the log is durable");
-        assert_eq!(len(&folder.path().join(FIRST_SEGMENT)), store.log_bytes().expect("the length is known"));
+        store
+            .kv()
+            .wait_durable(position)
+            .expect("the log is durable");
+        assert_eq!(
+            len(&folder.path().join(FIRST_SEGMENT)),
+            store.log_bytes().expect("the length is known")
+        );
     }
     assert_intact(&store, 20);
 }
@@ -214,8 +260,9 @@ fn rejects_an_older_padded_copy_of_a_segment() {
     let newer = std::fs::read(&segment).expect("the segment is read");
     assert!(older.len() > newer.len(), "only its records end too early");
     std::fs::write(&segment, older).expect("the file is written");
-    let rejected =
-        LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &log_deps()).err().expect("a change is missing");
+    let rejected = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &log_deps())
+        .err()
+        .expect("a change is missing");
     assert_eq!(rejected.kind(), ErrorKind::Corrupt, "{rejected}");
     std::fs::write(&segment, newer).expect("the file is written");
     assert_intact(&open_store(folder.path()), commits + 1);
@@ -238,7 +285,10 @@ fn trailing_zeros_in_a_chunk_are_not_padding() {
 }
 
 /// Settings for small segments, whose padding is longer than most records.
-const SHORT_SEGMENTS: LogSettings = LogSettings { segment_bytes: 16 << 10, ..MANUAL_CHECKPOINTS };
+const SHORT_SEGMENTS: LogSettings = LogSettings {
+    segment_bytes: 16 << 10,
+    ..MANUAL_CHECKPOINTS
+};
 
 fn body(i: u64) -> Vec<u8> {
     noise(1000 + i, 600)
@@ -247,13 +297,17 @@ fn body(i: u64) -> Vec<u8> {
 /// Opens the store of a killed process and checks its first `commits` commits. The next chunk may already be
 /// present, but only if it is intact. Then writes more, simulates killing this process too, and checks again.
 fn assert_survives_a_kill(folder: &Path, commits: u64) {
-    let open = |folder: &Path| LogStore::open(folder, SHORT_SEGMENTS, &log_deps()).expect("the store opens");
+    let open = |folder: &Path| {
+        LogStore::open(folder, SHORT_SEGMENTS, &log_deps()).expect("the store opens")
+    };
     let store = open(folder);
     assert_intact(&store, commits);
     for i in 0..=commits {
         put(&store, &body(i));
         assert_eq!(
-            store.get(&ChunkId::from_body(&body(i))).expect("the chunk is there"),
+            store
+                .get(&ChunkId::from_body(&body(i)))
+                .expect("the chunk is there"),
             body(i),
             "chunk {i}"
         );
@@ -286,7 +340,11 @@ fn a_kill_in_the_middle_of_a_write_leaves_no_damage() {
         {
             for written in [bytes.len() / 3, bytes.len() - 1] {
                 println!("{written} of {} bytes at {at} of {name}", bytes.len());
-                image.apply_event(&IoEvent::Write(name.clone(), *at, bytes[..written].to_vec()));
+                image.apply_event(&IoEvent::Write(
+                    name.clone(),
+                    *at,
+                    bytes[..written].to_vec(),
+                ));
                 image.write_after_power_cut(&cut, Survives::Everything, &mut random);
                 std::fs::create_dir_all(cut.join("index/00000001")).expect("the folder is created");
                 assert_survives_a_kill(&cut, commits);

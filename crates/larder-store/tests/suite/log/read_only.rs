@@ -1,6 +1,8 @@
 //! Tests opening a store without writing to it.
 
-use super::fixture::{copy_dir, files, flip_bit, log_deps, log_deps_for_boot, noise, open, put, set, value};
+use super::fixture::{
+    copy_dir, files, flip_bit, log_deps, log_deps_for_boot, noise, open, put, set, value,
+};
 use larder_core::{ChunkId, ErrorKind};
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
@@ -13,14 +15,19 @@ use tempfile::TempDir;
 fn closed_store() -> (TempDir, Vec<ChunkId>) {
     let folder = tempfile::tempdir().expect("the folder is created");
     let store = open(folder.path());
-    let ids = (0..40).map(|seed| put(&store, &noise(seed, 100_000))).collect();
+    let ids = (0..40)
+        .map(|seed| put(&store, &noise(seed, 100_000)))
+        .collect();
     set(&store, "last", Some(b"value"));
     store.close().expect("the store closes");
     (folder, ids)
 }
 
 fn snapshot(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    files(folder).into_iter().map(|path| (path.clone(), fs::read(path).expect("the file is read"))).collect()
+    files(folder)
+        .into_iter()
+        .map(|path| (path.clone(), fs::read(path).expect("the file is read")))
+        .collect()
 }
 
 #[test]
@@ -29,7 +36,8 @@ fn everything_is_readable_and_nothing_changes() {
     let before = snapshot(folder.path());
     for deps in [log_deps(), log_deps_for_boot("another machine")] {
         let scratch = tempfile::tempdir().expect("the folder is created");
-        let store = LogStore::open_read_only(folder.path(), scratch.path(), &deps).expect("the store opens");
+        let store = LogStore::open_read_only(folder.path(), scratch.path(), &deps)
+            .expect("the store opens");
         store.check_complete().expect("nothing is missing");
         assert!(ids.iter().all(|id| store.get(id).is_ok()));
         assert_eq!(value(&store, "last").as_deref(), Some(&b"value"[..]));
@@ -45,10 +53,17 @@ fn missing_segments_are_skipped_and_reported() {
         let (folder, ids) = closed_store();
         fs::remove_file(folder.path().join("segments").join(lost)).expect("the segment exists");
         let scratch = tempfile::tempdir().expect("the folder is created");
-        let store = LogStore::open_read_only(folder.path(), scratch.path(), &log_deps()).expect(lost);
-        assert_eq!(store.check_complete().expect_err(lost).kind(), ErrorKind::Corrupt);
+        let store =
+            LogStore::open_read_only(folder.path(), scratch.path(), &log_deps()).expect(lost);
+        assert_eq!(
+            store.check_complete().expect_err(lost).kind(),
+            ErrorKind::Corrupt
+        );
         let readable = ids.iter().filter(|id| store.get(id).is_ok()).count();
-        assert!((29..40).contains(&readable), "{readable} chunks without {lost}");
+        assert!(
+            (29..40).contains(&readable),
+            "{readable} chunks without {lost}"
+        );
     }
 }
 
@@ -58,7 +73,10 @@ fn store_in_use_is_rejected() {
     let _writer = open(folder.path());
     let scratch = tempfile::tempdir().expect("the folder is created");
     let opened = LogStore::open_read_only(folder.path(), scratch.path(), &log_deps());
-    assert_eq!(opened.err().map(|error| error.kind()), Some(ErrorKind::Conflict));
+    assert_eq!(
+        opened.err().map(|error| error.kind()),
+        Some(ErrorKind::Conflict)
+    );
 }
 
 /// Opens `folder` as another machine would. Returns whether the log is complete, and the number of readable
@@ -67,7 +85,10 @@ fn salvage(folder: &Path, ids: &[ChunkId]) -> (bool, usize) {
     let scratch = tempfile::tempdir().expect("the folder is created");
     let deps = log_deps_for_boot("another machine");
     let store = LogStore::open_read_only(folder, scratch.path(), &deps).expect("the store opens");
-    let outcome = (store.check_complete().is_ok(), ids.iter().filter(|id| store.get(id).is_ok()).count());
+    let outcome = (
+        store.check_complete().is_ok(),
+        ids.iter().filter(|id| store.get(id).is_ok()).count(),
+    );
     store.close().expect("the store closes");
     outcome
 }
@@ -86,9 +107,14 @@ fn unusable_segments_are_skipped_and_reported() {
         for (case, replace) in REPLACEMENTS.iter().enumerate() {
             let (folder, ids) = closed_store();
             let path = folder.path().join("segments").join(lost);
-            fs::remove_file(&path).and_then(|()| replace(&path)).expect("the segment is replaced");
+            fs::remove_file(&path)
+                .and_then(|()| replace(&path))
+                .expect("the segment is replaced");
             let outcome = salvage(folder.path(), &ids);
-            assert!(matches!(outcome, (false, 29..40)), "{lost}, case {case}: {outcome:?}");
+            assert!(
+                matches!(outcome, (false, 29..40)),
+                "{lost}, case {case}: {outcome:?}"
+            );
         }
     }
 }
@@ -108,7 +134,8 @@ fn superblock_is_not_needed() {
 #[test]
 fn records_ignored_after_a_crash_are_reported() {
     for (damaged, expected) in [(1, (false, 1)), (2, (true, 2))] {
-        let [folder, crashed] = [(); 2].map(|()| tempfile::tempdir().expect("the folder is created"));
+        let [folder, crashed] =
+            [(); 2].map(|()| tempfile::tempdir().expect("the folder is created"));
         let store = open(folder.path());
         let ids = [0, 1, 2].map(|seed| put(&store, &noise(seed, 10_000)));
         store.sync().expect("the log is synced");

@@ -11,11 +11,18 @@ use std::collections::BTreeMap;
 /// The errno for an I/O error.
 const EIO: i32 = 5;
 
-fn read_all(server: &Server, project: ProjectNumber, mut cursor: Cursor, step: usize) -> Vec<CatalogChange> {
+fn read_all(
+    server: &Server,
+    project: ProjectNumber,
+    mut cursor: Cursor,
+    step: usize,
+) -> Vec<CatalogChange> {
     let catalog = server.catalog(project);
     let mut seen = Vec::new();
     loop {
-        let (changes, next) = catalog.changes(&cursor, step).expect("the feed reaches back");
+        let (changes, next) = catalog
+            .changes(&cursor, step)
+            .expect("the feed reaches back");
         assert!(changes.len() <= step && next.0 >= cursor.0);
         cursor = next;
         if changes.is_empty() {
@@ -35,13 +42,30 @@ fn project_feed_has_only_its_own_changes() {
     for i in 0..300 {
         let project = [HOME, PHOTOS, MUSIC, PHOTOS][i % 4];
         if i % 50 == 0 {
-            let seen = [HOME, PHOTOS, MUSIC]
-                .map(|feed_project| (feed_project, expected.get(&feed_project).map_or(0, Vec::len)));
-            cursors.push((server.catalog(project).latest_cursor().expect("the catalog is readable"), seen));
+            let seen = [HOME, PHOTOS, MUSIC].map(|feed_project| {
+                (
+                    feed_project,
+                    expected.get(&feed_project).map_or(0, Vec::len),
+                )
+            });
+            cursors.push((
+                server
+                    .catalog(project)
+                    .latest_cursor()
+                    .expect("the catalog is readable"),
+                seen,
+            ));
         }
         // Long enough that the log continues in new segments.
-        let committed = server.write(project, &format!("file{}", i % 7), &[&noise(i as u64, 10_000)]);
-        expected.entry(project).or_default().extend(committed.changes);
+        let committed = server.write(
+            project,
+            &format!("file{}", i % 7),
+            &[&noise(i as u64, 10_000)],
+        );
+        expected
+            .entry(project)
+            .or_default()
+            .extend(committed.changes);
     }
     let check = |server: &Server| {
         for step in [1, 3, usize::MAX] {
@@ -55,7 +79,10 @@ fn project_feed_has_only_its_own_changes() {
                     );
                 }
             }
-            assert_eq!(read_all(server, MUSIC, Cursor::default(), step), expected[&MUSIC]);
+            assert_eq!(
+                read_all(server, MUSIC, Cursor::default(), step),
+                expected[&MUSIC]
+            );
         }
     };
     check(&server);
@@ -75,12 +102,22 @@ fn the_cursor_after_a_change_is_the_same_for_all_readers() {
     server.write(HOME, "file", &[b"1"]);
     let late = photos.latest_cursor().expect("the catalog is readable");
     let changes = server.write(PHOTOS, "new", &[b"another photo"]).changes;
-    let read = |after: &Cursor| photos.changes(after, changes.len()).expect("the feed reaches back");
+    let read = |after: &Cursor| {
+        photos
+            .changes(after, changes.len())
+            .expect("the feed reaches back")
+    };
     let first = read(&early);
     server.write(HOME, "file", &[b"2"]);
     assert_eq!(read(&late), first);
     assert_eq!(first.0, changes);
-    assert_eq!(photos.changes(&first.1, 10).expect("the feed reaches back").0, []);
+    assert_eq!(
+        photos
+            .changes(&first.1, 10)
+            .expect("the feed reaches back")
+            .0,
+        []
+    );
 }
 
 #[test]
@@ -96,10 +133,25 @@ fn a_busy_project_costs_others_no_reads() {
     }
     trace.fail(IoOperation::Read, 0, u64::MAX, EIO);
     let (changes, after) = quiet.changes(&before, 10).expect("nothing is read");
-    assert_eq!((changes, &after), (Vec::new(), &quiet.latest_cursor().expect("the catalog is readable")));
+    assert_eq!(
+        (changes, &after),
+        (
+            Vec::new(),
+            &quiet.latest_cursor().expect("the catalog is readable")
+        )
+    );
     trace.clear_faults();
     // Even collecting what other projects wrote does not invalidate this project's cursor.
-    assert!(store.collect(|_| Ok(0), &mut |_| ()).expect("the garbage is collected").segments > 0);
+    assert!(
+        store
+            .collect(|_| Ok(0), &mut |_| ())
+            .expect("the garbage is collected")
+            .segments
+            > 0
+    );
     let committed = server.write(PHOTOS, "file", &[b"another photo"]);
-    assert_eq!(quiet.changes(&before, 10).expect("the feed reaches back").0, committed.changes);
+    assert_eq!(
+        quiet.changes(&before, 10).expect("the feed reaches back").0,
+        committed.changes
+    );
 }

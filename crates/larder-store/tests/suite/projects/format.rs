@@ -16,16 +16,24 @@ fn version(folder: &Path) -> u8 {
 fn format_is_raised_before_the_first_project_key() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let trace = Arc::new(IoTrace::recording());
-    let deps = LogDeps { trace: Some(trace.clone()), ..log_deps() };
+    let deps = LogDeps {
+        trace: Some(trace.clone()),
+        ..log_deps()
+    };
     let store = LogStore::open(folder.path(), SMALL, &deps).expect("the store opens");
     let server = Server::new(store.clone());
     server.write(HOME, "file", &[b"shared"]);
     store.checkpoint().expect("the index is written");
-    assert_eq!(version(folder.path()), 1, "a server with one project keeps the format");
+    assert_eq!(
+        version(folder.path()),
+        1,
+        "a server with one project keeps the format"
+    );
     server.write(PHOTOS, "file", &[b"shared"]);
     assert_eq!(version(folder.path()), 2);
     let events = trace.events();
-    let position = |matches: &dyn Fn(&IoEvent) -> bool| events.iter().position(matches).expect("an event");
+    let position =
+        |matches: &dyn Fn(&IoEvent) -> bool| events.iter().position(matches).expect("an event");
     let written = |event: &IoEvent, file: &str, matches: &dyn Fn(&[u8]) -> bool| match event {
         IoEvent::Write(name, _, bytes) => name.starts_with(file) && matches(bytes),
         _ => false,
@@ -36,8 +44,13 @@ fn format_is_raised_before_the_first_project_key() {
     let first = position(&|event| written(event, "segments/", &has_new_record));
     let raised = position(&|event| written(event, "superblock.new", &|bytes| bytes[8] == 2));
     let renamed = IoEvent::Rename("superblock.new".into(), "superblock".into());
-    let mut durable = events[raised..first].iter().skip_while(|event| **event != renamed);
-    assert!(durable.any(|event| *event == IoEvent::SyncFolder(String::new())), "before the first record");
+    let mut durable = events[raised..first]
+        .iter()
+        .skip_while(|event| **event != renamed);
+    assert!(
+        durable.any(|event| *event == IoEvent::SyncFolder(String::new())),
+        "before the first record"
+    );
     store.checkpoint().expect("the index is written");
     drop(server);
     drop(store);

@@ -25,7 +25,10 @@ const ROUNDS: u64 = 30;
 
 /// Small segments, so that some get compacted. Checkpoints happen only during garbage collection, because the
 /// files are copied while the store is open.
-const TINY: LogSettings = LogSettings { segment_bytes: 16 << 10, ..MANUAL_CHECKPOINTS };
+const TINY: LogSettings = LogSettings {
+    segment_bytes: 16 << 10,
+    ..MANUAL_CHECKPOINTS
+};
 
 /// A file of a project.
 type File = (ProjectNumber, u8);
@@ -82,20 +85,29 @@ struct Model {
 
 impl Model {
     fn write(&mut self, file: File, chunks: Vec<u8>) {
-        self.ever_had.extend(chunks.iter().map(|chunk| (file.0, *chunk)));
+        self.ever_had
+            .extend(chunks.iter().map(|chunk| (file.0, *chunk)));
         self.files.insert(file, chunks);
     }
 
     fn check(&self, server: &Server) {
         for project in PROJECTS {
             server.assert_possesses_chunks(project);
-            let files: Vec<String> =
-                self.files.keys().filter(|file| file.0 == project).map(file_name).collect();
+            let files: Vec<String> = self
+                .files
+                .keys()
+                .filter(|file| file.0 == project)
+                .map(file_name)
+                .collect();
             assert_eq!(server.names(project), files);
             // Chunks that this project never had must be missing, even if another project has them.
             let foreign = (0..CHUNKS).filter(|chunk| !self.ever_had.contains(&(project, *chunk)));
             let foreign: Vec<ChunkId> = foreign.map(id).collect();
-            assert_eq!(server.missing(project, &foreign), foreign, "project {project}");
+            assert_eq!(
+                server.missing(project, &foreign),
+                foreign,
+                "project {project}"
+            );
         }
     }
 }
@@ -115,7 +127,9 @@ fn apply_step(server: &Server, model: &mut Model, step: Step) {
     match step {
         Step::Write(file, chunks) => {
             let lease = server.projects.chunks(file.0).lease();
-            chunks.iter().for_each(|chunk| server.put(file.0, &lease, &body(*chunk)));
+            chunks
+                .iter()
+                .for_each(|chunk| server.put(file.0, &lease, &body(*chunk)));
             commit_file(server, file, &chunks);
             model.write(file, chunks);
         }
@@ -131,26 +145,45 @@ fn apply_step(server: &Server, model: &mut Model, step: Step) {
             model.write(file, chunks);
         }
         Step::Copy(file, to) => {
-            let Some(chunks) = model.files.get(&file).cloned() else { return };
+            let Some(chunks) = model.files.get(&file).cloned() else {
+                return;
+            };
             let lease = server.projects.chunks(to).lease();
             let ids: Vec<ChunkId> = chunks.iter().map(|chunk| id(*chunk)).collect();
             ids.iter().for_each(|id| lease.protect(id));
-            server.projects.chunks(to).possess(&ids).expect("the chunks are recorded");
+            server
+                .projects
+                .chunks(to)
+                .possess(&ids)
+                .expect("the chunks are recorded");
             commit_file(server, (to, file.1), &chunks);
             model.write((to, file.1), chunks);
         }
         Step::Remove(file) => {
             if model.files.remove(&file).is_some() {
                 let name = Name::new(file_name(&file)).expect("the name is valid");
-                server.commit(file.0, vec![Op::Unlink { parent: ROOT, name, mode: Unlink::File }]);
+                server.commit(
+                    file.0,
+                    vec![Op::Unlink {
+                        parent: ROOT,
+                        name,
+                        mode: Unlink::File,
+                    }],
+                );
             }
         }
         Step::Collect => {
-            PROJECTS.into_iter().for_each(|project| server.purge(project));
+            PROJECTS
+                .into_iter()
+                .for_each(|project| server.purge(project));
             server.collect();
             let used: BTreeSet<u8> = model.files.values().flatten().copied().collect();
             let stored = server.store.stats().expect("the store is readable").chunks;
-            assert_eq!(stored, used.len() as u64, "chunks of present files stay, and no others");
+            assert_eq!(
+                stored,
+                used.len() as u64,
+                "chunks of present files stay, and no others"
+            );
         }
         Step::Close | Step::Crash { .. } => unreachable!("the caller opens the store again"),
     }
@@ -209,7 +242,12 @@ fn write_until(server: &Server, file: File, is_done: &AtomicBool) {
         server.write(file.0, &file_name(&file), &[&bodies[0], &bodies[1]]);
         for body in &bodies {
             let id = ChunkId::from_body(body);
-            assert_eq!(server.missing(file.0, &[id]), [], "project {} has {id}", file.0);
+            assert_eq!(
+                server.missing(file.0, &[id]),
+                [],
+                "project {} has {id}",
+                file.0
+            );
             assert!(chunks.get(&id).expect("chunk exists") == *body);
         }
     }
@@ -227,10 +265,14 @@ fn concurrent_projects_lose_no_chunk_to_gc() {
             scope.spawn(move || write_until(server, (project, number as u8), &is_done));
         }
         for _ in 0..scaled(ROUNDS) {
-            PROJECTS.into_iter().for_each(|project| server.purge(project));
+            PROJECTS
+                .into_iter()
+                .for_each(|project| server.purge(project));
             server.collect();
         }
         is_done.store(true, Ordering::Relaxed);
     });
-    PROJECTS.into_iter().for_each(|project| server.assert_possesses_chunks(project));
+    PROJECTS
+        .into_iter()
+        .for_each(|project| server.assert_possesses_chunks(project));
 }

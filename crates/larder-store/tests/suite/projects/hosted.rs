@@ -18,13 +18,19 @@ fn create_hosted(
 ) -> ChunkId {
     server.projects.enable_read_checks(project);
     server.commit_file(project, text, &[body]);
-    let hosted = HostedContent { is_committed: true, ..HostedContent::new(Timestamp(1), keep, laptop()) };
+    let hosted = HostedContent {
+        is_committed: true,
+        ..HostedContent::new(Timestamp(1), keep, laptop())
+    };
     report_hosted(server, project, text, hosted);
     ChunkId::from_body(body)
 }
 
 fn laptop() -> Vec<HostDevice> {
-    vec![HostDevice { device: "laptop".to_owned(), node: NodeId(7) }]
+    vec![HostDevice {
+        device: "laptop".to_owned(),
+        node: NodeId(7),
+    }]
 }
 
 /// Records that a device hosts the content of a file.
@@ -33,7 +39,10 @@ fn report_hosted(server: &Server, project: ProjectNumber, text: &str, hosted: Ho
         .catalog(project)
         .lookup(ROOT, &Name::new(text).expect("the name is valid"))
         .expect("the file exists");
-    server.commit(project, vec![hosted.to_op(node.manifest_root().expect("the node is a file"))]);
+    server.commit(
+        project,
+        vec![hosted.to_op(node.manifest_root().expect("the node is a file"))],
+    );
 }
 
 #[test]
@@ -50,7 +59,14 @@ fn hosted_content_grants_no_access_to_other_projects_chunks() {
         assert!(server.projects.chunks(PHOTOS).get(&secret).is_err());
         assert!(server.projects.chunks(PHOTOS).try_get(&secret).is_none());
     }
-    assert_eq!(server.projects.chunks(MUSIC).get(&secret).expect("the project has the chunk"), "secret");
+    assert_eq!(
+        server
+            .projects
+            .chunks(MUSIC)
+            .get(&secret)
+            .expect("the project has the chunk"),
+        "secret"
+    );
 }
 
 #[test]
@@ -64,12 +80,16 @@ fn content_reported_during_gc_does_not_prove_possession() {
     // is scanned.
     let mark = |live: MarkFn<'_>| {
         server.projects.mark(|id| {
-            secret
-                .get_or_insert_with(|| create_hosted(&server, PHOTOS, "guess", b"secret", KeepHosted::Cache));
+            secret.get_or_insert_with(|| {
+                create_hosted(&server, PHOTOS, "guess", b"secret", KeepHosted::Cache)
+            });
             live(id);
         })
     };
-    server.store.collect(mark, &mut |_| ()).expect("the garbage is collected");
+    server
+        .store
+        .collect(mark, &mut |_| ())
+        .expect("the garbage is collected");
     let secret = secret.expect("the collection found a chunk");
     assert_eq!(server.missing(PHOTOS, &[secret]), [secret]);
 }
@@ -91,14 +111,21 @@ fn fetched_chunks_follow_the_keep_setting() {
     let server = Server::new(open(folder.path()));
     let cached = create_hosted(&server, PHOTOS, "cached", b"cached", KeepHosted::Cache);
     let kept = create_hosted(&server, PHOTOS, "kept", b"kept", KeepHosted::Always);
-    let fetched = server.projects.hosted_cache().wrap(server.projects.chunks(PHOTOS));
+    let fetched = server
+        .projects
+        .hosted_cache()
+        .wrap(server.projects.chunks(PHOTOS));
     let lease = fetched.lease();
     for (id, body) in [(cached, &b"cached"[..]), (kept, b"kept")] {
         fetched.put(&lease, &id, body).expect("the chunk is stored");
     }
     drop(lease);
     server.collect();
-    assert_eq!(server.missing(PHOTOS, &[cached, kept]), [], "the cache protects new chunks");
+    assert_eq!(
+        server.missing(PHOTOS, &[cached, kept]),
+        [],
+        "the cache protects new chunks"
+    );
     server.projects.evict_hosted();
     server.collect();
     assert_eq!(server.missing(PHOTOS, &[cached, kept]), [cached]);
@@ -111,10 +138,21 @@ fn unreferenced_hosted_records_are_deleted() {
     create_hosted(&server, HOME, "gone", b"gone", KeepHosted::Cache);
     create_hosted(&server, HOME, "stays", b"stays", KeepHosted::Cache);
     let name = Name::new("gone").expect("the name is valid");
-    server.commit(HOME, vec![Op::Unlink { parent: ROOT, name, mode: Unlink::File }]);
+    server.commit(
+        HOME,
+        vec![Op::Unlink {
+            parent: ROOT,
+            name,
+            mode: Unlink::File,
+        }],
+    );
     server.purge(HOME);
     let count = || {
-        server.catalog(HOME).records_page(RawTable::Hosted, None, 9).expect("the index lookup succeeds").len()
+        server
+            .catalog(HOME)
+            .records_page(RawTable::Hosted, None, 9)
+            .expect("the index lookup succeeds")
+            .len()
     };
     // The first collection keeps the record, because it could be running between a device's report and its
     // commit.
@@ -130,7 +168,14 @@ fn content_referenced_during_gc_keeps_its_record() {
     let server = Server::new(open(folder.path()));
     create_hosted(&server, PHOTOS, "film", b"film", KeepHosted::Cache);
     let name = Name::new("film").expect("the name is valid");
-    server.commit(PHOTOS, vec![Op::Unlink { parent: ROOT, name, mode: Unlink::File }]);
+    server.commit(
+        PHOTOS,
+        vec![Op::Unlink {
+            parent: ROOT,
+            name,
+            mode: Unlink::File,
+        }],
+    );
     server.purge(PHOTOS);
     server.write(MUSIC, "song", &[b"song"]);
     server.collect();
@@ -141,13 +186,26 @@ fn content_referenced_during_gc_keeps_its_record() {
             if !std::mem::replace(&mut is_created, true) {
                 server.commit_file(PHOTOS, "film", &[b"film"]);
                 let hosted = HostedContent::new(Timestamp(2), KeepHosted::Cache, laptop());
-                report_hosted(&server, PHOTOS, "film", HostedContent { is_committed: true, ..hosted });
+                report_hosted(
+                    &server,
+                    PHOTOS,
+                    "film",
+                    HostedContent {
+                        is_committed: true,
+                        ..hosted
+                    },
+                );
             }
             live(id);
         })
     };
-    server.store.collect(mark, &mut |_| ()).expect("the garbage is collected");
-    let hosted =
-        server.catalog(PHOTOS).records_page(RawTable::Hosted, None, 9).expect("the index lookup succeeds");
+    server
+        .store
+        .collect(mark, &mut |_| ())
+        .expect("the garbage is collected");
+    let hosted = server
+        .catalog(PHOTOS)
+        .records_page(RawTable::Hosted, None, 9)
+        .expect("the index lookup succeeds");
     assert_eq!(hosted.len(), 1);
 }

@@ -13,24 +13,35 @@ fn possession_survives_a_power_cut() {
     let folder = scratch();
     let dir = folder.path().join("whole");
     let server = Server::new(
-        LogStore::open(&dir, MANUAL_CHECKPOINTS, &log_deps_for_boot("first boot")).expect("the store opens"),
+        LogStore::open(&dir, MANUAL_CHECKPOINTS, &log_deps_for_boot("first boot"))
+            .expect("the store opens"),
     );
     for round in 0..6 {
         // Each project is the first to store some of the chunks.
-        let order = [[HOME, PHOTOS, MUSIC], [PHOTOS, HOME, MUSIC], [MUSIC, PHOTOS, HOME]][round % 3];
+        let order = [
+            [HOME, PHOTOS, MUSIC],
+            [PHOTOS, HOME, MUSIC],
+            [MUSIC, PHOTOS, HOME],
+        ][round % 3];
         let shared = noise(round as u64, 300);
         for project in order {
             let own = noise(100 + u64::from(project.0), 100 + round);
             server.write(project, &format!("file{round}"), &[&shared, &own]);
         }
     }
-    let log_bytes = std::fs::metadata(dir.join("segments/00000001")).expect("the segment exists").len();
+    let log_bytes = std::fs::metadata(dir.join("segments/00000001"))
+        .expect("the segment exists")
+        .len();
     let cut = folder.path().join("cut");
     for number in 0..CUTS {
         copy_dir(&dir, &cut);
-        let file = std::fs::OpenOptions::new().write(true).open(cut.join("segments/00000001"));
+        let file = std::fs::OpenOptions::new()
+            .write(true)
+            .open(cut.join("segments/00000001"));
         let remaining_bytes = 64 + (log_bytes - 64) * number / CUTS;
-        file.expect("there is a segment").set_len(remaining_bytes).expect("the file is truncated");
+        file.expect("there is a segment")
+            .set_len(remaining_bytes)
+            .expect("the file is truncated");
         let store = LogStore::open(&cut, MANUAL_CHECKPOINTS, &log_deps_for_boot("second boot"))
             .expect("the store opens");
         let server = Server::new(store);

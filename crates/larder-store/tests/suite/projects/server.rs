@@ -1,12 +1,14 @@
 //! A server's store with its projects, and helpers that create files from lists of chunks.
 
 use larder_core::{
-    ChunkId, Extent, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Timestamp,
-    manifest,
+    ChunkId, Extent, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind, ProjectNumber,
+    Timestamp, manifest,
 };
 use larder_store::catalog::{Counts, NewNode};
 use larder_store::log::{GcStats, LogStore, MarkFn};
-use larder_store::{Catalog, Commit, Committed, Durability, KvCatalog, Lease, Op, ProjectStore, Projects};
+use larder_store::{
+    Catalog, Commit, Committed, Durability, KvCatalog, Lease, Op, ProjectStore, Projects,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -27,29 +29,47 @@ impl Server {
     pub fn new(store: Arc<LogStore>) -> Self {
         let home = KvCatalog::open(store.kv(), Timestamp(1), (7, 8)).expect("the catalog opens");
         let leases = store.leases().clone();
-        let projects = Projects::open(Arc::new(home), store.clone(), leases).expect("the projects open");
-        Self { store, projects, clock: AtomicI64::new(1) }
+        let projects =
+            Projects::open(Arc::new(home), store.clone(), leases).expect("the projects open");
+        Self {
+            store,
+            projects,
+            clock: AtomicI64::new(1),
+        }
     }
 
     pub fn catalog(&self, project: ProjectNumber) -> Arc<dyn Catalog> {
-        self.projects.catalog(project, Timestamp(1)).expect("the catalog opens")
+        self.projects
+            .catalog(project, Timestamp(1))
+            .expect("the catalog opens")
     }
 
     pub fn counts(&self, project: ProjectNumber) -> Counts {
-        self.catalog(project).counts().expect("the catalog is readable")
+        self.catalog(project)
+            .counts()
+            .expect("the catalog is readable")
     }
 
     pub fn commit(&self, project: ProjectNumber, ops: Vec<Op>) -> Committed {
         let at = Timestamp(self.clock.fetch_add(1, Ordering::Relaxed));
-        let commit =
-            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
-        self.catalog(project).commit(commit).expect("the change is committed")
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        };
+        self.catalog(project)
+            .commit(commit)
+            .expect("the change is committed")
     }
 
     /// Stores these chunks and a file that consists of them, as a drive does.
     pub fn write(&self, project: ProjectNumber, text: &str, bodies: &[&[u8]]) -> Committed {
         let lease = self.projects.chunks(project).lease();
-        bodies.iter().for_each(|body| self.put(project, &lease, body));
+        bodies
+            .iter()
+            .for_each(|body| self.put(project, &lease, body));
         self.commit_file(project, text, bodies)
     }
 
@@ -65,7 +85,9 @@ impl Server {
     pub fn commit_file(&self, project: ProjectNumber, text: &str, bodies: &[&[u8]]) -> Committed {
         let lease = self.projects.chunks(project).lease();
         let mut file_manifest = Manifest::default();
-        bodies.iter().for_each(|body| file_manifest.push(ChunkId::from_body(body), body.len() as u64));
+        bodies
+            .iter()
+            .for_each(|body| file_manifest.push(ChunkId::from_body(body), body.len() as u64));
         let root = file_manifest.to_root(|_, page| {
             self.put(project, &lease, page);
             Ok(())
@@ -82,22 +104,38 @@ impl Server {
             },
             |node| node.id,
         );
-        ops.push(Op::SetContent { node, root, mtime: Timestamp(1), interim: None, base: None });
+        ops.push(Op::SetContent {
+            node,
+            root,
+            mtime: Timestamp(1),
+            interim: None,
+            base: None,
+        });
         self.commit(project, ops)
     }
 
     pub fn names(&self, project: ProjectNumber) -> Vec<String> {
-        let listed = self.catalog(project).list(ROOT, None, usize::MAX).expect("the folder is listed");
+        let listed = self
+            .catalog(project)
+            .list(ROOT, None, usize::MAX)
+            .expect("the folder is listed");
         listed.iter().map(|entry| entry.name.to_string()).collect()
     }
 
     pub fn missing(&self, project: ProjectNumber, ids: &[ChunkId]) -> Vec<ChunkId> {
-        self.projects.chunks(project).missing(ids).expect("the index lookup succeeds")
+        self.projects
+            .chunks(project)
+            .missing(ids)
+            .expect("the index lookup succeeds")
     }
 
     /// Checks that a project possesses, and can read, every chunk that its files list.
     pub fn assert_possesses_chunks(&self, project: ProjectNumber) {
-        for entry in self.catalog(project).list(ROOT, None, usize::MAX).expect("the folder is listed") {
+        for entry in self
+            .catalog(project)
+            .list(ROOT, None, usize::MAX)
+            .expect("the folder is listed")
+        {
             if let Some(ManifestRoot { extents, depth, .. }) = entry.node.manifest_root() {
                 self.check_extents(project, extents, *depth);
             }
@@ -106,9 +144,19 @@ impl Server {
 
     fn check_extents(&self, project: ProjectNumber, extents: &[Extent], depth: u8) {
         let ids: Vec<ChunkId> = extents.iter().map(|extent| extent.id).collect();
-        assert_eq!(self.missing(project, &ids), [], "project {project} has {ids:?}");
+        assert_eq!(
+            self.missing(project, &ids),
+            [],
+            "project {project} has {ids:?}"
+        );
         let chunks = self.projects.chunks(project);
-        assert!(chunks.lengths(&ids).expect("the index lookup succeeds").iter().all(Option::is_some));
+        assert!(
+            chunks
+                .lengths(&ids)
+                .expect("the index lookup succeeds")
+                .iter()
+                .all(Option::is_some)
+        );
         for extent in extents {
             let body = chunks.get(&extent.id).expect("chunk exists");
             if depth == 0 {
@@ -124,14 +172,26 @@ impl Server {
     /// Deletes the whole history of a project.
     pub fn purge(&self, project: ProjectNumber) {
         let before = Timestamp(i64::MAX);
-        self.commit(project, vec![Op::PurgeHistory { before, interim_before: before, limit: 100_000 }]);
+        self.commit(
+            project,
+            vec![Op::PurgeHistory {
+                before,
+                interim_before: before,
+                limit: 100_000,
+            }],
+        );
     }
 
     /// Collects garbage, as a server does.
     pub fn collect(&self) -> GcStats {
         let mark = |live: MarkFn<'_>| self.projects.mark(|id| live(id));
-        let collected = self.store.collect(mark, &mut |_| ()).expect("the garbage is collected");
-        self.projects.forget_deleted_chunks().expect("the keys are deleted");
+        let collected = self
+            .store
+            .collect(mark, &mut |_| ())
+            .expect("the garbage is collected");
+        self.projects
+            .forget_deleted_chunks()
+            .expect("the keys are deleted");
         collected
     }
 }
@@ -139,11 +199,26 @@ impl Server {
 fn create(id: NodeId, name: Name) -> Op {
     let content = NodeContent::File(ManifestRoot::default());
     let kind = NodeKind::File;
-    let node = NewNode { id, kind, mode: 0o644, uid: 1, gid: 1, content, mtime: None, draft: false };
-    Op::Create { parent: ROOT, name, node: Box::new(node) }
+    let node = NewNode {
+        id,
+        kind,
+        mode: 0o644,
+        uid: 1,
+        gid: 1,
+        content,
+        mtime: None,
+        draft: false,
+    };
+    Op::Create {
+        parent: ROOT,
+        name,
+        node: Box::new(node),
+    }
 }
 
 /// Returns enough distinct chunks for a file to need a manifest page.
 pub fn page_bodies() -> Vec<Vec<u8>> {
-    (0..=manifest::MAX_ROOT_EXTENTS).map(|number| format!("chunk {number}").into_bytes()).collect()
+    (0..=manifest::MAX_ROOT_EXTENTS)
+        .map(|number| format!("chunk {number}").into_bytes())
+        .collect()
 }

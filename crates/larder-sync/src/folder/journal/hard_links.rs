@@ -26,9 +26,12 @@ impl Journal {
             };
             synced.iter().flat_map(ids).collect()
         });
-        let names = by_id.range((id, TreePath::new())..).take_while(|(other, _)| *other == id);
-        let others =
-            names.filter(|(_, name)| name != path).filter_map(|(_, name)| synced.get_key_value(name));
+        let names = by_id
+            .range((id, TreePath::new())..)
+            .take_while(|(other, _)| *other == id);
+        let others = names
+            .filter(|(_, name)| name != path)
+            .filter_map(|(_, name)| synced.get_key_value(name));
         let links = others.filter(|(_, synced)| synced.local.id == id || synced.remote.id == id);
         links.take(MAX_LINKS).find(|(_, synced)| is_wanted(synced))
     }

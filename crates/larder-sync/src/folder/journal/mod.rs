@@ -10,12 +10,16 @@ mod hard_links;
 mod record;
 mod times;
 
-pub(super) use record::{FeedPosition, FolderTimeRecord, JournalRecord, Pair, PendingStep, StepKind};
+pub(super) use record::{
+    FeedPosition, FolderTimeRecord, JournalRecord, Pair, PendingStep, StepKind,
+};
 pub(super) use times::PendingFolderTime;
 
 use larder_core::{Error, NodeId, Result};
 use larder_policy::folder_sync::path::{below, remove_subtree, rename, subtree_end};
-use larder_policy::folder_sync::{CommonState, ItemCounts, ItemId, LocalAliases, SideState, TreePath};
+use larder_policy::folder_sync::{
+    CommonState, ItemCounts, ItemId, LocalAliases, SideState, TreePath,
+};
 use larder_store::log::Disk;
 use parking_lot::RwLock;
 use record::{decode_transaction, encode_transaction};
@@ -79,7 +83,12 @@ impl Journal {
         let created = Disk::new(data_dir.to_owned(), None).create_root();
         created.map_err(|error| error.context(data_dir.display()))?;
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600);
         let lock = options.open(data_dir.join(LOCK_FILE)).map_err(io_error)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| Error::conflict("another `larder sync` is syncing this folder"))?;
@@ -89,7 +98,9 @@ impl Journal {
         };
         let mut journal = Self {
             data_dir: data_dir.to_owned(),
-            file: options.open(data_dir.join(JOURNAL_FILE)).map_err(io_error)?,
+            file: options
+                .open(data_dir.join(JOURNAL_FILE))
+                .map_err(io_error)?,
             length: 0,
             record_count: 0,
             position_bytes: 0,
@@ -126,11 +137,15 @@ impl Journal {
             return Ok(());
         }
         let bytes = encode_transaction(&records);
-        let written = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data());
+        let written = self
+            .file
+            .write_all_at(&bytes, self.length)
+            .and_then(|()| self.file.sync_data());
         // If the write fails partway, the next transaction overwrites the partial data.
         written.map_err(|e| Error::io("the folder sync journal", e))?;
-        let is_change =
-            |record: &JournalRecord| !matches!(record, JournalRecord::Begun(..) | JournalRecord::Ended(_));
+        let is_change = |record: &JournalRecord| {
+            !matches!(record, JournalRecord::Begun(..) | JournalRecord::Ended(_))
+        };
         self.commit_count += u64::from(records.iter().any(is_change));
         self.apply_transaction(records, bytes.len() as u64);
         self.compact_if_stale()
@@ -140,7 +155,10 @@ impl Journal {
     fn apply_transaction(&mut self, records: Vec<JournalRecord>, bytes: u64) {
         self.length += bytes;
         self.record_count += records.len();
-        if records.iter().any(|record| matches!(record, JournalRecord::FeedPosition(_))) {
+        if records
+            .iter()
+            .any(|record| matches!(record, JournalRecord::FeedPosition(_)))
+        {
             self.position_bytes += bytes;
         }
         records.into_iter().for_each(|record| self.apply(record));
@@ -150,7 +168,11 @@ impl Journal {
     fn compact_if_stale(&mut self) -> Result<()> {
         let is_mostly_stale =
             self.record_count > 2 * (self.synced.len() + self.times.len()) + STALE_RECORD_SLACK;
-        if is_mostly_stale || self.position_bytes > MAX_POSITION_BYTES { self.rewrite() } else { Ok(()) }
+        if is_mostly_stale || self.position_bytes > MAX_POSITION_BYTES {
+            self.rewrite()
+        } else {
+            Ok(())
+        }
     }
 
     fn apply(&mut self, record: JournalRecord) {
@@ -197,7 +219,12 @@ impl Journal {
         // The server already had the item at its new path. Descendants that are not listed there were
         // deleted.
         remove_subtree(changes, from);
-        for path in self.synced.range(below(to)).map(|(path, _)| &path[..]).chain([to]) {
+        for path in self
+            .synced
+            .range(below(to))
+            .map(|(path, _)| &path[..])
+            .chain([to])
+        {
             changes.entry(path.to_vec()).or_insert(SideState::Gone);
         }
     }
@@ -215,25 +242,43 @@ impl Journal {
 
     /// Rewrites the file without stale records.
     fn rewrite(&mut self) -> Result<()> {
-        let mut records =
-            vec![JournalRecord::Pair(self.pair.clone()), JournalRecord::FeedPosition(self.position.clone())];
+        let mut records = vec![
+            JournalRecord::Pair(self.pair.clone()),
+            JournalRecord::FeedPosition(self.position.clone()),
+        ];
         records.extend(
-            self.synced.iter().map(|(path, synced)| JournalRecord::Synced(path.clone(), synced.clone())),
+            self.synced
+                .iter()
+                .map(|(path, synced)| JournalRecord::Synced(path.clone(), synced.clone())),
         );
         let aliases = self.aliases.read();
         let alias_entries = aliases.iter();
-        records
-            .extend(alias_entries.map(|(path, name)| JournalRecord::Alias(path.clone(), Some(name.clone()))));
+        records.extend(
+            alias_entries
+                .map(|(path, name)| JournalRecord::Alias(path.clone(), Some(name.clone()))),
+        );
         drop(aliases);
         // This includes the times of folders that do not exist yet.
-        records.extend(self.times.iter().map(|(node, times)| JournalRecord::Times(*node, *times)));
         records.extend(
-            self.pending_steps.iter().map(|(path, step)| JournalRecord::Begun(path.clone(), step.clone())),
+            self.times
+                .iter()
+                .map(|(node, times)| JournalRecord::Times(*node, *times)),
         );
-        let bytes =
-            records.chunks(RECORDS_PER_TRANSACTION).map(encode_transaction).collect::<Vec<_>>().concat();
+        records.extend(
+            self.pending_steps
+                .iter()
+                .map(|(path, step)| JournalRecord::Begun(path.clone(), step.clone())),
+        );
+        let bytes = records
+            .chunks(RECORDS_PER_TRANSACTION)
+            .map(encode_transaction)
+            .collect::<Vec<_>>()
+            .concat();
         Disk::new(self.data_dir.clone(), None).replace(JOURNAL_FILE, &bytes)?;
-        let file = OpenOptions::new().read(true).write(true).open(self.data_dir.join(JOURNAL_FILE));
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(self.data_dir.join(JOURNAL_FILE));
         self.file = file.map_err(|e| Error::io(self.data_dir.display().to_string(), e))?;
         self.length = bytes.len() as u64;
         self.record_count = records.len();
@@ -283,13 +328,24 @@ impl Journal {
 
     /// Returns the number of items and of files with a common state.
     pub(super) fn counts(&self) -> ItemCounts {
-        let files = self.synced.values().filter(|synced| !synced.remote.content.is_folder()).count();
-        ItemCounts { items: self.synced.len() as u64, files: files as u64 }
+        let files = self
+            .synced
+            .values()
+            .filter(|synced| !synced.remote.content.is_folder())
+            .count();
+        ItemCounts {
+            items: self.synced.len() as u64,
+            files: files as u64,
+        }
     }
 
     /// Returns the entries of `folder` that have a common state, in the order of their names.
     pub(super) fn entries(&self, folder: &[u8]) -> Vec<(&[u8], &CommonState)> {
-        let start = if folder.is_empty() { 0 } else { folder.len() + 1 };
+        let start = if folder.is_empty() {
+            0
+        } else {
+            folder.len() + 1
+        };
         let (from, end) = below(folder);
         let mut rest = self.synced.range((from, end.clone()));
         let mut entries = Vec::new();
@@ -315,12 +371,26 @@ mod tests {
 
     fn synced(path: &str) -> JournalRecord {
         let (id, content) = (ItemId::default(), ItemContent::Folder);
-        let remote = Item { id, content, attributes: Attributes::default(), has_hard_links: false };
-        JournalRecord::Synced(path.into(), CommonState { local: ChangeToken::default(), remote })
+        let remote = Item {
+            id,
+            content,
+            attributes: Attributes::default(),
+            has_hard_links: false,
+        };
+        JournalRecord::Synced(
+            path.into(),
+            CommonState {
+                local: ChangeToken::default(),
+                remote,
+            },
+        )
     }
 
     fn paths(journal: &Journal) -> Vec<String> {
-        journal.all().map(|(path, _)| String::from_utf8_lossy(path).into_owned()).collect()
+        journal
+            .all()
+            .map(|(path, _)| String::from_utf8_lossy(path).into_owned())
+            .collect()
     }
 
     #[test]
@@ -329,7 +399,9 @@ mod tests {
         let open = || Journal::open(data_dir.path()).expect("the journal opens");
         let file = data_dir.path().join(JOURNAL_FILE);
         let mut journal = open();
-        journal.commit(vec![synced("a")]).expect("the change is committed");
+        journal
+            .commit(vec![synced("a")])
+            .expect("the change is committed");
         let first = std::fs::read(&file).expect("the file is read").len();
         journal
             .commit(vec![synced("b"), JournalRecord::Forgotten("a".into())])
@@ -340,19 +412,25 @@ mod tests {
             std::fs::write(&file, &bytes[..length]).expect("the file is written");
             let mut journal = open();
             assert_eq!(paths(&journal), ["a"], "{length} bytes");
-            journal.commit(vec![synced("c")]).expect("the change is committed");
+            journal
+                .commit(vec![synced("c")])
+                .expect("the change is committed");
             drop(journal);
             assert_eq!(paths(&open()), ["a", "c"], "{length} bytes");
         }
         // Transactions after a corrupt one are not applied either, even once it has been overwritten.
         let end = std::fs::read(&file).expect("the file is read").len();
-        ["d", "e"]
-            .into_iter()
-            .for_each(|path| open().commit(vec![synced(path)]).expect("the change is committed"));
+        ["d", "e"].into_iter().for_each(|path| {
+            open()
+                .commit(vec![synced(path)])
+                .expect("the change is committed")
+        });
         let mut bytes = std::fs::read(&file).expect("the file is read");
         bytes[end + 8] ^= 1;
         std::fs::write(&file, bytes).expect("the file is written");
-        open().commit(vec![synced("f")]).expect("the change is committed");
+        open()
+            .commit(vec![synced("f")])
+            .expect("the change is committed");
         assert_eq!(paths(&open()), ["a", "c", "f"]);
     }
 
@@ -361,34 +439,58 @@ mod tests {
         let data_dir = tempfile::tempdir().expect("the temporary folder is created");
         let mut journal = Journal::open(data_dir.path()).expect("the journal opens");
         // Every write to it fails with ENOSPC. Source: full(4).
-        let full = File::options().write(true).open("/dev/full").expect("the device opens");
+        let full = File::options()
+            .write(true)
+            .open("/dev/full")
+            .expect("the device opens");
         let file = std::mem::replace(&mut journal.file, full);
-        let rejected = journal.commit(vec![synced("a")]).expect_err("the disk is full");
+        let rejected = journal
+            .commit(vec![synced("a")])
+            .expect_err("the disk is full");
         assert_eq!(rejected.kind(), ErrorKind::NoSpace);
         journal.file = file;
-        journal.commit(vec![synced("b")]).expect("the change is committed");
+        journal
+            .commit(vec![synced("b")])
+            .expect("the change is committed");
         assert_eq!(paths(&journal), ["b"]);
         drop(journal);
-        assert_eq!(paths(&Journal::open(data_dir.path()).expect("the journal opens")), ["b"]);
+        assert_eq!(
+            paths(&Journal::open(data_dir.path()).expect("the journal opens")),
+            ["b"]
+        );
     }
 
     #[test]
     fn a_renamed_folder_keeps_its_entries() {
         let data_dir = tempfile::tempdir().expect("the temporary folder is created");
         let mut journal = Journal::open(data_dir.path()).expect("the journal opens");
-        journal.reset(Pair::default()).expect("the journal is written");
+        journal
+            .reset(Pair::default())
+            .expect("the journal is written");
         journal
             .commit(["a", "a!", "a/b", "a/b/c", "a/d"].map(synced).into())
             .expect("the change is committed");
-        let entries: Vec<&[u8]> = journal.entries(b"a").into_iter().map(|(name, _)| name).collect();
+        let entries: Vec<&[u8]> = journal
+            .entries(b"a")
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
         assert_eq!(entries, [b"b", b"d"]);
         let named = JournalRecord::Alias("a/b".into(), Some("B".into()));
-        let moved = JournalRecord::Moved { from: "a".into(), to: "x/y".into() };
-        journal.commit(vec![named, synced("x"), moved]).expect("the change is committed");
+        let moved = JournalRecord::Moved {
+            from: "a".into(),
+            to: "x/y".into(),
+        };
+        journal
+            .commit(vec![named, synced("x"), moved])
+            .expect("the change is committed");
         drop(journal);
         for _ in 0..2 {
             let mut journal = Journal::open(data_dir.path()).expect("the journal opens");
-            assert_eq!(paths(&journal), ["a!", "x", "x/y", "x/y/b", "x/y/b/c", "x/y/d"]);
+            assert_eq!(
+                paths(&journal),
+                ["a!", "x", "x/y", "x/y/b", "x/y/b/c", "x/y/d"]
+            );
             assert_eq!(&*journal.aliases().read().disk_path(b"x/y/b/c"), b"x/y/B/c");
             // The second iteration reads the compacted file.
             journal.rewrite().expect("the journal is written");

@@ -7,7 +7,9 @@
 //! | | the transaction: a list of [`JournalRecord`], in the format of postcard |
 
 use larder_core::{Cursor, NodeId, OpId, OutboxStep, Timestamp};
-use larder_policy::folder_sync::{ChangeToken, CommonState, FolderTimes, ItemId, SideState, TreePath};
+use larder_policy::folder_sync::{
+    ChangeToken, CommonState, FolderTimes, ItemId, SideState, TreePath,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -103,7 +105,12 @@ pub(crate) struct FolderTimeRecord {
 pub(super) fn encode_transaction(records: &[JournalRecord]) -> Vec<u8> {
     let payload = postcard::to_stdvec(records).expect("plain values always serialize");
     let length = (payload.len() as u32).to_le_bytes();
-    [&length[..], &crc32c::crc32c(&payload).to_le_bytes(), &payload].concat()
+    [
+        &length[..],
+        &crc32c::crc32c(&payload).to_le_bytes(),
+        &payload,
+    ]
+    .concat()
 }
 
 /// Decodes the first transaction and returns it with the remaining bytes, or `None` if it is incomplete or

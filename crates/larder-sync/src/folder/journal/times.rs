@@ -30,8 +30,11 @@ impl Journal {
     /// Returns the folders whose mtime has not been propagated yet. This also drops the times of deleted or
     /// excluded folders, so all differences must be recorded first.
     pub(crate) fn pending_folder_times(&mut self) -> Vec<PendingFolderTime> {
-        let is_pending =
-            |record: &FolderTimeRecord| Side::BOTH.into_iter().any(|side| record.times.needs_update(side));
+        let is_pending = |record: &FolderTimeRecord| {
+            Side::BOTH
+                .into_iter()
+                .any(|side| record.times.needs_update(side))
+        };
         let has_many_stale = self.times.len() > self.synced.len() + STALE_RECORD_SLACK;
         // The common case. With a million files, scanning all paths would take longer than the rest of the
         // run.
@@ -39,20 +42,32 @@ impl Journal {
             return Vec::new();
         }
         let synced = self.synced.values().map(|synced| &synced.remote);
-        let pending = self.position.unsynced_changes.values().filter_map(|state| match state {
-            SideState::Present(item) => Some(item),
-            _ => None,
-        });
-        let present = synced.chain(pending).filter(|item| item.content.is_folder());
+        let pending = self
+            .position
+            .unsynced_changes
+            .values()
+            .filter_map(|state| match state {
+                SideState::Present(item) => Some(item),
+                _ => None,
+            });
+        let present = synced
+            .chain(pending)
+            .filter(|item| item.content.is_folder());
         let present: HashSet<NodeId> = present.map(|item| NodeId(item.id.number)).collect();
         self.times.retain(|node, _| present.contains(node));
         let mut pending_folders = Vec::new();
-        for (path, common_state) in
-            self.synced.iter().filter(|(_, common_state)| common_state.remote.content.is_folder())
+        for (path, common_state) in self
+            .synced
+            .iter()
+            .filter(|(_, common_state)| common_state.remote.content.is_folder())
         {
             let node = NodeId(common_state.remote.id.number);
             if let Some(record) = self.times(node).filter(is_pending) {
-                pending_folders.push(PendingFolderTime { path: path.clone(), node, record });
+                pending_folders.push(PendingFolderTime {
+                    path: path.clone(),
+                    node,
+                    record,
+                });
             }
         }
         pending_folders
@@ -72,7 +87,10 @@ mod tests {
     fn late(time: i64) -> FolderTimeRecord {
         let mut times = FolderTimes::default();
         times.observe([None, Some(Timestamp(time))]);
-        FolderTimeRecord { times, ..FolderTimeRecord::default() }
+        FolderTimeRecord {
+            times,
+            ..FolderTimeRecord::default()
+        }
     }
 
     #[test]
@@ -81,8 +99,11 @@ mod tests {
         let open = || Journal::open(dir.path()).expect("the journal opens");
         let mut journal = open();
         // If these records counted as stale, compaction would drop them.
-        let records = (0..=STALE_RECORD_SLACK as u64).map(|node| JournalRecord::Times(NodeId(node), late(5)));
-        journal.commit(records.collect()).expect("the change is committed");
+        let records =
+            (0..=STALE_RECORD_SLACK as u64).map(|node| JournalRecord::Times(NodeId(node), late(5)));
+        journal
+            .commit(records.collect())
+            .expect("the change is committed");
         journal.rewrite().expect("the journal is written");
         drop(journal);
         assert_eq!(open().times(NodeId(7)), Some(late(5)));
@@ -94,19 +115,32 @@ mod tests {
         let mut journal = Journal::open(dir.path()).expect("the journal opens");
         assert!(journal.pending_folder_times().is_empty());
         let item = |number| Item {
-            id: ItemId { number, ..ItemId::default() },
+            id: ItemId {
+                number,
+                ..ItemId::default()
+            },
             content: ItemContent::Folder,
             attributes: Attributes::default(),
             has_hard_links: false,
         };
-        let synced = |number| CommonState { local: ChangeToken::default(), remote: item(number) };
-        let mut records: Vec<JournalRecord> =
-            (1..4).map(|node| JournalRecord::Times(NodeId(node), late(5))).collect();
+        let synced = |number| CommonState {
+            local: ChangeToken::default(),
+            remote: item(number),
+        };
+        let mut records: Vec<JournalRecord> = (1..4)
+            .map(|node| JournalRecord::Times(NodeId(node), late(5)))
+            .collect();
         records.push(JournalRecord::Synced("a".into(), synced(1)));
         journal.commit(records).expect("the change is committed");
-        journal.position.unsynced_changes.insert("new".into(), SideState::Present(item(2)));
-        let found: Vec<NodeId> =
-            journal.pending_folder_times().into_iter().map(|folder| folder.node).collect();
+        journal
+            .position
+            .unsynced_changes
+            .insert("new".into(), SideState::Present(item(2)));
+        let found: Vec<NodeId> = journal
+            .pending_folder_times()
+            .into_iter()
+            .map(|folder| folder.node)
+            .collect();
         assert_eq!(found, [NodeId(1)]);
         let is_known = [1, 2, 3].map(|node| journal.times(NodeId(node)).is_some());
         assert_eq!(is_known, [true, true, false]);

@@ -25,18 +25,40 @@ impl Round<'_> {
     /// Any error from the journal or the server. The next round then determines which changes took effect.
     pub(crate) fn commit(&self, changes: &[ServerChange]) -> Result<Vec<Result<()>>> {
         // Deleting an item that is then gone on both sides needs no intent record.
-        let needs_intent =
-            changes.iter().filter(|change| !matches!(change.on_success[..], [JournalRecord::Forgotten(_)]));
-        let intents = needs_intent.map(|ServerChange { path, entry, on_success }| {
-            let kind = StepKind::Commit(entry.op_id, entry.steps.clone());
-            JournalRecord::Begun(path.clone(), PendingStep { kind, on_completion: on_success.clone() })
-        });
+        let needs_intent = changes
+            .iter()
+            .filter(|change| !matches!(change.on_success[..], [JournalRecord::Forgotten(_)]));
+        let intents = needs_intent.map(
+            |ServerChange {
+                 path,
+                 entry,
+                 on_success,
+             }| {
+                let kind = StepKind::Commit(entry.op_id, entry.steps.clone());
+                JournalRecord::Begun(
+                    path.clone(),
+                    PendingStep {
+                        kind,
+                        on_completion: on_success.clone(),
+                    },
+                )
+            },
+        );
         self.record(intents.collect())?;
         let entries: Vec<OutboxEntry> = changes.iter().map(|change| change.entry.clone()).collect();
         let outcomes = self.writer.commit(&entries)?;
-        let ended = changes.iter().map(|change| JournalRecord::Ended(change.path.clone()));
-        let applied = changes.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
-        self.record(ended.chain(applied.flat_map(|(change, _)| change.on_success.clone())).collect())?;
+        let ended = changes
+            .iter()
+            .map(|change| JournalRecord::Ended(change.path.clone()));
+        let applied = changes
+            .iter()
+            .zip(&outcomes)
+            .filter(|(_, outcome)| outcome.is_ok());
+        self.record(
+            ended
+                .chain(applied.flat_map(|(change, _)| change.on_success.clone()))
+                .collect(),
+        )?;
         Ok(outcomes)
     }
 
@@ -45,14 +67,24 @@ impl Round<'_> {
         let intents = self.journal.lock().pending_steps().clone();
         let mut records = Vec::new();
         let mut changes = Vec::new();
-        for (path, PendingStep { kind, on_completion: on_success }) in intents {
+        for (
+            path,
+            PendingStep {
+                kind,
+                on_completion: on_success,
+            },
+        ) in intents
+        {
             records.push(JournalRecord::Ended(path.clone()));
             match kind {
                 // Resend with fresh timestamps, because the server may not have received the entry.
                 StepKind::Commit(op_id, steps) => {
                     changes.push(ServerChange {
                         path,
-                        entry: OutboxEntry { op_id, ..self.writer.entry(steps) },
+                        entry: OutboxEntry {
+                            op_id,
+                            ..self.writer.entry(steps)
+                        },
                         on_success,
                     });
                 }
@@ -65,7 +97,10 @@ impl Round<'_> {
         let entries: Vec<OutboxEntry> = changes.iter().map(|change| change.entry.clone()).collect();
         match self.writer.commit(&entries) {
             Ok(outcomes) => {
-                let applied = changes.into_iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
+                let applied = changes
+                    .into_iter()
+                    .zip(outcomes)
+                    .filter(|(_, outcome)| outcome.is_ok());
                 records.extend(applied.flat_map(|(change, _)| change.on_success));
             }
             Err(error) if is_server_failure(&error) => return Err(error),
@@ -82,27 +117,53 @@ impl Round<'_> {
     /// user. However, after a reboot, or if the staging folder has been replaced, the item may simply have
     /// been lost.
     fn was_moved_into_place(&self, path: &[u8], kind: &StepKind) -> bool {
-        let StepKind::Place { id, from, folder, replaces, boot_id } = kind else { return false };
+        let StepKind::Place {
+            id,
+            from,
+            folder,
+            replaces,
+            boot_id,
+        } = kind
+        else {
+            return false;
+        };
         let found = |path: &[u8]| self.root.entry(path).and_then(|entry| entry.stat()).ok();
         if id.number != 0 && found(path).is_some_and(|found| found.change_token.id == *id) {
             return true;
         }
-        let is_same_folder = self.root.folder_id(parent(from)).is_ok_and(|id| id == *folder);
+        let is_same_folder = self
+            .root
+            .folder_id(parent(from))
+            .is_ok_and(|id| id == *folder);
         let is_still_staged = found(from).is_some_and(|found| found.change_token.id == *id);
         let still_has_old_item = |old: &ChangeToken| {
-            let is_same = |now: ChangeToken| if old.id.number == 0 { now == *old } else { now.id == old.id };
+            let is_same = |now: ChangeToken| {
+                if old.id.number == 0 {
+                    now == *old
+                } else {
+                    now.id == old.id
+                }
+            };
             found(path).is_some_and(|found| is_same(found.change_token))
         };
         let is_same_boot = !boot_id.is_empty() && boot_id == self.boot_id;
-        let was_not_replaced = |old: &ChangeToken| still_has_old_item(old) || self.is_trashed(path, *id);
-        is_same_boot && is_same_folder && !is_still_staged && !replaces.as_ref().is_some_and(was_not_replaced)
+        let was_not_replaced =
+            |old: &ChangeToken| still_has_old_item(old) || self.is_trashed(path, *id);
+        is_same_boot
+            && is_same_folder
+            && !is_still_staged
+            && !replaces.as_ref().is_some_and(was_not_replaced)
     }
 
     /// Returns true if the trash holds the item `id` under `path`. A downloaded item passes through the trash
     /// when it replaces another item. It stays there if the replacement is undone because the user has just
     /// saved that other item.
     fn is_trashed(&self, path: &[u8], id: ItemId) -> bool {
-        let runs = self.root.names(TRASH.as_bytes()).map(|(_, names)| names).unwrap_or_default();
+        let runs = self
+            .root
+            .names(TRASH.as_bytes())
+            .map(|(_, names)| names)
+            .unwrap_or_default();
         id.number != 0
             && runs.iter().any(|run| {
                 let trash_path = join(&join(TRASH.as_bytes(), run), path);

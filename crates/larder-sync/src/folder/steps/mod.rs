@@ -19,8 +19,8 @@ use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Resul
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{
-    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, SideState, SyncAction, SyncPlan,
-    TreePath,
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, SideState, SyncAction,
+    SyncPlan, TreePath,
 };
 use std::collections::{HashMap, HashSet};
 
@@ -39,7 +39,9 @@ impl Round<'_> {
                 SyncAction::Adopt(path) => records.extend(self.adoption_record(path)),
                 SyncAction::Forget(path) => records.push(JournalRecord::Forgotten(path)),
                 SyncAction::SetAside { path, to } => self.set_aside(&path, &to)?,
-                SyncAction::MakeFolder(..) | SyncAction::Rename { .. } => creates_and_renames.push(action),
+                SyncAction::MakeFolder(..) | SyncAction::Rename { .. } => {
+                    creates_and_renames.push(action)
+                }
                 SyncAction::Copy(side, path) => copies[side as usize].push(path),
                 SyncAction::Delete(side, path) => deletions[side as usize].push(path),
             }
@@ -48,16 +50,26 @@ impl Round<'_> {
         self.create_and_rename(creates_and_renames)?;
         for side in Side::BOTH {
             self.record_conflicts(side, &copies[side as usize], &plan.conflicts)?;
-            let size =
-                |path: &TreePath| self.rows[path].content(side.other()).map_or(0, ItemContent::size_bytes);
-            self.tracker
-                .add_planned_bytes(copies[side as usize].iter().map(size).fold(0, u64::saturating_add));
+            let size = |path: &TreePath| {
+                self.rows[path]
+                    .content(side.other())
+                    .map_or(0, ItemContent::size_bytes)
+            };
+            self.tracker.add_planned_bytes(
+                copies[side as usize]
+                    .iter()
+                    .map(size)
+                    .fold(0, u64::saturating_add),
+            );
         }
         let [local, remote] = deletions;
         // Delete hard links first. Otherwise a change made through another link would look like a change to
         // the deleted item.
-        let is_linked =
-            |path: &TreePath| self.rows[path].remote_item().is_some_and(|item| item.has_hard_links);
+        let is_linked = |path: &TreePath| {
+            self.rows[path]
+                .remote_item()
+                .is_some_and(|item| item.has_hard_links)
+        };
         let (linked, remote): (Vec<_>, Vec<_>) = remote.into_iter().partition(is_linked);
         self.delete_remote(linked)?;
         let [to_receive, to_send] = copies;
@@ -82,10 +94,15 @@ impl Round<'_> {
         let mut changes = Vec::new();
         for action in &actions {
             let (path, planned) = match action {
-                SyncAction::MakeFolder(Side::Remote, path) => (path, self.remote_mkdir(path, &mut created)),
-                SyncAction::Rename { on: Side::Remote, base_path, to, .. } => {
-                    (to, self.remote_rename(base_path, to, &mut created))
+                SyncAction::MakeFolder(Side::Remote, path) => {
+                    (path, self.remote_mkdir(path, &mut created))
                 }
+                SyncAction::Rename {
+                    on: Side::Remote,
+                    base_path,
+                    to,
+                    ..
+                } => (to, self.remote_rename(base_path, to, &mut created)),
                 _ => continue,
             };
             match planned {
@@ -99,8 +116,10 @@ impl Round<'_> {
 
     fn create_and_rename_local(&self, actions: Vec<SyncAction>) -> Result<()> {
         let mut paths: HashSet<TreePath> = HashSet::new();
-        let intents: Vec<JournalRecord> =
-            actions.iter().filter_map(|action| self.rename_intent(action)).collect();
+        let intents: Vec<JournalRecord> = actions
+            .iter()
+            .filter_map(|action| self.rename_intent(action))
+            .collect();
         let ended = intents.iter().filter_map(|record| match record {
             JournalRecord::Begun(path, _) => Some(JournalRecord::Ended(path.clone())),
             _ => None,
@@ -108,7 +127,8 @@ impl Round<'_> {
         let mut records: Vec<JournalRecord> = ended.collect();
         self.record(intents)?;
         for action in actions {
-            let has_folder = |path: &[u8]| paths.contains(parent(path)) || self.has_local_parent(path);
+            let has_folder =
+                |path: &[u8]| paths.contains(parent(path)) || self.has_local_parent(path);
             match action {
                 SyncAction::MakeFolder(Side::Local, path) if has_folder(&path) => {
                     match self.make_local_folder(&path) {
@@ -120,7 +140,12 @@ impl Round<'_> {
                         Err(error) => self.tracker.record_failure(&path, error)?,
                     }
                 }
-                SyncAction::Rename { on: Side::Local, base_path, from, to } if has_folder(&to) => {
+                SyncAction::Rename {
+                    on: Side::Local,
+                    base_path,
+                    from,
+                    to,
+                } if has_folder(&to) => {
                     // If the rename fails, the item is copied instead.
                     if let Ok(renamed) = self.rename_local(&base_path, &from, &to) {
                         self.tracker.update(|summary| summary.renamed += 1);
@@ -131,7 +156,9 @@ impl Round<'_> {
                 _ => {}
             }
         }
-        self.root.sync_names(paths.iter()).map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        self.root
+            .sync_names(paths.iter())
+            .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         self.record(records)
     }
 
@@ -139,42 +166,102 @@ impl Round<'_> {
     /// case-insensitive file system that may be the item itself, which is then renamed through an
     /// intermediate name.
     fn rename_intent(&self, action: &SyncAction) -> Option<JournalRecord> {
-        let SyncAction::Rename { on: Side::Local, base_path, from, to } = action else { return None };
-        let is_taken = || self.root.entry(to).and_then(|new_entry| new_entry.stat()).is_ok();
+        let SyncAction::Rename {
+            on: Side::Local,
+            base_path,
+            from,
+            to,
+        } = action
+        else {
+            return None;
+        };
+        let is_taken = || {
+            self.root
+                .entry(to)
+                .and_then(|new_entry| new_entry.stat())
+                .is_ok()
+        };
         let id = self.rows[base_path].base.as_ref()?.local.id;
         let folder = self.root.folder_id(parent(from)).ok()?;
         let boot_id = self.boot_id.to_owned();
-        let kind = StepKind::Place { id, from: from.clone(), folder, replaces: None, boot_id };
-        let on_completion = vec![JournalRecord::Moved { from: base_path.clone(), to: to.clone() }];
-        (from != to && !is_taken())
-            .then(|| JournalRecord::Begun(to.clone(), PendingStep { kind, on_completion }))
+        let kind = StepKind::Place {
+            id,
+            from: from.clone(),
+            folder,
+            replaces: None,
+            boot_id,
+        };
+        let on_completion = vec![JournalRecord::Moved {
+            from: base_path.clone(),
+            to: to.clone(),
+        }];
+        (from != to && !is_taken()).then(|| {
+            JournalRecord::Begun(
+                to.clone(),
+                PendingStep {
+                    kind,
+                    on_completion,
+                },
+            )
+        })
     }
 
     /// Returns the server location of `path`, or `None` if its parent folder does not exist there yet.
     fn location(&self, path: &[u8], created: &CreatedFolders) -> Result<Option<Location>> {
         let folder = self.remote_folder(parent(path), created);
-        folder.map(|folder| Ok((folder, node_name(path)?))).transpose()
+        folder
+            .map(|folder| Ok((folder, node_name(path)?)))
+            .transpose()
     }
 
     /// Returns the change that creates a folder on the server.
-    fn remote_mkdir(&self, path: &TreePath, created: &mut CreatedFolders) -> Result<Option<ServerChange>> {
-        let Some(at) = self.location(path, created)? else { return Ok(None) };
+    fn remote_mkdir(
+        &self,
+        path: &TreePath,
+        created: &mut CreatedFolders,
+    ) -> Result<Option<ServerChange>> {
+        let Some(at) = self.location(path, created)? else {
+            return Ok(None);
+        };
         let row = &self.rows[path];
-        let found =
-            self.root.entry(path).and_then(|entry| entry.stat()).map_err(|e| LocalRoot::io_error(path, e))?;
-        let attributes = Attributes { mtime: found.mtime, ..row.wanted_attributes(Side::Remote) };
-        let mut remote =
-            Item { id: ItemId::default(), content: ItemContent::Folder, attributes, has_hard_links: false };
+        let found = self
+            .root
+            .entry(path)
+            .and_then(|entry| entry.stat())
+            .map_err(|e| LocalRoot::io_error(path, e))?;
+        let attributes = Attributes {
+            mtime: found.mtime,
+            ..row.wanted_attributes(Side::Remote)
+        };
+        let mut remote = Item {
+            id: ItemId::default(),
+            content: ItemContent::Folder,
+            attributes,
+            has_hard_links: false,
+        };
         let (node, step) = self.writer.create(at, &remote)?;
         self.record_new_folder_time(node, found.mtime);
         created.insert(path.clone(), node);
-        remote.id = ItemId { number: node.0, birth_time: self.writer.now };
+        remote.id = ItemId {
+            number: node.0,
+            birth_time: self.writer.now,
+        };
         remote.attributes.mtime = Timestamp::default();
-        let synced = CommonState { local: row.local_change_token().unwrap_or_default(), remote };
+        let synced = CommonState {
+            local: row.local_change_token().unwrap_or_default(),
+            remote,
+        };
         let times = self.journal.lock().times(node);
         let times = times.map(|times| JournalRecord::Times(node, times));
-        let on_success = [JournalRecord::Synced(path.clone(), synced)].into_iter().chain(times).collect();
-        Ok(Some(ServerChange { path: path.clone(), entry: self.writer.entry(vec![step]), on_success }))
+        let on_success = [JournalRecord::Synced(path.clone(), synced)]
+            .into_iter()
+            .chain(times)
+            .collect();
+        Ok(Some(ServerChange {
+            path: path.clone(),
+            entry: self.writer.entry(vec![step]),
+            on_success,
+        }))
     }
 
     /// Returns the change that renames an item on the server.
@@ -184,7 +271,10 @@ impl Round<'_> {
         to: &TreePath,
         created: &mut CreatedFolders,
     ) -> Result<Option<ServerChange>> {
-        let locations = [self.location(base_path, created)?, self.location(to, created)?];
+        let locations = [
+            self.location(base_path, created)?,
+            self.location(to, created)?,
+        ];
         let ([Some(from), Some(at)], Some(base)) = (locations, &self.rows[base_path].base) else {
             return Ok(None);
         };
@@ -192,9 +282,21 @@ impl Round<'_> {
         if base.remote.content.is_folder() {
             created.insert(to.clone(), node);
         }
-        let entry = self.writer.entry(vec![OutboxStep::Rename { node, from, to: at, over: None }]);
-        let on_success = vec![JournalRecord::Moved { from: base_path.clone(), to: to.clone() }];
-        Ok(Some(ServerChange { path: to.clone(), entry, on_success }))
+        let entry = self.writer.entry(vec![OutboxStep::Rename {
+            node,
+            from,
+            to: at,
+            over: None,
+        }]);
+        let on_success = vec![JournalRecord::Moved {
+            from: base_path.clone(),
+            to: to.clone(),
+        }];
+        Ok(Some(ServerChange {
+            path: to.clone(),
+            entry,
+            on_success,
+        }))
     }
 
     /// Deletes files and empty folders on the server.
@@ -202,8 +304,12 @@ impl Round<'_> {
         self.record_gone(Side::Local, &paths)?;
         let mut changes = Vec::new();
         for path in paths {
-            let Some(item) = self.rows[&path].remote_item() else { continue };
-            let Some(at) = self.location(&path, &CreatedFolders::new())? else { continue };
+            let Some(item) = self.rows[&path].remote_item() else {
+                continue;
+            };
+            let Some(at) = self.location(&path, &CreatedFolders::new())? else {
+                continue;
+            };
             let (expected_content, removal) = match &item.content {
                 ItemContent::File(manifest_root) => (Some(manifest_root.clone()), Removal::File),
                 ItemContent::Folder => (None, Removal::Folder),
@@ -231,9 +337,12 @@ impl Round<'_> {
         let mut records = Vec::new();
         let journal = self.journal.lock();
         for path in paths {
-            let Some(base) = journal.synced(path) else { continue };
+            let Some(base) = journal.synced(path) else {
+                continue;
+            };
             let row = &self.rows[path];
-            let is_kept = |item: &Item| item.id == base.id(side) && item.content == base.remote.content;
+            let is_kept =
+                |item: &Item| item.id == base.id(side) && item.content == base.remote.content;
             // The item is still there, and only its attributes differ.
             if matches!(row.state(side), SideState::Present(item) if is_kept(item)) {
                 continue;
@@ -259,7 +368,9 @@ impl Round<'_> {
             // The error applies to the whole batch, for example a missing permission.
             Err(error) => {
                 let copy_error = || Error::new(error.kind(), error.to_string());
-                return changes.iter().try_for_each(|change| self.handle_rejection(change, copy_error()));
+                return changes
+                    .iter()
+                    .try_for_each(|change| self.handle_rejection(change, copy_error()));
             }
         };
         for (change, outcome) in changes.iter().zip(outcomes) {
@@ -290,7 +401,9 @@ impl Round<'_> {
     fn make_local_folder(&self, path: &TreePath) -> Result<Vec<JournalRecord>> {
         let io_error = |e| LocalRoot::io_error(path, e);
         let row = &self.rows[path];
-        let remote = row.remote_item().ok_or_else(|| Error::conflict("it changed during the sync"))?;
+        let remote = row
+            .remote_item()
+            .ok_or_else(|| Error::conflict("it changed during the sync"))?;
         let wanted = row.wanted_attributes(Side::Local);
         // Create the folder with its final permissions, so that it is never too permissive, even if the run
         // stops here.
@@ -299,7 +412,13 @@ impl Round<'_> {
         entry.set_attributes(&wanted).map_err(io_error)?;
         let times = self.apply_local_time(&entry, NodeId(remote.id.number));
         let local = entry.stat().map_err(io_error)?.change_token;
-        let created = JournalRecord::Synced(path.clone(), CommonState { local, remote: remote.clone() });
+        let created = JournalRecord::Synced(
+            path.clone(),
+            CommonState {
+                local,
+                remote: remote.clone(),
+            },
+        );
         Ok(times.into_iter().chain([created]).collect())
     }
 
@@ -311,12 +430,17 @@ impl Round<'_> {
         from: &TreePath,
         to: &TreePath,
     ) -> Result<Vec<JournalRecord>> {
-        let mut records = vec![JournalRecord::Moved { from: base_path.clone(), to: to.clone() }];
+        let mut records = vec![JournalRecord::Moved {
+            from: base_path.clone(),
+            to: to.clone(),
+        }];
         let Some(base) = self.rows[base_path].base.as_ref().filter(|_| from != to) else {
             return Ok(records);
         };
         if is_ignore_file(to) {
-            return Err(Error::conflict("its patterns are checked when it is copied"));
+            return Err(Error::conflict(
+                "its patterns are checked when it is copied",
+            ));
         }
         let io_error = |e| LocalRoot::io_error(to, e);
         let entry = self.root.entry(from).map_err(io_error)?;
@@ -328,16 +452,36 @@ impl Round<'_> {
         let rename = |new_entry: &LocalEntry| {
             // On a case-insensitive file system, both names may refer to the same item.
             let is_same = !found.is_linked && new_entry.stat().is_ok_and(|other| other == found);
-            if is_same { entry.respell(new_entry) } else { entry.rename(new_entry) }
+            if is_same {
+                entry.respell(new_entry)
+            } else {
+                entry.rename(new_entry)
+            }
         };
-        let new_entry = self.root.preserving_times([from, to], || self.create_new(to, rename))?;
+        let new_entry = self
+            .root
+            .preserving_times([from, to], || self.create_new(to, rename))?;
         let local = new_entry.stat().map_err(io_error)?.change_token;
         // The rename should have changed only the ctime. If anything else differs, the next round must detect
         // it. An item that is marked as gone needs the new ctime too, or it would count as restored.
-        if before.ctime == base.local.ctime && local == (ChangeToken { ctime: local.ctime, ..before }) {
-            let local = ChangeToken { ctime: local.ctime, ..base.local };
-            records
-                .push(JournalRecord::Synced(to.clone(), CommonState { local, remote: base.remote.clone() }));
+        if before.ctime == base.local.ctime
+            && local
+                == (ChangeToken {
+                    ctime: local.ctime,
+                    ..before
+                })
+        {
+            let local = ChangeToken {
+                ctime: local.ctime,
+                ..base.local
+            };
+            records.push(JournalRecord::Synced(
+                to.clone(),
+                CommonState {
+                    local,
+                    remote: base.remote.clone(),
+                },
+            ));
         }
         Ok(records)
     }
@@ -357,19 +501,25 @@ impl Round<'_> {
                 let change_token = row.local_change_token().unwrap_or_default();
                 self.root.check_unchanged(&entry, &change_token)?;
                 let old = self.root.trash_entry(&path).map_err(io_error)?;
-                entry.rename_if_unchanged(&old, &change_token).map_err(io_error)?;
+                entry
+                    .rename_if_unchanged(&old, &change_token)
+                    .map_err(io_error)?;
                 self.root.record_rename(&change_token, &old);
                 Ok(())
             };
             match self.root.preserving_times([&path], delete) {
                 Ok(()) => deleted.push(path),
                 // Keep the folder, because it still contains excluded items.
-                Err(error) if error.kind() == ErrorKind::NotEmpty && row.remote == SideState::Gone => {}
+                Err(error)
+                    if error.kind() == ErrorKind::NotEmpty && row.remote == SideState::Gone => {}
                 Err(error) => self.tracker.record_failure(&path, error)?,
             }
         }
-        self.root.sync_names(deleted.iter()).map_err(|e| LocalRoot::io_error(b"the folder", e))?;
-        self.tracker.update(|summary| summary.deleted += deleted.len() as u64);
+        self.root
+            .sync_names(deleted.iter())
+            .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        self.tracker
+            .update(|summary| summary.deleted += deleted.len() as u64);
         self.record(deleted.into_iter().map(JournalRecord::Forgotten).collect())
     }
 }

@@ -20,7 +20,9 @@ const THREADS: usize = 16;
 /// The leading octal digits of a directory's mode. Source: inode(7).
 const FOLDER_MODE: &str = "40";
 /// The paths of all files and folders, except for conflict copies.
-const PATHS: [&str; 11] = ["a", "b", "c", "D", "D/a", "D/b", "D/F", "D/F/a", "E", "E/a", "E/b"];
+const PATHS: [&str; 11] = [
+    "a", "b", "c", "D", "D/a", "D/b", "D/F", "D/F/a", "E", "E/a", "E/b",
+];
 
 /// An operation that an application performs on a path. Some operations also use a second path, `to`.
 #[derive(Clone, Copy, Debug)]
@@ -91,9 +93,11 @@ impl Change {
         let text = self.number.to_string();
         match self.operation {
             Operation::Create => File::create_new(path)?.write_all(text.as_bytes()),
-            Operation::Write => {
-                File::options().write(true).truncate(true).open(path)?.write_all(text.as_bytes())
-            }
+            Operation::Write => File::options()
+                .write(true)
+                .truncate(true)
+                .open(path)?
+                .write_all(text.as_bytes()),
             Operation::Save if path.is_file() => {
                 fs::write(&new, text)?;
                 fs::rename(new, path)
@@ -120,7 +124,11 @@ impl Change {
             Operation::Remove if path.is_dir() => fs::remove_dir_all(path),
             Operation::Remove => fs::remove_file(path),
             Operation::SetMode => {
-                let mode = if self.number.is_multiple_of(2) { 0o700 } else { 0o755 };
+                let mode = if self.number.is_multiple_of(2) {
+                    0o700
+                } else {
+                    0o755
+                };
                 fs::set_permissions(path, Permissions::from_mode(mode))
             }
             Operation::SetTime => {
@@ -136,7 +144,13 @@ fn changes(random: &mut Random, count: u64) -> Vec<Step> {
         let [path, to] = [(); 2].map(|()| *random.choose(&PATHS));
         let operation = *random.choose(&OPERATIONS);
         let number = 100_000 + random.below(900_000);
-        steps.push(Step::Change(Change { device: random.below(2) as usize, operation, path, to, number }));
+        steps.push(Step::Change(Change {
+            device: random.below(2) as usize,
+            operation,
+            path,
+            to,
+            number,
+        }));
     }
     steps
 }
@@ -174,8 +188,12 @@ fn find_failure(history: &[Step]) -> Option<String> {
         match step {
             Step::Change(change) => {
                 let is_applied = change.apply(&devices[change.device]).is_ok();
-                let is_folder = matches!(change.operation, Operation::MakeFolder | Operation::Snapshot);
-                both_make_folders |= is_before_first_sync && is_applied && is_folder && change.device == 1;
+                let is_folder = matches!(
+                    change.operation,
+                    Operation::MakeFolder | Operation::Snapshot
+                );
+                both_make_folders |=
+                    is_before_first_sync && is_applied && is_folder && change.device == 1;
             }
             Step::Sync(device) => {
                 is_before_first_sync &= *device != 1;
@@ -185,7 +203,12 @@ fn find_failure(history: &[Step]) -> Option<String> {
             }
         }
     }
-    let last = devices.iter().cycle().take(FINAL_RUNS).map(Device::try_sync).last();
+    let last = devices
+        .iter()
+        .cycle()
+        .take(FINAL_RUNS)
+        .map(Device::try_sync)
+        .last();
     if !matches!(&last, Some(Ok(summary)) if summary.is_empty() && summary.waiting.is_empty()) {
         return Some(format!("the last run still had something to do: {last:?}"));
     }
@@ -193,7 +216,9 @@ fn find_failure(history: &[Step]) -> Option<String> {
         let mut snapshot = device.snapshot();
         // A folder that both devices created before the first run keeps its own permissions on each device
         // until one side changes them.
-        for folder in snapshot.values_mut().filter(|item| both_make_folders && item.starts_with(FOLDER_MODE))
+        for folder in snapshot
+            .values_mut()
+            .filter(|item| both_make_folders && item.starts_with(FOLDER_MODE))
         {
             folder.replace_range(..FOLDER_MODE.len() + 3, "");
         }
@@ -216,9 +241,15 @@ fn shrink(mut history: Vec<Step>) -> Vec<Step> {
 
 /// Panics on the first history that fails.
 fn check(histories: &[Vec<Step>]) {
-    if let Some(history) = histories.iter().find(|history| find_failure(history).is_some()) {
+    if let Some(history) = histories
+        .iter()
+        .find(|history| find_failure(history).is_some())
+    {
         let history = shrink(history.clone());
-        panic!("{history:#?}\n{}", find_failure(&history).unwrap_or_default());
+        panic!(
+            "{history:#?}\n{}",
+            find_failure(&history).unwrap_or_default()
+        );
     }
 }
 

@@ -23,7 +23,8 @@ fn two_devices_get_each_others_items() {
     std::fs::set_permissions(one.path("docs/a.txt"), Permissions::from_mode(0o640))
         .expect("the mode is changed");
     symlink("docs/a.txt", one.path("link")).expect("the link is created");
-    std::fs::write(one.local.path().join(OsStr::from_bytes(b"\xff\n")), "3").expect("the file is written");
+    std::fs::write(one.local.path().join(OsStr::from_bytes(b"\xff\n")), "3")
+        .expect("the file is written");
     other.write("docs/c.txt", "4");
     for device in [&one, &other, &one] {
         device.sync();
@@ -74,16 +75,31 @@ fn folder_moved_in_arrives_with_its_contents() {
     let folder = server.create(NodeId::ROOT, "elsewhere", NodeKind::Folder);
     let node = server.create(folder, "x", NodeKind::File);
     // A file's second hard link is synced in a later round.
-    server.run(Op::Link { node, parent: folder, name: name("y") }).expect("the link is created");
+    server
+        .run(Op::Link {
+            node,
+            parent: folder,
+            name: name("y"),
+        })
+        .expect("the link is created");
     one.sync();
     let from = (NodeId::ROOT, name("elsewhere"));
     let to = (remote_root(&server), name("new"));
-    server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the folder is renamed");
+    server
+        .run(Op::Rename {
+            from,
+            to,
+            replace: Replace::Nothing,
+        })
+        .expect("the folder is renamed");
     one.sync();
     assert!(one.path("new/x").exists() && one.path("new/y").exists());
     // The owner gets full access locally, because the folder's permissions on the server would not allow
     // entering it.
-    assert_eq!(one.path("new").metadata().expect("the file exists").mode() & 0o700, 0o700);
+    assert_eq!(
+        one.path("new").metadata().expect("the file exists").mode() & 0o700,
+        0o700
+    );
 }
 
 #[test]
@@ -91,7 +107,13 @@ fn new_file_goes_to_the_folder_that_took_over_its_path() {
     let (server, [one, other]) = devices(["current/january", "next/plan"]);
     let to = |name: &str| (remote_root(&server), super::name(name));
     for [from, to] in [["current", "2025"], ["next", "current"]].map(|names| names.map(to)) {
-        server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the folder is renamed");
+        server
+            .run(Op::Rename {
+                from,
+                to,
+                replace: Replace::Nothing,
+            })
+            .expect("the folder is renamed");
     }
     one.write("current/report", "report");
     for device in [&one, &other, &one] {
@@ -99,7 +121,10 @@ fn new_file_goes_to_the_folder_that_took_over_its_path() {
     }
     assert_eq!(one.snapshot(), other.snapshot());
     assert!(other.path("2025/january").exists() && !other.path("2025/report").exists());
-    assert_eq!(["current/plan", "current/report"].map(|path| other.read(path)), ["next/plan", "report"]);
+    assert_eq!(
+        ["current/plan", "current/report"].map(|path| other.read(path)),
+        ["next/plan", "report"]
+    );
 }
 
 #[test]
@@ -107,11 +132,24 @@ fn restored_folder_is_compared_again() {
     let (server, [mut one, other]) = devices(["in/a"]);
     one.settings.options.sync_deletions = false;
     let at = (remote_root(&server), name("in"));
-    let node = server.lookup(at.0, &at.1).expect("the catalog is readable").expect("the node exists").node.id;
-    let delete_folder = Op::Unlink { parent: at.0, name: at.1.clone(), mode: Unlink::Tree };
-    server.run(delete_folder.clone()).expect("the folder is deleted");
+    let node = server
+        .lookup(at.0, &at.1)
+        .expect("the catalog is readable")
+        .expect("the node exists")
+        .node
+        .id;
+    let delete_folder = Op::Unlink {
+        parent: at.0,
+        name: at.1.clone(),
+        mode: Unlink::Tree,
+    };
+    server
+        .run(delete_folder.clone())
+        .expect("the folder is deleted");
     assert_eq!(one.sync().kept, 1);
-    server.run(Op::Undelete { node, to: at }).expect("the folder is restored");
+    server
+        .run(Op::Undelete { node, to: at })
+        .expect("the folder is restored");
     other.write("in/a", "changed there");
     other.sync();
     one.sync();
@@ -142,12 +180,20 @@ fn remote_chmod_right_after_a_push_arrives() {
     let (server, [one, _]) = devices(["a"]);
     one.write("a", "1");
     let node = node(&server, "a").id;
-    let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
+    let attrs = Attrs {
+        mode: Some(0o600),
+        ..Attrs::default()
+    };
     *server.after_push.lock() = Some(Box::new(move |server: &Server| {
-        server.run(Op::SetAttrs { node, attrs }).expect("the mode is changed")
+        server
+            .run(Op::SetAttrs { node, attrs })
+            .expect("the mode is changed")
     }));
     one.sync();
-    assert_eq!(one.path("a").metadata().expect("the file exists").mode() & 0o777, 0o600);
+    assert_eq!(
+        one.path("a").metadata().expect("the file exists").mode() & 0o777,
+        0o600
+    );
 }
 
 #[test]
@@ -161,7 +207,10 @@ fn one_changed_byte_transfers_only_its_chunks() {
     one.write("large", &content);
     assert!(one.sync().sent_bytes < 3 << 20);
     assert!(other.sync().received_bytes < 3 << 20);
-    assert_eq!(std::fs::read(other.path("large")).expect("the file is read"), content);
+    assert_eq!(
+        std::fs::read(other.path("large")).expect("the file is read"),
+        content
+    );
 }
 
 #[test]
@@ -190,9 +239,15 @@ fn an_interrupted_transfer_receives_only_the_rest() {
     one.write("large", &content);
     one.sync();
     let file = node(&server, "large");
-    let last = file.manifest_root().and_then(|root| root.extents.last()).expect("the file has a chunk");
+    let last = file
+        .manifest_root()
+        .and_then(|root| root.extents.last())
+        .expect("the file has a chunk");
     let lost = server.chunks.lose(&last.id).expect("the chunk is removed");
-    assert_eq!(other.try_sync().expect("the server responds").waiting.len(), 1);
+    assert_eq!(
+        other.try_sync().expect("the server responds").waiting.len(),
+        1
+    );
     assert!(!other.path("large").exists());
     let length = lost.len() as u64;
     server.chunks.add(lost);
@@ -219,9 +274,18 @@ fn lost_chunk_delays_only_its_own_file() {
     let names = ["1", "2", "3"];
     names.iter().for_each(|name| one.write(name, name));
     one.sync();
-    server.chunks.lose(&ChunkId::from_body(b"2")).expect("the chunk is removed");
-    assert_eq!(other.try_sync().expect("the server responds").waiting.len(), 1);
-    assert_eq!(names.map(|name| other.path(name).exists()), [true, false, true]);
+    server
+        .chunks
+        .lose(&ChunkId::from_body(b"2"))
+        .expect("the chunk is removed");
+    assert_eq!(
+        other.try_sync().expect("the server responds").waiting.len(),
+        1
+    );
+    assert_eq!(
+        names.map(|name| other.path(name).exists()),
+        [true, false, true]
+    );
 }
 
 #[test]
@@ -232,7 +296,11 @@ fn read_only_device_requests_ids_only_once() {
     let before = server.request_count();
     let summary = viewer.try_sync().expect("the server responds");
     assert_eq!((summary.failed.len(), summary.sent_bytes), (50, 0));
-    assert!(server.request_count() - before < 10, "{} requests", server.request_count() - before);
+    assert!(
+        server.request_count() - before < 10,
+        "{} requests",
+        server.request_count() - before
+    );
 }
 
 #[test]
@@ -248,7 +316,8 @@ fn extended_attributes_are_synced_on_request() {
     };
     one.write("a", "a");
     for text in [&b"green"[..], b"red"] {
-        setxattr(one.path("a"), "user.colour", text, XattrFlags::empty()).expect("the attribute is set");
+        setxattr(one.path("a"), "user.colour", text, XattrFlags::empty())
+            .expect("the attribute is set");
         for device in [&one, &other, &plain] {
             device.sync();
         }
@@ -260,10 +329,15 @@ fn extended_attributes_are_synced_on_request() {
 #[test]
 fn detects_a_change_that_keeps_size_and_mtime() {
     let (_, [one, other]) = devices(["a"]);
-    let time = one.path("a").metadata().and_then(|found| found.modified()).expect("the time is readable");
+    let time = one
+        .path("a")
+        .metadata()
+        .and_then(|found| found.modified())
+        .expect("the time is readable");
     one.write("a", "b");
     let file = File::options().write(true).open(one.path("a"));
-    file.and_then(|file| file.set_modified(time)).expect("the time is set");
+    file.and_then(|file| file.set_modified(time))
+        .expect("the time is set");
     one.sync();
     other.sync();
     assert_eq!(other.read("a"), "b");
@@ -279,9 +353,15 @@ fn detects_a_change_right_after_the_file_was_read() {
         *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
             // The file has already been read for this request. Change it without changing its size or mtime.
             if matches!(request, Request::Chunks) && !std::mem::replace(&mut is_changed, true) {
-                let time = path.metadata().and_then(|found| found.modified()).expect("the time is readable");
+                let time = path
+                    .metadata()
+                    .and_then(|found| found.modified())
+                    .expect("the time is readable");
                 std::fs::write(&path, format!("{number} behind")).expect("the file is written");
-                let file = File::options().write(true).open(&path).expect("the file opens");
+                let file = File::options()
+                    .write(true)
+                    .open(&path)
+                    .expect("the file opens");
                 file.set_modified(time).expect("the time is set");
             }
             Ok(())
@@ -307,7 +387,9 @@ fn hard_links_stay_linked() {
     let (_, [one, other]) = devices(["a"]);
     // More hard links than a sync run has rounds.
     let names: Vec<String> = (0..30).map(|number| number.to_string()).collect();
-    names.iter().for_each(|name| std::fs::hard_link(one.path("a"), one.path(name)).expect("a link"));
+    names
+        .iter()
+        .for_each(|name| std::fs::hard_link(one.path("a"), one.path(name)).expect("a link"));
     one.sync();
     other.sync();
     let inode = |path: &str| other.path(path).metadata().expect("the file exists").ino();

@@ -104,8 +104,12 @@ fn rejected_run_creates_no_folder_on_the_server() {
     let other = server();
     one.server = other.clone();
     one.data_dir = tempfile::tempdir().expect("the temporary folder is created");
-    let has_remote_folder =
-        || other.lookup(NodeId::ROOT, &name(REMOTE)).expect("the catalog is readable").is_some();
+    let has_remote_folder = || {
+        other
+            .lookup(NodeId::ROOT, &name(REMOTE))
+            .expect("the catalog is readable")
+            .is_some()
+    };
     assert!(is_rejected(one.try_sync()) && !has_remote_folder());
     one.settings.start_over = true;
     one.sync();

@@ -41,7 +41,8 @@ impl User {
     /// paths.
     fn change(&mut self, top: &Path) {
         let [from, to] = [(); 2].map(|()| top.join(self.random.choose(&FOLDERS)));
-        let [file, other] = [&from, &to].map(|folder| folder.join(self.random.below(FILES).to_string()));
+        let [file, other] =
+            [&from, &to].map(|folder| folder.join(self.random.below(FILES).to_string()));
         match self.random.below(10) {
             // Most of these renames fail.
             0 => drop(fs::rename(from, to)),
@@ -65,7 +66,10 @@ impl User {
             _ => {
                 self.forget(&file);
                 let text = format!("content {}", self.random.next());
-                if fs::create_dir_all(from).and_then(|()| fs::write(file, &text)).is_ok() {
+                if fs::create_dir_all(from)
+                    .and_then(|()| fs::write(file, &text))
+                    .is_ok()
+                {
                     self.live_contents.insert(text);
                 }
             }
@@ -92,9 +96,21 @@ fn inject_faults(server: &Server, user: &Arc<Mutex<User>>, top: PathBuf) {
             return Ok(());
         }
         let kinds = match request {
-            Request::Names => [ErrorKind::Unavailable, ErrorKind::Internal, ErrorKind::Denied],
-            Request::Chunks => [ErrorKind::Unavailable, ErrorKind::Internal, ErrorKind::NoSpace],
-            Request::Entry(_) => [ErrorKind::Locked, ErrorKind::Conflict, ErrorKind::QuotaExceeded],
+            Request::Names => [
+                ErrorKind::Unavailable,
+                ErrorKind::Internal,
+                ErrorKind::Denied,
+            ],
+            Request::Chunks => [
+                ErrorKind::Unavailable,
+                ErrorKind::Internal,
+                ErrorKind::NoSpace,
+            ],
+            Request::Entry(_) => [
+                ErrorKind::Locked,
+                ErrorKind::Conflict,
+                ErrorKind::QuotaExceeded,
+            ],
         };
         Err(Error::new(*user.random.choose(&kinds), "a fault"))
     }));
@@ -104,8 +120,14 @@ fn inject_faults(server: &Server, user: &Arc<Mutex<User>>, top: PathBuf) {
 /// run keeps its own mode on each device.
 #[derive(Debug, PartialEq)]
 enum Entry {
-    Folder { time: SystemTime },
-    File { mode: u32, time: SystemTime, text: String },
+    Folder {
+        time: SystemTime,
+    },
+    File {
+        mode: u32,
+        time: SystemTime,
+        text: String,
+    },
 }
 
 impl Entry {
@@ -128,12 +150,21 @@ fn items(top: &Path) -> BTreeMap<PathBuf, Entry> {
             let time = attributes.modified().expect("it has a time");
             let found = if path.is_file() {
                 let text = fs::read_to_string(&path).expect("it has a content");
-                Entry::File { mode: attributes.permissions().mode(), time, text }
+                Entry::File {
+                    mode: attributes.permissions().mode(),
+                    time,
+                    text,
+                }
             } else {
                 folders.push(path.clone());
                 Entry::Folder { time }
             };
-            items.insert(path.strip_prefix(top).expect("the path is below the folder").to_owned(), found);
+            items.insert(
+                path.strip_prefix(top)
+                    .expect("the path is below the folder")
+                    .to_owned(),
+                found,
+            );
         }
     }
     items
@@ -155,8 +186,12 @@ fn swap_folders_on_server(server: &Server, random: &mut Random) {
 /// Syncs a device without faults. Returns the file contents that both sides have afterward.
 fn sync_all(device: &Device) -> Vec<String> {
     device.sync();
-    let shared = items(device.local.path()).into_iter().filter(|(path, _)| is_synced(path));
-    shared.filter_map(|(_, found)| found.text().map(str::to_owned)).collect()
+    let shared = items(device.local.path())
+        .into_iter()
+        .filter(|(path, _)| is_synced(path));
+    shared
+        .filter_map(|(_, found)| found.text().map(str::to_owned))
+        .collect()
 }
 
 /// Returns the chunks of every version of every file that devices have created on the server.
@@ -183,7 +218,9 @@ fn chunks_in_history(server: &Server) -> BTreeSet<ChunkId> {
 fn sync_with_faults(server: &Server, user: &Arc<Mutex<User>>, device: &Device) {
     let [loses_response, is_disk_full] = [4, 6].map(|times| user.lock().random.one_in(times));
     inject_faults(server, user, device.local.path().to_owned());
-    server.loses_response.store(loses_response, Ordering::Relaxed);
+    server
+        .loses_response
+        .store(loses_response, Ordering::Relaxed);
     let incoming = device.path(INCOMING);
     if is_disk_full {
         // Simulate a full disk by putting a file where the staging folder belongs, so that no download can be
@@ -203,7 +240,10 @@ fn sync_with_faults(server: &Server, user: &Arc<Mutex<User>>, device: &Device) {
 #[test]
 fn nothing_is_lost_while_both_sides_fail() {
     let random = Random::seeded();
-    let user = Arc::new(Mutex::new(User { random, live_contents: BTreeSet::new() }));
+    let user = Arc::new(Mutex::new(User {
+        random,
+        live_contents: BTreeSet::new(),
+    }));
     for _ in 0..scaled(2) {
         user.lock().live_contents.clear();
         // Contents that have been synced. Users may have replaced or deleted them since.
@@ -216,7 +256,9 @@ fn nothing_is_lost_while_both_sides_fail() {
             (0..locked_user.random.below(10)).for_each(|_| locked_user.change(device.local.path()));
             let has_faults = !locked_user.random.one_in(4);
             if locked_user.random.one_in(4)
-                && server.lookup(NodeId::ROOT, &name(REMOTE)).is_ok_and(|top| top.is_some())
+                && server
+                    .lookup(NodeId::ROOT, &name(REMOTE))
+                    .is_ok_and(|top| top.is_some())
             {
                 swap_folders_on_server(&server, &mut locked_user.random);
             }
@@ -232,19 +274,28 @@ fn nothing_is_lost_while_both_sides_fail() {
             assert!(summary.failed.is_empty(), "{summary:?}");
         }
         let items_by_device = devices.each_ref().map(|device| items(device.local.path()));
-        let [one, other] = items_by_device
-            .each_ref()
-            .map(|items| items.iter().filter(|(path, _)| is_synced(path)).collect::<BTreeMap<_, _>>());
+        let [one, other] = items_by_device.each_ref().map(|items| {
+            items
+                .iter()
+                .filter(|(path, _)| is_synced(path))
+                .collect::<BTreeMap<_, _>>()
+        });
         assert_eq!(one, other);
-        let texts = items_by_device.iter().flat_map(BTreeMap::values).filter_map(Entry::text);
+        let texts = items_by_device
+            .iter()
+            .flat_map(BTreeMap::values)
+            .filter_map(Entry::text);
         let on_devices: BTreeSet<&str> = texts.collect();
         let on_server = chunks_in_history(&server);
         let is_kept = |text: &str| {
             on_devices.contains(text) || on_server.contains(&ChunkId::from_body(text.as_bytes()))
         };
         let locked_user = user.lock();
-        let lost: Vec<&String> =
-            locked_user.live_contents.union(&synced).filter(|text| !is_kept(text)).collect();
+        let lost: Vec<&String> = locked_user
+            .live_contents
+            .union(&synced)
+            .filter(|text| !is_kept(text))
+            .collect();
         assert!(lost.is_empty(), "{lost:?}");
     }
 }

@@ -23,7 +23,11 @@ const INCOMING: &[u8] = b".larder-trash/incoming";
 fn disconnect_after(server: &Server, mut requests: u64) {
     *server.fault.lock() = Some(Box::new(move |_: Request<'_>| {
         requests = requests.saturating_sub(1);
-        if requests == 0 { Err(Error::unavailable("the server")) } else { Ok(()) }
+        if requests == 0 {
+            Err(Error::unavailable("the server"))
+        } else {
+            Ok(())
+        }
     }));
 }
 
@@ -43,19 +47,33 @@ fn transactions(device: &Device) -> (Vec<u8>, Vec<usize>) {
 fn truncate_last_outcome(device: &Device) {
     let (journal, starts) = transactions(device);
     // After its last change, a run only records its position in the change feed.
-    let is_change =
-        |at: &&usize| journal.get(**at + HEADER_BYTES + 1).is_some_and(|kind| *kind != POSITION_TAG);
-    let last = starts.iter().rev().find(is_change).expect("there is a change");
-    fs::write(device.data_dir.path().join("journal"), &journal[..*last]).expect("the journal is written");
+    let is_change = |at: &&usize| {
+        journal
+            .get(**at + HEADER_BYTES + 1)
+            .is_some_and(|kind| *kind != POSITION_TAG)
+    };
+    let last = starts
+        .iter()
+        .rev()
+        .find(is_change)
+        .expect("there is a change");
+    fs::write(device.data_dir.path().join("journal"), &journal[..*last])
+        .expect("the journal is written");
 }
 
 /// Discards everything that a run has recorded since it last started moving downloaded files into place.
 fn truncate_after_move_intent(device: &Device) {
     let (journal, starts) = transactions(device);
-    let offset =
-        journal.windows(INCOMING.len()).rposition(|bytes| bytes == INCOMING).expect("a file was received");
-    let end = starts.into_iter().find(|start| *start > offset).expect("the transaction is complete");
-    fs::write(device.data_dir.path().join("journal"), &journal[..end]).expect("the journal is written");
+    let offset = journal
+        .windows(INCOMING.len())
+        .rposition(|bytes| bytes == INCOMING)
+        .expect("a file was received");
+    let end = starts
+        .into_iter()
+        .find(|start| *start > offset)
+        .expect("the transaction is complete");
+    fs::write(device.data_dir.path().join("journal"), &journal[..end])
+        .expect("the journal is written");
 }
 
 /// A simulated user of both devices, with the expected file contents by path. No conflicts can arise, because
@@ -78,8 +96,11 @@ impl User {
             .filter(is_current_on_device)
             .map(|(path, _)| path.clone())
             .collect();
-        let old =
-            if current_paths.is_empty() { None } else { Some(self.random.choose(&current_paths).clone()) };
+        let old = if current_paths.is_empty() {
+            None
+        } else {
+            Some(self.random.choose(&current_paths).clone())
+        };
         match (self.random.below(5), old) {
             (0, Some(old)) => {
                 device.remove(&old);
@@ -95,7 +116,8 @@ impl User {
             (kind, old) => {
                 let path = old.filter(|_| kind < 4).unwrap_or(path);
                 device.write(&path, format!("content {unique_number}"));
-                self.expected_contents.insert(path, format!("content {unique_number}"));
+                self.expected_contents
+                    .insert(path, format!("content {unique_number}"));
             }
         }
     }
@@ -103,7 +125,10 @@ impl User {
 
 /// Returns the contents of all synced files, by path.
 fn contents(device: &Device) -> BTreeMap<String, String> {
-    let files = device.snapshot().into_keys().filter(|path| device.local.path().join(path).is_file());
+    let files = device
+        .snapshot()
+        .into_keys()
+        .filter(|path| device.local.path().join(path).is_file());
     files
         .map(|path| path.to_string_lossy().into_owned())
         .map(|path| (path.clone(), device.read(&path)))
@@ -112,10 +137,14 @@ fn contents(device: &Device) -> BTreeMap<String, String> {
 
 #[test]
 fn interrupted_runs_are_not_mistaken_for_remote_changes() {
-    let mut user = User { random: Random::seeded(), expected_contents: BTreeMap::new() };
+    let mut user = User {
+        random: Random::seeded(),
+        expected_contents: BTreeMap::new(),
+    };
     for _ in 0..scaled(2) {
         user.expected_contents.clear();
-        user.expected_contents.insert("a/first".to_owned(), "a/first".to_owned());
+        user.expected_contents
+            .insert("a/first".to_owned(), "a/first".to_owned());
         let (server, devices) = devices(["a/first"]);
         for _ in 0..STEPS {
             let device = &devices[user.random.below(2) as usize];
@@ -144,7 +173,10 @@ fn interrupted_runs_are_not_mistaken_for_remote_changes() {
         }
         assert_eq!(
             devices.each_ref().map(contents),
-            [user.expected_contents.clone(), user.expected_contents.clone()]
+            [
+                user.expected_contents.clone(),
+                user.expected_contents.clone()
+            ]
         );
     }
 }
@@ -153,7 +185,9 @@ fn interrupted_runs_are_not_mistaken_for_remote_changes() {
 fn lost_response_causes_no_conflict_or_resurrection() {
     let (server, [one, other]) = devices(["letter", "list"]);
     one.write("letter", "two");
-    ["draft", "idea"].into_iter().for_each(|path| one.write(path, "new"));
+    ["draft", "idea"]
+        .into_iter()
+        .for_each(|path| one.write(path, "new"));
     server.loses_response.store(true, Ordering::Relaxed);
     assert!(one.try_sync().is_err());
     one.write("letter", "three");
@@ -163,8 +197,13 @@ fn lost_response_causes_no_conflict_or_resurrection() {
         assert!(device.sync().conflicts.is_empty());
     }
     let expected = [("letter", "three"), ("list", "list"), ("thought", "new")];
-    let expected = expected.map(|(path, text)| (path.to_owned(), text.to_owned())).into();
-    assert_eq!([contents(&one), contents(&other)], [expected, contents(&one)]);
+    let expected = expected
+        .map(|(path, text)| (path.to_owned(), text.to_owned()))
+        .into();
+    assert_eq!(
+        [contents(&one), contents(&other)],
+        [expected, contents(&one)]
+    );
 }
 
 #[test]
@@ -185,7 +224,9 @@ fn following_a_rename_after_a_killed_run_causes_no_conflict() {
 fn files_downloaded_by_a_killed_run_are_not_new() {
     let (_, [one, other]) = devices(["letter", "list"]);
     one.write("letter", "two");
-    ["draft", "idea"].into_iter().for_each(|path| one.write(path, "new"));
+    ["draft", "idea"]
+        .into_iter()
+        .for_each(|path| one.write(path, "new"));
     one.sync();
     other.sync();
     truncate_last_outcome(&other);
@@ -197,8 +238,13 @@ fn files_downloaded_by_a_killed_run_are_not_new() {
         assert!(device.sync().conflicts.is_empty());
     }
     let expected = [("letter", "three"), ("list", "changed"), ("thought", "new")];
-    let expected = expected.map(|(path, text)| (path.to_owned(), text.to_owned())).into();
-    assert_eq!([contents(&one), contents(&other)], [expected, contents(&one)]);
+    let expected = expected
+        .map(|(path, text)| (path.to_owned(), text.to_owned()))
+        .into();
+    assert_eq!(
+        [contents(&one), contents(&other)],
+        [expected, contents(&one)]
+    );
 }
 
 #[test]

@@ -12,12 +12,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 impl Device {
     fn set_mode(&self, path: &str, mode: u32) {
-        std::fs::set_permissions(self.path(path), Permissions::from_mode(mode)).expect("the mode is set");
+        std::fs::set_permissions(self.path(path), Permissions::from_mode(mode))
+            .expect("the mode is set");
     }
 
     fn set_time(&self, path: &str, secs: u64) {
         let file = File::open(self.path(path)).expect("the file opens");
-        file.set_modified(UNIX_EPOCH + Duration::from_secs(secs)).expect("the time is set");
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(secs))
+            .expect("the time is set");
     }
 
     fn link(&self, from: &str, to: &str) {
@@ -53,9 +55,15 @@ fn changes_to_different_attributes_are_merged() {
         devices[first].sync();
         sync_both(&devices);
         let metadata = other.path("a").metadata().expect("the file exists");
-        assert_eq!((metadata.mode() & 0o777, metadata.mtime()), (0o600, 1_000_000));
         assert_eq!(
-            (other.read("b"), one.path("b").metadata().expect("the file exists").mode() & 0o777),
+            (metadata.mode() & 0o777, metadata.mtime()),
+            (0o600, 1_000_000)
+        );
+        assert_eq!(
+            (
+                other.read("b"),
+                one.path("b").metadata().expect("the file exists").mode() & 0o777
+            ),
             ("new".into(), 0o700)
         );
     }
@@ -103,7 +111,8 @@ fn equal_files_keep_their_attributes_in_a_replaced_folder() {
 fn starting_over_removes_no_extended_attribute() {
     let (server, [mut one, _]) = devices(["a"]);
     // The server has no extended attributes for the file, because earlier runs did not sync them.
-    setxattr(one.path("a"), "user.colour", b"green", XattrFlags::empty()).expect("the attribute is set");
+    setxattr(one.path("a"), "user.colour", b"green", XattrFlags::empty())
+        .expect("the attribute is set");
     one.settings.with_xattrs = true;
     one.settings.start_over = true;
     one.sync();
@@ -112,7 +121,8 @@ fn starting_over_removes_no_extended_attribute() {
     other.sync();
     for device in [&one, &other] {
         let mut value = [0; 16];
-        let length = getxattr(device.path("a"), "user.colour", &mut value[..]).expect("the attribute exists");
+        let length = getxattr(device.path("a"), "user.colour", &mut value[..])
+            .expect("the attribute exists");
         assert_eq!(&value[..length], b"green");
     }
 }
@@ -127,13 +137,19 @@ fn saving_a_file_leaves_its_hard_linked_snapshot_unchanged() {
         let text = format!("{:?}", device.path("today"));
         device.save("today/a", &text);
         sync_both(&devices);
-        assert_eq!([one.read("today/a"), one.read("yesterday/a")], [&text, "today/a"]);
+        assert_eq!(
+            [one.read("today/a"), one.read("yesterday/a")],
+            [&text, "today/a"]
+        );
         std::fs::remove_file(device.path("yesterday/a")).expect("the file is removed");
         device.link("today/a", "yesterday/a");
         sync_both(&devices);
         device.save("today/a", "today/a");
         sync_both(&devices);
-        assert_eq!([one.read("today/a"), one.read("yesterday/a")], ["today/a", &text]);
+        assert_eq!(
+            [one.read("today/a"), one.read("yesterday/a")],
+            ["today/a", &text]
+        );
         one.save("yesterday/a", "today/a");
         one.remove("yesterday/a");
         one.link("today/a", "yesterday/a");
@@ -152,7 +168,10 @@ fn link_to_a_snapshot_shares_its_file_rather_than_the_saved_one() {
     sync_both(&devices);
     let inode = |path: &str| other.path(path).metadata().expect("the file exists").ino();
     assert_eq!(inode("earlier/a"), inode("yesterday/a"));
-    assert_eq!([other.read("today/a"), other.read("earlier/a")], ["changed", "today/a"]);
+    assert_eq!(
+        [other.read("today/a"), other.read("earlier/a")],
+        ["changed", "today/a"]
+    );
 }
 
 #[test]
@@ -166,7 +185,10 @@ fn change_does_not_affect_replaced_or_removed_links() {
     one.write("a", "changed");
     assert!(one.sync().conflicts.is_empty());
     sync_both(&devices);
-    assert_eq!(["a", "b", "d"].map(|name| other.read(name)), ["changed", "another file", "changed"]);
+    assert_eq!(
+        ["a", "b", "d"].map(|name| other.read(name)),
+        ["changed", "another file", "changed"]
+    );
     assert!(!one.path("c").exists());
 }
 
@@ -207,7 +229,11 @@ fn rejected_name_does_not_block_other_hard_links() {
     for first in ["a", "a/in a refused folder"] {
         let (server, [one, other]) = devices([]);
         let folder = one.open();
-        let run = || folder.run(ChangedFolders::All, &|_| {}).expect("the server responds");
+        let run = || {
+            folder
+                .run(ChangedFolders::All, &|_| {})
+                .expect("the server responds")
+        };
         // This run reserves ids for new items, so the next run already has them.
         one.write("known", "");
         run();
@@ -215,7 +241,9 @@ fn rejected_name_does_not_block_other_hard_links() {
         one.link(first, "b");
         *server.fault.lock() = Some(Box::new(|request: Request<'_>| match request {
             Request::Entry(entry) => match &entry.steps[..] {
-                [OutboxStep::Create { at, .. }] if at.1 == name("a") => Err(Error::denied("the name")),
+                [OutboxStep::Create { at, .. }] if at.1 == name("a") => {
+                    Err(Error::denied("the name"))
+                }
                 _ => Ok(()),
             },
             _ => Ok(()),
@@ -233,7 +261,10 @@ fn changed_file_linked_into_a_new_folder_arrives() {
     one.write("today/a", "changed");
     one.link("today/a", "snapshot/a");
     sync_both(&devices);
-    assert_eq!([other.read("today/a"), other.read("snapshot/a")], ["changed"; 2]);
+    assert_eq!(
+        [other.read("today/a"), other.read("snapshot/a")],
+        ["changed"; 2]
+    );
 }
 
 #[test]

@@ -19,9 +19,18 @@ fn put_patterns(server: &Server, from: &str) {
 
 /// Overwrites the server's file `to` with the content of `from`.
 fn copy_content(server: &Server, from: &str, to: &str) {
-    let root = node(server, from).manifest_root().expect("it is a file").clone();
+    let root = node(server, from)
+        .manifest_root()
+        .expect("it is a file")
+        .clone();
     let node = node(server, to).id;
-    let write = Op::SetContent { node, root, mtime: Timestamp(1), interim: None, base: None };
+    let write = Op::SetContent {
+        node,
+        root,
+        mtime: Timestamp(1),
+        interim: None,
+        base: None,
+    };
     server.run(write).expect("the change is committed");
 }
 
@@ -51,9 +60,17 @@ fn invalid_server_patterns_block_nothing_else() {
     assert_eq!(one.read(IGNORE_FILE), "*.log\n");
 
     // The ignore file always stays readable on a device.
-    let attrs = Attrs { mode: Some(0), ..Attrs::default() };
-    let make_unreadable = Op::SetAttrs { node: node(&server, IGNORE_FILE).id, attrs };
-    server.run(make_unreadable).expect("the change is committed");
+    let attrs = Attrs {
+        mode: Some(0),
+        ..Attrs::default()
+    };
+    let make_unreadable = Op::SetAttrs {
+        node: node(&server, IGNORE_FILE).id,
+        attrs,
+    };
+    server
+        .run(make_unreadable)
+        .expect("the change is committed");
     one.sync();
     let metadata = std::fs::metadata(one.path(IGNORE_FILE)).expect("the file exists");
     assert_eq!(metadata.permissions().mode() & 0o777, 0o400);
@@ -67,7 +84,13 @@ fn nothing_is_uploaded_until_server_patterns_arrive() {
     one.sync();
     let parent = remote_root(&server);
     let [from, to] = ["wrong", IGNORE_FILE].map(|path| (parent, name(path)));
-    server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the change is committed");
+    server
+        .run(Op::Rename {
+            from,
+            to,
+            replace: Replace::Nothing,
+        })
+        .expect("the change is committed");
     new_device.write("b.log", "private");
     for device in [&one, &new_device] {
         sync_all_but_ignore_file(device);
@@ -78,7 +101,12 @@ fn nothing_is_uploaded_until_server_patterns_arrive() {
         device.sync();
     }
     assert_eq!(new_device.read(IGNORE_FILE), "*.log\n");
-    assert!(server.lookup(parent, &name("b.log")).expect("the catalog is readable").is_none());
+    assert!(
+        server
+            .lookup(parent, &name("b.log"))
+            .expect("the catalog is readable")
+            .is_none()
+    );
 }
 
 #[test]
@@ -89,10 +117,23 @@ fn symlinked_ignore_file_is_not_followed() {
     let id = server.catalog.new_id().expect("an id is reserved");
     let content = NodeContent::Target(secret.as_os_str().as_encoded_bytes().to_vec());
     let kind = NodeKind::Symlink;
-    let node = NewNode { id, kind, mode: 0o777, uid: 1, gid: 2, content, mtime: None, draft: false };
+    let node = NewNode {
+        id,
+        kind,
+        mode: 0o777,
+        uid: 1,
+        gid: 2,
+        content,
+        mtime: None,
+        draft: false,
+    };
     let node = Box::new(node);
     server
-        .run(Op::Create { parent: remote_root(&server), name: name(IGNORE_FILE), node })
+        .run(Op::Create {
+            parent: remote_root(&server),
+            name: name(IGNORE_FILE),
+            node,
+        })
         .expect("the name is free");
     sync_all_but_ignore_file(&one);
     assert!(one.path(IGNORE_FILE).symlink_metadata().is_err());
@@ -107,7 +148,10 @@ fn pattern_error_gives_the_line_number_but_not_the_text() {
     let (_, [one, _]) = devices([]);
     one.write(IGNORE_FILE, "*.log\npassword ab{cd-hunter2\n");
     let error = one.try_sync().expect_err("a pattern is wrong");
-    assert_eq!(error.to_string(), ".larderignore has an invalid pattern in line 2");
+    assert_eq!(
+        error.to_string(),
+        ".larderignore has an invalid pattern in line 2"
+    );
     assert!(!format!("{error:?}").contains("hunter2"));
 }
 
@@ -117,7 +161,10 @@ fn new_remote_patterns_warn_about_excluded_items() {
     one.write(IGNORE_FILE, "*.txt\n");
     assert!(!one.sync().needs_user(), "its user has written them");
     let summary = other.try_sync().expect("the folder syncs");
-    assert!(matches!(&summary.warnings[..], [warning] if warning.contains("2 items")), "{summary:?}");
+    assert!(
+        matches!(&summary.warnings[..], [warning] if warning.contains("2 items")),
+        "{summary:?}"
+    );
     other.write("c.txt", "new");
     let summary = other.sync();
     assert_eq!((summary.excluded, summary.sent), (3, 0));
@@ -131,6 +178,18 @@ fn trashing_a_file_deletes_it_on_the_server() {
     std::fs::rename(one.path("a"), one.path(".Trash-1000/files/a")).expect("the file is trashed");
     one.write("b", "other");
     one.try_sync().expect("the folder syncs");
-    assert_eq!(server.catalog.node(file.id).expect("the file is in the history").nlink, 0);
-    assert!(server.catalog.lookup(file.parent, &name(".Trash-1000")).is_err());
+    assert_eq!(
+        server
+            .catalog
+            .node(file.id)
+            .expect("the file is in the history")
+            .nlink,
+        0
+    );
+    assert!(
+        server
+            .catalog
+            .lookup(file.parent, &name(".Trash-1000"))
+            .is_err()
+    );
 }

@@ -21,20 +21,31 @@ fn every_conflict_policy_keeps_both_versions() {
         ConflictPolicy::KeepLocal,
         ConflictPolicy::KeepServer,
     ];
-    for (policy, expected) in policies.into_iter().zip(["server", "device", "device", "server"]) {
+    for (policy, expected) in policies
+        .into_iter()
+        .zip(["server", "device", "device", "server"])
+    {
         let (_, [one, mut other]) = devices(["a.txt"]);
         other.settings.options.policy = policy;
         one.write("a.txt", "server");
         let file = File::options().write(true).open(one.path("a.txt"));
         let time = UNIX_EPOCH + Duration::from_secs(1000);
-        file.and_then(|file| file.set_modified(time)).expect("the time is set");
+        file.and_then(|file| file.set_modified(time))
+            .expect("the time is set");
         one.sync();
         other.write("a.txt", "device");
         let summary = other.sync();
-        assert!(summary.conflicts.contains("a.txt"), "{policy:?}: {summary:?}");
+        assert!(
+            summary.conflicts.contains("a.txt"),
+            "{policy:?}: {summary:?}"
+        );
         assert_eq!(other.read("a.txt"), expected, "{policy:?}");
 
-        let listed = folder_conflicts(other.data_dir.path(), other.local.path(), Clock::system().now());
+        let listed = folder_conflicts(
+            other.data_dir.path(),
+            other.local.path(),
+            Clock::system().now(),
+        );
         assert_eq!(listed.len(), 1, "{policy:?}");
         let [_, copy] = listed[0].local_paths(other.local.path());
         match policy {
@@ -43,7 +54,9 @@ fn every_conflict_policy_keeps_both_versions() {
             }
             ConflictPolicy::KeepServer => assert_eq!(copy, other.path(TRASH_DIR).join("a.txt")),
             // The losing content is kept as a version on the server.
-            ConflictPolicy::KeepNewest | ConflictPolicy::KeepLocal => assert!(listed[0].copy.is_empty()),
+            ConflictPolicy::KeepNewest | ConflictPolicy::KeepLocal => {
+                assert!(listed[0].copy.is_empty())
+            }
         }
         if expected == "server" {
             assert_eq!(std::fs::read(copy).expect("the file is read"), b"device");
@@ -70,7 +83,12 @@ fn changes_during_a_run_are_kept() {
         user.sync();
     }));
     let summary = one.sync();
-    assert!(["here", "there"].iter().all(|path| summary.conflicts.contains(*path)), "{summary:?}");
+    assert!(
+        ["here", "there"]
+            .iter()
+            .all(|path| summary.conflicts.contains(*path)),
+        "{summary:?}"
+    );
     other.sync();
     assert_eq!(one.snapshot(), other.snapshot());
     // The two files, a conflict copy of each, and the new folder with its file.
@@ -145,7 +163,11 @@ fn locked_file_does_not_block_other_files() {
     one.write("a", "1");
     one.write("b", "2");
     let summary = one.try_sync().expect("the folder syncs");
-    assert_eq!((summary.waiting.len(), summary.failed.len()), (1, 0), "{summary:?}");
+    assert_eq!(
+        (summary.waiting.len(), summary.failed.len()),
+        (1, 0),
+        "{summary:?}"
+    );
     other.sync();
     assert_eq!([other.read("a"), other.read("b")], ["a", "2"]);
     server.locked.lock().clear();
@@ -160,7 +182,8 @@ fn unsent_mode_change_causes_no_conflict() {
     let id = |text: &str| node(&server, text).id;
     server.locked.lock().extend(["a", "in"].map(id));
     for (path, mode) in [("a", 0o600), ("in", 0o700)] {
-        std::fs::set_permissions(one.path(path), Permissions::from_mode(mode)).expect("the mode is changed");
+        std::fs::set_permissions(one.path(path), Permissions::from_mode(mode))
+            .expect("the mode is changed");
     }
     assert_eq!(one.try_sync().expect("the folder syncs").waiting.len(), 2);
     server.locked.lock().clear();
@@ -179,13 +202,29 @@ fn local_mode_survives_a_failed_download() {
     let (server, [one, other]) = devices(["a"]);
     one.write("a", "changed");
     one.sync();
-    std::fs::set_permissions(other.path("a"), Permissions::from_mode(0o600)).expect("the mode is changed");
-    let lost = server.chunks.lose(&ChunkId::from_body(b"changed")).expect("the chunk is removed");
-    assert_eq!(other.try_sync().expect("the server responds").waiting.len(), 1);
+    std::fs::set_permissions(other.path("a"), Permissions::from_mode(0o600))
+        .expect("the mode is changed");
+    let lost = server
+        .chunks
+        .lose(&ChunkId::from_body(b"changed"))
+        .expect("the chunk is removed");
+    assert_eq!(
+        other.try_sync().expect("the server responds").waiting.len(),
+        1
+    );
     server.chunks.add(lost);
     other.sync();
     assert_eq!(other.read("a"), "changed");
-    assert_eq!(other.path("a").metadata().expect("the file exists").permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        other
+            .path("a")
+            .metadata()
+            .expect("the file exists")
+            .permissions()
+            .mode()
+            & 0o777,
+        0o600
+    );
 }
 
 #[test]
@@ -198,7 +237,10 @@ fn folder_never_overwrites_a_conflict_copy() {
     other.write("a (conflict from laptop)/y", "y");
     other.write("a/new", "new");
     other.sync();
-    let copies = ["a (conflict from laptop)/y", "a (conflict from laptop) 2/new"];
+    let copies = [
+        "a (conflict from laptop)/y",
+        "a (conflict from laptop) 2/new",
+    ];
     assert_eq!(copies.map(|path| other.read(path)), ["y", "new"]);
     assert_eq!(other.read("a"), "a file");
 }
@@ -207,18 +249,36 @@ fn folder_never_overwrites_a_conflict_copy() {
 fn file_purged_before_its_folder_is_restored_is_deleted_locally() {
     let (server, [one, _]) = devices(["in/1", "in/2", "in/3"]);
     let at = (remote_root(&server), name("in"));
-    let folder =
-        server.lookup(at.0, &at.1).expect("the catalog is readable").expect("the node exists").node.id;
+    let folder = server
+        .lookup(at.0, &at.1)
+        .expect("the catalog is readable")
+        .expect("the node exists")
+        .node
+        .id;
     // Purge the existing history first, because otherwise the purge below would delete an old version instead
     // of a file in the folder.
     server.purge(99);
     server.remove(at.0, "in");
     server.purge(1);
-    server.run(Op::Undelete { node: folder, to: at }).expect("the folder is restored");
+    server
+        .run(Op::Undelete {
+            node: folder,
+            to: at,
+        })
+        .expect("the folder is restored");
     one.sync();
-    let remaining = server.catalog.list(folder, None, 9).expect("the folder is listed");
+    let remaining = server
+        .catalog
+        .list(folder, None, 9)
+        .expect("the folder is listed");
     assert_eq!(remaining.len(), 2);
-    assert_eq!(one.path("in").read_dir().expect("the folder is listed").count(), 2);
+    assert_eq!(
+        one.path("in")
+            .read_dir()
+            .expect("the folder is listed")
+            .count(),
+        2
+    );
 }
 
 #[test]
@@ -230,8 +290,14 @@ fn folder_replaced_by_a_file_keeps_its_new_files() {
     other.write("a/new", "new");
     other.sync();
     assert!(other.sync().is_empty());
-    assert_eq!([other.read("a"), other.read("a (conflict from laptop)/new")], ["a file", "new"]);
-    assert!(!other.path("a (conflict from laptop)/x").exists(), "an unchanged file needs no copy");
+    assert_eq!(
+        [other.read("a"), other.read("a (conflict from laptop)/new")],
+        ["a file", "new"]
+    );
+    assert!(
+        !other.path("a (conflict from laptop)/x").exists(),
+        "an unchanged file needs no copy"
+    );
     one.sync();
     assert_eq!(one.snapshot(), other.snapshot());
 }
@@ -240,14 +306,19 @@ fn folder_replaced_by_a_file_keeps_its_new_files() {
 fn reports_names_taken_by_special_files() {
     let (_, [one, other]) = devices([]);
     // The names are taken by sockets, which are not synced.
-    let _taken = ["a", "folder"].map(|name| UnixListener::bind(one.path(name)).expect("the socket binds"));
+    let _taken =
+        ["a", "folder"].map(|name| UnixListener::bind(one.path(name)).expect("the socket binds"));
     other.write("a", "1");
     other.write("b", "2");
     other.write("folder/c", "3");
     other.sync();
     let summary = one.try_sync().expect("the folder syncs");
     assert_eq!(summary.failed.keys().collect::<Vec<_>>(), ["a", "folder"]);
-    assert_eq!((summary.received, summary.received_bytes), (1, 1), "only b is fetched");
+    assert_eq!(
+        (summary.received, summary.received_bytes),
+        (1, 1),
+        "only b is fetched"
+    );
     assert_eq!(one.read("b"), "2");
     other.sync();
     assert_eq!(other.read("a"), "1");
@@ -267,7 +338,9 @@ fn recently_modified_file_is_deferred() {
 #[test]
 fn file_being_written_is_not_replaced() {
     let (_, [mut one, other]) = devices(["changed", "folder/in"]);
-    ["changed", "new"].into_iter().for_each(|path| other.write(path, "there"));
+    ["changed", "new"]
+        .into_iter()
+        .for_each(|path| other.write(path, "there"));
     other.remove("folder/in");
     other.sync();
     std::fs::remove_dir_all(one.path("folder")).expect("the folder is removed");
@@ -291,7 +364,10 @@ fn file_open_for_writing_is_deferred() {
     video.write_all(b"half").expect("the data is written");
     device.write("other", "complete");
     let summary = device.try_sync().expect("the folder syncs");
-    assert_eq!((summary.waiting.keys().collect::<Vec<_>>(), summary.sent), (vec![&"film".to_owned()], 1));
+    assert_eq!(
+        (summary.waiting.keys().collect::<Vec<_>>(), summary.sent),
+        (vec![&"film".to_owned()], 1)
+    );
     drop(video);
     assert_eq!(device.sync().sent, 1);
 }

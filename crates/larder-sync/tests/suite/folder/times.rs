@@ -11,7 +11,9 @@ use std::time::{Duration, UNIX_EPOCH};
 /// Sets a folder's mtime, as a user would.
 pub(super) fn set_mtime(device: &Device, path: &str, secs: u64) {
     let folder = File::open(device.path(path)).expect("the folder opens");
-    folder.set_modified(UNIX_EPOCH + Duration::from_secs(secs)).expect("the time is set");
+    folder
+        .set_modified(UNIX_EPOCH + Duration::from_secs(secs))
+        .expect("the time is set");
 }
 
 /// Returns a folder's mtime in nanoseconds.
@@ -40,7 +42,10 @@ fn folder_mtimes_sync_in_both_directions() {
     one.sync();
     assert_eq!(node(&server, "in").mtime.0, mtime_ns(&one, "in"));
     other.sync();
-    assert_eq!([&one, &other].map(|device| mtime_ns(device, "in/deeper")), [changed; 2]);
+    assert_eq!(
+        [&one, &other].map(|device| mtime_ns(device, "in/deeper")),
+        [changed; 2]
+    );
     // Neither device echoes the other's changes back to the server.
     for device in [&one, &other, &one, &other] {
         let before = server.request_count();
@@ -89,14 +94,18 @@ fn file_created_during_a_run_updates_the_folder_mtime() {
     one.write("c", "c");
     // The user adds this file after the run has compared the folder, but before the run downloads `b`.
     let late = one.path("in/late");
-    *server.after_push.lock() =
-        Some(Box::new(move |_| std::fs::write(late, "late").expect("the file is written")));
+    *server.after_push.lock() = Some(Box::new(move |_| {
+        std::fs::write(late, "late").expect("the file is written")
+    }));
     one.sync();
     let changed = mtime_ns(&one, "in");
     assert!(changed > mtime_ns(&other, "in"));
     other.sync();
     assert_eq!(other.read("in/late"), "late");
-    assert_eq!([&one, &other].map(|device| mtime_ns(device, "in")), [changed; 2]);
+    assert_eq!(
+        [&one, &other].map(|device| mtime_ns(device, "in")),
+        [changed; 2]
+    );
 }
 
 #[test]

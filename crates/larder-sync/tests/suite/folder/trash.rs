@@ -14,7 +14,9 @@ fn discard(device: &Device, run: &str, gib: u64) {
     let folder = device.path(".larder-trash").join(run);
     std::fs::create_dir_all(&folder).expect("the folder is created");
     // The file is sparse, so it takes no space.
-    File::create(folder.join("file")).and_then(|file| file.set_len(gib << 30)).expect("the file is created");
+    File::create(folder.join("file"))
+        .and_then(|file| file.set_len(gib << 30))
+        .expect("the file is created");
 }
 
 /// Runs a sync that replaces a file on the first device. Returns, for each of the trash subfolders `runs`,
@@ -35,11 +37,20 @@ fn trash_is_bounded_by_age_and_size() {
     assert_eq!(kept_after_run(&device_pair, ["today", "old"]), [true, true]);
     clock.advance(29 * DAY_NS);
     discard(&device_pair[0], "recent", 6);
-    assert_eq!(kept_after_run(&device_pair, ["recent", "old"]), [true, true]);
+    assert_eq!(
+        kept_after_run(&device_pair, ["recent", "old"]),
+        [true, true]
+    );
     clock.advance(2 * DAY_NS);
-    assert_eq!(kept_after_run(&device_pair, ["today", "recent", "old"]), [true, true, false]);
+    assert_eq!(
+        kept_after_run(&device_pair, ["today", "recent", "old"]),
+        [true, true, false]
+    );
     discard(&device_pair[0], "large", 6);
-    assert_eq!(kept_after_run(&device_pair, ["today", "large", "recent"]), [true, true, false]);
+    assert_eq!(
+        kept_after_run(&device_pair, ["today", "large", "recent"]),
+        [true, true, false]
+    );
 }
 
 #[test]
@@ -50,11 +61,19 @@ fn a_wrong_clock_does_not_empty_the_trash() {
     // Each new manual clock simulates a new boot.
     for days_ahead in [0, 400, 0, 400, -400, 0] {
         device_pair[0].clock = Clock::manual(Timestamp(now.0 + days_ahead * DAY_NS));
-        assert_eq!(kept_after_run(&device_pair, ["kept"]), [true], "a boot, {days_ahead} days ahead");
+        assert_eq!(
+            kept_after_run(&device_pair, ["kept"]),
+            [true],
+            "a boot, {days_ahead} days ahead"
+        );
     }
     for days in [800, -400, 30] {
         device_pair[0].clock.jump(days * DAY_NS);
-        assert_eq!(kept_after_run(&device_pair, ["kept"]), [true], "a jump of {days} days");
+        assert_eq!(
+            kept_after_run(&device_pair, ["kept"]),
+            [true],
+            "a jump of {days} days"
+        );
     }
     device_pair[0].clock.advance(31 * DAY_NS);
     assert_eq!(kept_after_run(&device_pair, ["kept"]), [false]);
@@ -80,8 +99,8 @@ fn other_users_cannot_read_the_trash() {
     let (_, device_pair) = devices(["a"]);
     for run in ["", "today"] {
         assert_eq!(kept_after_run(&device_pair, [run]), [true]);
-        let metadata =
-            std::fs::metadata(device_pair[0].path(".larder-trash").join(run)).expect("the folder exists");
+        let metadata = std::fs::metadata(device_pair[0].path(".larder-trash").join(run))
+            .expect("the folder exists");
         assert_eq!(metadata.permissions().mode() & 0o777, 0o700, "{run:?}");
     }
 }
@@ -96,7 +115,11 @@ fn each_conflict_points_to_its_losing_version() {
         one.sync();
         other.write("a", text);
         other.sync();
-        let listed = folder_conflicts(other.data_dir.path(), other.local.path(), Clock::system().now());
+        let listed = folder_conflicts(
+            other.data_dir.path(),
+            other.local.path(),
+            Clock::system().now(),
+        );
         let copies = listed.iter().map(|conflict| {
             let [_, copy] = conflict.local_paths(other.local.path());
             std::fs::read_to_string(copy).expect("the file is read")

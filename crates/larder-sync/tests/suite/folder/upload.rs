@@ -37,26 +37,46 @@ fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
     let on_event = &|event: UploadEvent<'_>| match event {
         UploadEvent::Uploaded { version, .. } => outcome.lock().versions.push(version),
         UploadEvent::Skipped(path, _) => {
-            let path = path.strip_prefix(device.local.path()).expect("the path is in the folder");
+            let path = path
+                .strip_prefix(device.local.path())
+                .expect("the path is in the folder");
             outcome.lock().skipped.push(path.display().to_string());
         }
     };
     let ids = &SharedIds::new(device.data_dir.path().join("ids"));
-    let deps =
-        UploadDeps { origin: &*device.server, ids, clock: device.clock.clone(), random: counter, on_event };
+    let deps = UploadDeps {
+        origin: &*device.server,
+        ids,
+        clock: device.clock.clone(),
+        random: counter,
+        on_event,
+    };
     let sources: Vec<_> = sources.iter().map(|source| device.path(source)).collect();
     let to = DrivePath::parse(REMOTE).expect("the path is valid");
-    let check = |path: &Path| if path.ends_with("guarded") { Err(Error::invalid("guarded")) } else { Ok(()) };
+    let check = |path: &Path| {
+        if path.ends_with("guarded") {
+            Err(Error::invalid("guarded"))
+        } else {
+            Ok(())
+        }
+    };
     let upload = if is_move {
         Upload::new_move(deps, &sources, &to, &check)
     } else {
         Upload::new(deps, &sources, &to)
     };
     let upload = upload.expect("the sources exist");
-    let errors = (0..2).map_while(|_| upload.run(&|_| {}).err()).map(|error| error.kind()).collect();
+    let errors = (0..2)
+        .map_while(|_| upload.run(&|_| {}).err())
+        .map(|error| error.kind())
+        .collect();
     let sent_bytes = upload.sent_bytes();
     outcome.lock().skipped.sort();
-    Outcome { errors, sent_bytes, ..outcome.into_inner() }
+    Outcome {
+        errors,
+        sent_bytes,
+        ..outcome.into_inner()
+    }
 }
 
 /// Returns a new device with the server's files.
@@ -70,16 +90,32 @@ fn download(device: &Device) -> Device {
 fn tree_is_committed_in_batches_and_sent_only_once() {
     let device = Device::new(&server());
     for number in 0..300 {
-        device.write(&format!("tree/{}/{number}", number % 30), number.to_string());
+        device.write(
+            &format!("tree/{}/{number}", number % 30),
+            number.to_string(),
+        );
     }
     fs::create_dir(device.path("tree/empty")).expect("the folder is created");
-    fs::set_permissions(device.path("tree/7/7"), Permissions::from_mode(0o777)).expect("the mode is set");
+    fs::set_permissions(device.path("tree/7/7"), Permissions::from_mode(0o777))
+        .expect("the mode is set");
     assert_eq!(upload(&device, &["tree"]).versions.len(), 300);
-    assert_eq!(device.server.request_count(), 5, "the project, a lookup, and three commits");
+    assert_eq!(
+        device.server.request_count(),
+        5,
+        "the project, a lookup, and three commits"
+    );
     let other = download(&device);
     assert!(other.path("tree/empty").is_dir());
     assert_eq!(other.read("tree/29/299"), "299");
-    assert_eq!(other.path("tree/7/7").metadata().expect("the file exists").mode() & 0o777, 0o755);
+    assert_eq!(
+        other
+            .path("tree/7/7")
+            .metadata()
+            .expect("the file exists")
+            .mode()
+            & 0o777,
+        0o755
+    );
 
     let again = upload(&device, &["tree"]);
     assert_eq!((again.versions.len(), again.sent_bytes), (300, 0));
@@ -91,7 +127,8 @@ fn existing_file_gets_a_new_version() {
     let (server, [device, _]) = devices(["letter"]);
     let before = node(&server, "letter");
     device.write("letter", "new");
-    fs::set_permissions(device.path("letter"), Permissions::from_mode(0o500)).expect("the mode is set");
+    fs::set_permissions(device.path("letter"), Permissions::from_mode(0o500))
+        .expect("the mode is set");
     let outcome = upload(&device, &["letter"]);
     let after = node(&server, "letter");
     assert_eq!((after.id, after.mode), (before.id, before.mode | 0o100));
@@ -104,16 +141,32 @@ fn skipped_items_are_named_and_do_not_stop_the_others() {
     let (server, _) = devices(["file", "folder/kept", "locked"]);
     server.locked.lock().push(node(&server, "locked").id);
     let device = Device::new(&server);
-    for path in ["file/in/deep", "folder", "locked", "a/same", "b/same", "tree/good"] {
+    for path in [
+        "file/in/deep",
+        "folder",
+        "locked",
+        "a/same",
+        "b/same",
+        "tree/good",
+    ] {
         device.write(path, format!("new {path}"));
     }
     symlink("good", device.path("tree/link")).expect("the link is created");
-    let outcome = upload(&device, &["file", "folder", "locked", "a/same", "b/same", "tree"]);
-    assert_eq!(outcome.skipped, ["b/same", "file", "folder", "locked", "tree/link"]);
+    let outcome = upload(
+        &device,
+        &["file", "folder", "locked", "a/same", "b/same", "tree"],
+    );
+    assert_eq!(
+        outcome.skipped,
+        ["b/same", "file", "folder", "locked", "tree/link"]
+    );
     assert_eq!((outcome.versions.len(), outcome.errors.len()), (2, 0));
     let other = download(&device);
     let found = ["file", "folder/kept", "same", "tree/good"].map(|path| other.read(path));
-    assert_eq!(found, ["file", "folder/kept", "new a/same", "new tree/good"]);
+    assert_eq!(
+        found,
+        ["file", "folder/kept", "new a/same", "new tree/good"]
+    );
 }
 
 #[test]
@@ -170,14 +223,20 @@ fn viewer_gets_one_error_instead_of_skipped_files() {
     device.write("letter", "dear");
     device.server.is_read_only.store(true, Ordering::Relaxed);
     let outcome = upload(&device, &["letter"]);
-    assert_eq!((outcome.errors[0], outcome.skipped.len()), (ErrorKind::Denied, 0));
+    assert_eq!(
+        (outcome.errors[0], outcome.skipped.len()),
+        (ErrorKind::Denied, 0)
+    );
 }
 
 #[test]
 fn move_takes_links_and_xattrs_along_in_batches() {
     let device = Device::new(&server());
     for number in 0..300 {
-        device.write(&format!("tree/{}/{number}", number % 30), number.to_string());
+        device.write(
+            &format!("tree/{}/{number}", number % 30),
+            number.to_string(),
+        );
     }
     for number in 0..5 {
         let link = device.path(&format!("tree/hard{number}"));
@@ -187,18 +246,40 @@ fn move_takes_links_and_xattrs_along_in_batches() {
     device.write("empty", "");
     symlink("../outside", device.path("tree/link")).expect("the link is created");
     for path in ["tree", "empty"] {
-        setxattr(device.path(path), "user.tag", b"red", XattrFlags::empty()).expect("the attribute is set");
+        setxattr(device.path(path), "user.tag", b"red", XattrFlags::empty())
+            .expect("the attribute is set");
     }
     let outcome = move_in(&device, &["tree", "empty"]);
     assert_eq!((outcome.versions.len(), outcome.skipped.len()), (307, 0));
-    assert_eq!((device.server.request_count(), device.server.chunks.calls().len()), (5, 2));
-    assert_eq!(Vec::from_iter(device.snapshot().into_keys()), ["outside", "outside/kept"].map(Path::new));
+    assert_eq!(
+        (
+            device.server.request_count(),
+            device.server.chunks.calls().len()
+        ),
+        (5, 2)
+    );
+    assert_eq!(
+        Vec::from_iter(device.snapshot().into_keys()),
+        ["outside", "outside/kept"].map(Path::new)
+    );
     let other = download(&device);
-    assert_eq!([other.read("tree/hard4"), other.read("tree/29/299")], ["7", "299"]);
-    assert_eq!(fs::read_link(other.path("tree/link")).expect("it is a link"), Path::new("../outside"));
+    assert_eq!(
+        [other.read("tree/hard4"), other.read("tree/29/299")],
+        ["7", "299"]
+    );
+    assert_eq!(
+        fs::read_link(other.path("tree/link")).expect("it is a link"),
+        Path::new("../outside")
+    );
     for path in ["tree", "empty"] {
-        let found = device.server.lookup(remote_root(&device.server), &name(path)).expect("it is looked up");
-        assert_eq!(found.expect("it exists").xattrs, [(b"user.tag".to_vec(), b"red".to_vec())]);
+        let found = device
+            .server
+            .lookup(remote_root(&device.server), &name(path))
+            .expect("it is looked up");
+        assert_eq!(
+            found.expect("it exists").xattrs,
+            [(b"user.tag".to_vec(), b"red".to_vec())]
+        );
     }
 }
 
@@ -207,7 +288,10 @@ fn move_keeps_and_names_what_it_cannot_take() {
     let (_, [device, _]) = devices(["tree/same", "tree/other"]);
     // Only the content differs, and not the size or the time.
     let file = fs::File::open(device.path("tree/other")).expect("the file opens");
-    let mtime = file.metadata().and_then(|found| found.modified()).expect("the time is read");
+    let mtime = file
+        .metadata()
+        .and_then(|found| found.modified())
+        .expect("the time is read");
     device.write("tree/other", "TREE/OTHER");
     file.set_modified(mtime).expect("the time is set");
     device.write("tree/guarded/file", "");
@@ -217,9 +301,19 @@ fn move_keeps_and_names_what_it_cannot_take() {
     mkfifoat(CWD, device.path("tree/fifo"), Mode::RWXU).expect("the pipe is created");
     let _writer = fs::File::create(device.path("tree/open")).expect("the file is created");
     let outcome = move_in(&device, &["gone", "guarded/file", "link", "tree"]);
-    let kept = ["guarded/file", "link", "tree", "tree/fifo", "tree/guarded", "tree/open", "tree/other"];
+    let kept = [
+        "guarded/file",
+        "link",
+        "tree",
+        "tree/fifo",
+        "tree/guarded",
+        "tree/open",
+        "tree/other",
+    ];
     assert_eq!(outcome.skipped, [&["gone"], &kept[..]].concat());
-    assert!(kept.iter().all(|path| device.path(path).exists()) && !device.path("tree/same").exists());
+    assert!(
+        kept.iter().all(|path| device.path(path).exists()) && !device.path("tree/same").exists()
+    );
     assert_eq!((outcome.versions.len(), outcome.sent_bytes), (1, 0));
     assert_eq!(download(&device).read("tree/other"), "tree/other");
 }
@@ -227,7 +321,10 @@ fn move_keeps_and_names_what_it_cannot_take() {
 #[test]
 fn move_keeps_a_file_that_the_server_does_not_store_itself() {
     let (server, [device, _]) = devices(["hosted", "stored"]);
-    server.chunk_files.lock().insert(ChunkId::from_body(b"hosted"), node(&server, "hosted").id);
+    server
+        .chunk_files
+        .lock()
+        .insert(ChunkId::from_body(b"hosted"), node(&server, "hosted").id);
     assert_eq!(move_in(&device, &["hosted", "stored"]).skipped, ["hosted"]);
     assert!(device.path("hosted").exists() && !device.path("stored").exists());
 }
@@ -249,7 +346,10 @@ fn move_sends_a_file_again_if_either_side_changes_after_the_commit() {
     assert_eq!(move_in(&device, &names).versions.len(), 4);
     assert!(device.snapshot().is_empty());
     let other = download(&device);
-    assert_eq!(names.map(|name| other.read(name)), ["lost", "removed", "appended!", "EDITED"]);
+    assert_eq!(
+        names.map(|name| other.read(name)),
+        ["lost", "removed", "appended!", "EDITED"]
+    );
 }
 
 #[test]

@@ -39,7 +39,10 @@ fn run_scans_only_changed_and_new_folders() {
     }
     run(&sync, changed(&one, ["a"]));
     other.sync();
-    assert_eq!(["a/x", "a/new/deeper/z", "b/y"].map(|path| other.read(path)), ["changed", "changed", "b/y"]);
+    assert_eq!(
+        ["a/x", "a/new/deeper/z", "b/y"].map(|path| other.read(path)),
+        ["changed", "changed", "b/y"]
+    );
     run(&sync, ChangedFolders::All);
     other.sync();
     assert_eq!(one.snapshot(), other.snapshot());
@@ -53,9 +56,16 @@ fn unresolved_differences_are_rescanned_in_later_runs() {
     let sync = start_watching(&one);
     one.remove("a/x");
     one.write("b/y", "half");
-    for changed in [changed(&one, ["a", "b"]), changed(&one, []), changed(&one, [])] {
+    for changed in [
+        changed(&one, ["a", "b"]),
+        changed(&one, []),
+        changed(&one, []),
+    ] {
         let summary = run(&sync, changed);
-        assert_eq!((summary.kept, summary.waiting.len(), summary.sent), (1, 1, 0));
+        assert_eq!(
+            (summary.kept, summary.waiting.len(), summary.sent),
+            (1, 1, 0)
+        );
     }
 }
 
@@ -85,7 +95,10 @@ fn unreported_local_change_is_kept() {
     other.remove("in/deleted");
     other.sync();
     let summary = run(&sync, changed(&one, []));
-    assert_eq!(summary.conflicts.iter().collect::<Vec<_>>(), ["in/a", "in/new"]);
+    assert_eq!(
+        summary.conflicts.iter().collect::<Vec<_>>(),
+        ["in/a", "in/new"]
+    );
     assert_eq!(one.read("in/deleted"), "here");
     other.sync();
     assert_eq!(one.snapshot(), other.snapshot());
@@ -98,7 +111,10 @@ fn detects_a_rename_when_only_the_source_was_reported() {
     let sync = start_watching(&one);
     one.rename("a/x", "b/x");
     let summary = run(&sync, changed(&one, ["a"]));
-    assert_eq!([summary.renamed, summary.deleted, summary.sent_bytes], [1, 0, 0]);
+    assert_eq!(
+        [summary.renamed, summary.deleted, summary.sent_bytes],
+        [1, 0, 0]
+    );
     other.sync();
     assert_eq!(one.snapshot(), other.snapshot());
 }
@@ -115,7 +131,8 @@ fn changing_a_hard_linked_file_triggers_one_full_scan() {
     let late = OTHER_FOLDERS.map(|folder| one.path(&format!("{folder}/late")));
     *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
         if matches!(request, Request::Entry(_)) {
-            late.iter().for_each(|file| std::fs::write(file, "late").expect("the file is written"));
+            late.iter()
+                .for_each(|file| std::fs::write(file, "late").expect("the file is written"));
         }
         Ok(())
     }));
@@ -123,10 +140,16 @@ fn changing_a_hard_linked_file_triggers_one_full_scan() {
     *server.fault.lock() = None;
     let count_synced = || {
         other.sync();
-        OTHER_FOLDERS.into_iter().filter(|folder| other.path(&format!("{folder}/late")).exists()).count()
+        OTHER_FOLDERS
+            .into_iter()
+            .filter(|folder| other.path(&format!("{folder}/late")).exists())
+            .count()
     };
     assert_eq!(count_synced(), 0, "folders were rescanned");
-    assert_eq!(["a/x", "b/x"].map(|path| other.read(path)), ["changed", "changed"]);
+    assert_eq!(
+        ["a/x", "b/x"].map(|path| other.read(path)),
+        ["changed", "changed"]
+    );
     run(&sync, changed(&one, OTHER_FOLDERS));
     assert_eq!(count_synced(), OTHER_FOLDERS.len());
 }
@@ -142,7 +165,11 @@ fn folder_mtime_survives_a_failed_run() {
     let mut requests = 0;
     *server.fault.lock() = Some(Box::new(move |_: Request<'_>| {
         requests += 1;
-        if requests > 1 { Err(Error::unavailable("the server")) } else { Ok(()) }
+        if requests > 1 {
+            Err(Error::unavailable("the server"))
+        } else {
+            Ok(())
+        }
     }));
     assert!(sync.run(changed(&one, ["in"]), &|_| {}).is_err());
     *server.expired_cursor.lock() = None;
@@ -164,7 +191,10 @@ fn temporary_files_cause_at_most_one_commit_every_30_seconds() {
     let commits = Arc::new(AtomicUsize::new(0));
     let counter = commits.clone();
     *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
-        counter.fetch_add(usize::from(matches!(request, Request::Entry(_))), Ordering::Relaxed);
+        counter.fetch_add(
+            usize::from(matches!(request, Request::Entry(_))),
+            Ordering::Relaxed,
+        );
         Ok(())
     }));
     // A file that is created and deleted between two runs leaves only a new folder mtime behind.
@@ -181,7 +211,10 @@ fn temporary_files_cause_at_most_one_commit_every_30_seconds() {
     touch_folder(200);
     run(&sync, changed(&one, ["in"]));
     other.sync();
-    assert_eq!((other.read("in/a").as_str(), mtime_ns(&other, "in")), ("changed", 200_000_000_000));
+    assert_eq!(
+        (other.read("in/a").as_str(), mtime_ns(&other, "in")),
+        ("changed", 200_000_000_000)
+    );
 
     // Without the watcher, the next run sends the delayed mtime.
     touch_folder(300);

@@ -14,11 +14,18 @@ const XATTR_COUNT: usize = MAX_CREATE_XATTRS_BYTES / MAX_XATTR_BYTES + 4;
 
 /// Creates a file with [`XATTR_COUNT`] attributes and sends it to the server.
 fn file(device: &Device) -> NodeId {
-    let file = device.create_node(ROOT, "file", Some(0)).expect("file was created");
+    let file = device
+        .create_node(ROOT, "file", Some(0))
+        .expect("file was created");
     for number in 0..XATTR_COUNT {
         let name = format!("user.{number:02}").into_bytes();
         let value = vec![number as u8; MAX_XATTR_BYTES];
-        let set = Op::SetXattr { node: file, name, value: Some(value), mode: XattrMode::Any };
+        let set = Op::SetXattr {
+            node: file,
+            name,
+            value: Some(value),
+            mode: XattrMode::Any,
+        };
         device.run(set).expect("the change is committed");
     }
     device.settle();
@@ -28,12 +35,27 @@ fn file(device: &Device) -> NodeId {
 #[track_caller]
 fn assert_converged(device: &Device, server: &Arc<Server>, files: &[&str]) {
     let server_tree = tree(&server.catalog);
-    assert_eq!(server_tree.keys().map(String::as_str).collect::<Vec<_>>(), files);
+    assert_eq!(
+        server_tree.keys().map(String::as_str).collect::<Vec<_>>(),
+        files
+    );
     for (path, file) in &server_tree {
-        let values: Vec<_> = file.xattrs.iter().map(|(_, value)| (value[0] as usize, value.len())).collect();
-        assert!(values.into_iter().eq((0..XATTR_COUNT).map(|number| (number, MAX_XATTR_BYTES))), "{path}");
+        let values: Vec<_> = file
+            .xattrs
+            .iter()
+            .map(|(_, value)| (value[0] as usize, value.len()))
+            .collect();
+        assert!(
+            values
+                .into_iter()
+                .eq((0..XATTR_COUNT).map(|number| (number, MAX_XATTR_BYTES))),
+            "{path}"
+        );
     }
-    assert!(tree(&device.mirror) == server_tree, "device and server differ");
+    assert!(
+        tree(&device.mirror) == server_tree,
+        "device and server differ"
+    );
 }
 
 #[test]
@@ -60,9 +82,16 @@ fn identical_files_merge_only_if_their_xattrs_match() {
     let two = Device::new(&server);
     for (device, number) in [(&one, 1), (&two, 2)] {
         for (text, value) in [("equal", 0), ("other", number)] {
-            let node = device.create_node(ROOT, text, Some(0)).expect("file was created");
+            let node = device
+                .create_node(ROOT, text, Some(0))
+                .expect("file was created");
             let name = b"user.note".to_vec();
-            let set = Op::SetXattr { node, name, value: Some(vec![value]), mode: XattrMode::Any };
+            let set = Op::SetXattr {
+                node,
+                name,
+                value: Some(vec![value]),
+                mode: XattrMode::Any,
+            };
             device.run(set).expect("the change is committed");
         }
     }
@@ -70,7 +99,12 @@ fn identical_files_merge_only_if_their_xattrs_match() {
         device.settle();
     }
     let server_tree = tree(&server.catalog);
-    let count_files = |prefix: &str| server_tree.keys().filter(|path| path.starts_with(prefix)).count();
+    let count_files = |prefix: &str| {
+        server_tree
+            .keys()
+            .filter(|path| path.starts_with(prefix))
+            .count()
+    };
     assert_eq!((count_files("/equal"), count_files("/other")), (1, 2));
     assert!(tree(&two.mirror) == server_tree, "device and server differ");
 }
@@ -81,9 +115,17 @@ fn purged_files_are_recreated_with_all_attributes() {
     let device = Device::new(&server);
     let file = file(&device);
     server
-        .run(Op::Unlink { parent: ROOT, name: name("file"), mode: Unlink::File })
+        .run(Op::Unlink {
+            parent: ROOT,
+            name: name("file"),
+            mode: Unlink::File,
+        })
         .expect("the change is committed");
-    let purge = Op::PurgeHistory { before: Timestamp(99), interim_before: Timestamp(99), limit: 99 };
+    let purge = Op::PurgeHistory {
+        before: Timestamp(99),
+        interim_before: Timestamp(99),
+        limit: 99,
+    };
     server.run(purge).expect("the change is committed");
     assert!(server.catalog.node(file).is_err(), "the file was purged");
     device.write(file, 1).expect("the file is written");

@@ -17,7 +17,11 @@ struct FailingSyncKv(MemoryKv, Arc<AtomicBool>);
 
 impl Kv for FailingSyncKv {
     fn wait_durable(&self, _: u64) -> Result<()> {
-        if self.1.load(Ordering::Relaxed) { Err(Error::unavailable("the sync failed")) } else { Ok(()) }
+        if self.1.load(Ordering::Relaxed) {
+            Err(Error::unavailable("the sync failed"))
+        } else {
+            Ok(())
+        }
     }
 
     larder_store::forward_kv!(this => this.0; get, scan, apply, changes, latest_cursor);
@@ -27,17 +31,38 @@ impl Kv for FailingSyncKv {
 fn changes_arrive_after_a_failed_fsync_and_a_restart() {
     let server = Server::new();
     let is_failing = Arc::new(AtomicBool::new(false));
-    let device = Device::with_index(FailingSyncKv(MemoryKv::default(), is_failing.clone()), &server);
-    let file = device.create_node(ROOT, "file", Some(1)).expect("file was created");
+    let device = Device::with_index(
+        FailingSyncKv(MemoryKv::default(), is_failing.clone()),
+        &server,
+    );
+    let file = device
+        .create_node(ROOT, "file", Some(1))
+        .expect("file was created");
     let on_disk = device.backup();
     is_failing.store(true, Ordering::Relaxed);
-    assert!(device.mirror.claim_from(0, 9).is_err(), "the claim is not durable");
-    let entries = device.mirror.claim_from(0, 9).expect("the outbox is readable");
-    assert!(device.mirror.push(&entries).is_err(), "the claim is still not durable");
+    assert!(
+        device.mirror.claim_from(0, 9).is_err(),
+        "the claim is not durable"
+    );
+    let entries = device
+        .mirror
+        .claim_from(0, 9)
+        .expect("the outbox is readable");
+    assert!(
+        device.mirror.push(&entries).is_err(),
+        "the claim is still not durable"
+    );
     let device = Device::with_index(on_disk, &server);
     device.write(file, 2).expect("the file is written");
     device.settle();
-    assert_eq!(server.catalog.node(file).expect("node exists").manifest_root(), Some(&manifest_root(2)));
+    assert_eq!(
+        server
+            .catalog
+            .node(file)
+            .expect("node exists")
+            .manifest_root(),
+        Some(&manifest_root(2))
+    );
     assert_eq!(tree(&server.catalog), tree(&device.mirror));
 }
 
@@ -46,26 +71,58 @@ fn rejected_content_keeps_the_order_of_the_last_writes() {
     for is_all_claimed in [false, true] {
         let server = Server::new();
         let device = Device::new(&server);
-        let index = device.create_node(ROOT, "index", Some(1)).expect("file was created");
+        let index = device
+            .create_node(ROOT, "index", Some(1))
+            .expect("file was created");
         device.settle();
         device.write(index, 2).expect("the file is written");
-        let claimed = device.mirror.claim_from(0, 9).expect("the entry is claimed");
-        let part = device.create_node(ROOT, "part", Some(9)).expect("file was created");
+        let claimed = device
+            .mirror
+            .claim_from(0, 9)
+            .expect("the entry is claimed");
+        let part = device
+            .create_node(ROOT, "part", Some(9))
+            .expect("file was created");
         device.write(index, 3).expect("the index is updated");
         if is_all_claimed {
-            device.mirror.claim_from(0, 9).expect("all entries are claimed");
+            device
+                .mirror
+                .claim_from(0, 9)
+                .expect("all entries are claimed");
         }
-        device.mirror.reopen(&claimed).expect("the entry is reopened");
+        device
+            .mirror
+            .reopen(&claimed)
+            .expect("the entry is reopened");
         let files = || -> Vec<_> {
-            let queued: Vec<QueuedEntry> = device.mirror.store.queued(0, 9).expect("outbox is readable");
+            let queued: Vec<QueuedEntry> = device
+                .mirror
+                .store
+                .queued(0, 9)
+                .expect("outbox is readable");
             let steps = queued.into_iter().flat_map(|entry| entry.steps);
-            steps.filter_map(|step| Some((step.subject()?, step.manifest_root()?.clone()))).collect()
+            steps
+                .filter_map(|step| Some((step.subject()?, step.manifest_root()?.clone())))
+                .collect()
         };
-        assert_eq!(files(), [(part, manifest_root(9)), (index, manifest_root(3))]);
+        assert_eq!(
+            files(),
+            [(part, manifest_root(9)), (index, manifest_root(3))]
+        );
         device.write(index, 4).expect("the entry is open");
-        assert_eq!(files(), [(part, manifest_root(9)), (index, manifest_root(4))]);
+        assert_eq!(
+            files(),
+            [(part, manifest_root(9)), (index, manifest_root(4))]
+        );
         device.settle();
-        assert_eq!(server.catalog.node(index).expect("node exists").manifest_root(), Some(&manifest_root(4)));
+        assert_eq!(
+            server
+                .catalog
+                .node(index)
+                .expect("node exists")
+                .manifest_root(),
+            Some(&manifest_root(4))
+        );
         assert_eq!(tree(&server.catalog), tree(&device.mirror));
     }
 }

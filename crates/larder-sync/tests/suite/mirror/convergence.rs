@@ -16,18 +16,15 @@ fn all_content_sizes(server: &Server, nodes: &[NodeId]) -> BTreeSet<u64> {
     let mut sizes = BTreeSet::new();
     for id in nodes {
         let versions = server.catalog.versions(*id).expect("there are versions");
-        sizes.extend(
-            versions
-                .iter()
-                .filter_map(|old| old.node.manifest_root().map(|manifest_root| manifest_root.size_bytes)),
-        );
-        sizes.extend(
-            server
-                .catalog
-                .node(*id)
-                .ok()
-                .and_then(|node| node.manifest_root().map(|manifest_root| manifest_root.size_bytes)),
-        );
+        sizes.extend(versions.iter().filter_map(|old| {
+            old.node
+                .manifest_root()
+                .map(|manifest_root| manifest_root.size_bytes)
+        }));
+        sizes.extend(server.catalog.node(*id).ok().and_then(|node| {
+            node.manifest_root()
+                .map(|manifest_root| manifest_root.size_bytes)
+        }));
     }
     sizes
 }
@@ -35,15 +32,42 @@ fn all_content_sizes(server: &Server, nodes: &[NodeId]) -> BTreeSet<u64> {
 /// An action on a device. The numbers select nodes from the device's current tree.
 #[derive(Clone, Debug)]
 pub enum Step {
-    Create { parent: usize, name: usize, folder: bool },
-    Write { node: usize },
-    Remove { node: usize },
-    Rename { node: usize, parent: usize, name: usize },
-    Link { node: usize, parent: usize, name: usize },
-    Exchange { a: usize, b: usize },
-    Mode { node: usize, mode: u16 },
-    Push { limit: usize, deferred: Option<usize> },
-    Follow { limit: Option<usize> },
+    Create {
+        parent: usize,
+        name: usize,
+        folder: bool,
+    },
+    Write {
+        node: usize,
+    },
+    Remove {
+        node: usize,
+    },
+    Rename {
+        node: usize,
+        parent: usize,
+        name: usize,
+    },
+    Link {
+        node: usize,
+        parent: usize,
+        name: usize,
+    },
+    Exchange {
+        a: usize,
+        b: usize,
+    },
+    Mode {
+        node: usize,
+        mode: u16,
+    },
+    Push {
+        limit: usize,
+        deferred: Option<usize>,
+    },
+    Follow {
+        limit: Option<usize>,
+    },
 }
 
 /// Generates an action on one of two devices. `link_weight` is the weight of the link and exchange actions.
@@ -88,7 +112,11 @@ fn visible_nodes(device: &Device) -> Vec<(NodeId, Option<(NodeId, Name)>)> {
     let mut nodes = vec![(ROOT, None)];
     let mut folders = vec![ROOT];
     while let Some(folder) = folders.pop() {
-        for entry in device.mirror.list(folder, None, 1000).expect("the folder is listed") {
+        for entry in device
+            .mirror
+            .list(folder, None, 1000)
+            .expect("the folder is listed")
+        {
             if entry.node.is_folder() {
                 folders.push(entry.node.id);
             }
@@ -103,33 +131,67 @@ pub fn apply_step(device: &Device, step: &Step, content: u8) -> Result<()> {
     let pick = |index: usize| nodes[index % nodes.len()].clone();
     let text = |index: usize| format!("n{index}");
     match *step {
-        Step::Create { parent, name, folder } => {
-            device.create_node(pick(parent).0, &text(name), (!folder).then_some(content)).map(drop)
-        }
+        Step::Create {
+            parent,
+            name,
+            folder,
+        } => device
+            .create_node(pick(parent).0, &text(name), (!folder).then_some(content))
+            .map(drop),
         Step::Write { node } => device.write_at(pick(node).0, content, i64::from(content)),
         Step::Remove { node } => {
-            let (id, Some((parent, name))) = pick(node) else { return Ok(()) };
+            let (id, Some((parent, name))) = pick(node) else {
+                return Ok(());
+            };
             let is_folder = device.mirror.node(id)?.is_folder();
-            let mode = if is_folder { Unlink::EmptyFolder } else { Unlink::File };
+            let mode = if is_folder {
+                Unlink::EmptyFolder
+            } else {
+                Unlink::File
+            };
             device.run(Op::Unlink { parent, name, mode })
         }
-        Step::Rename { node, parent, name: to } => {
-            let (_, Some(from)) = pick(node) else { return Ok(()) };
+        Step::Rename {
+            node,
+            parent,
+            name: to,
+        } => {
+            let (_, Some(from)) = pick(node) else {
+                return Ok(());
+            };
             let to = (pick(parent).0, name(&text(to)));
-            device.run(Op::Rename { from, to, replace: Replace::Posix })
+            device.run(Op::Rename {
+                from,
+                to,
+                replace: Replace::Posix,
+            })
         }
-        Step::Link { node, parent, name: to } => {
-            device.run(Op::Link { node: pick(node).0, parent: pick(parent).0, name: name(&text(to)) })
-        }
+        Step::Link {
+            node,
+            parent,
+            name: to,
+        } => device.run(Op::Link {
+            node: pick(node).0,
+            parent: pick(parent).0,
+            name: name(&text(to)),
+        }),
         Step::Exchange { a, b } => {
-            let ((_, Some(a)), (_, Some(b))) = (pick(a), pick(b)) else { return Ok(()) };
+            let ((_, Some(a)), (_, Some(b))) = (pick(a), pick(b)) else {
+                return Ok(());
+            };
             device.run(Op::Exchange { a, b })
         }
         // Setting the mode to its current value would change the ctime on this device only.
         Step::Mode { node, mode } if device.mirror.node(pick(node).0)?.mode == mode => Ok(()),
         Step::Mode { node, mode } => {
-            let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
-            device.run(Op::SetAttrs { node: pick(node).0, attrs })
+            let attrs = Attrs {
+                mode: Some(mode),
+                ..Attrs::default()
+            };
+            device.run(Op::SetAttrs {
+                node: pick(node).0,
+                attrs,
+            })
         }
         Step::Push { limit, deferred } => {
             device.push_deferring(limit, deferred);

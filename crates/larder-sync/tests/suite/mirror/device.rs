@@ -38,10 +38,21 @@ impl Device {
 
     /// Returns a copy of the device's index.
     pub fn backup(&self) -> MemoryKv {
-        let edits = self.store.kv().scan(b"", None, usize::MAX).expect("the index is readable");
-        let edits = edits.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        let edits = self
+            .store
+            .kv()
+            .scan(b"", None, usize::MAX)
+            .expect("the index is readable");
+        let edits = edits
+            .into_iter()
+            .map(|(key, value)| (key, Some(value)))
+            .collect();
         let copy = MemoryKv::default();
-        copy.apply(WriteBatch { edits, changes: Vec::new() }).expect("the change is committed");
+        copy.apply(WriteBatch {
+            edits,
+            changes: Vec::new(),
+        })
+        .expect("the change is committed");
         copy
     }
 
@@ -49,14 +60,24 @@ impl Device {
     pub fn with_index(kv: impl Kv + 'static, server: &Arc<Server>) -> Self {
         let (mirror, store) = open_mirror(kv, server);
         let clock = AtomicI64::new(1_000_000);
-        Self { mirror, store, policy: ConflictPolicy::KeepBoth, clock }
+        Self {
+            mirror,
+            store,
+            policy: ConflictPolicy::KeepBoth,
+            clock,
+        }
     }
 
     /// Commits an operation.
     pub fn run(&self, op: Op) -> Result<()> {
         let at = Timestamp(self.clock.fetch_add(1, Ordering::Relaxed));
-        let commit =
-            Commit { at, op_id: None, preconditions: vec![], ops: vec![op], durability: Durability::Process };
+        let commit = Commit {
+            at,
+            op_id: None,
+            preconditions: vec![],
+            ops: vec![op],
+            durability: Durability::Process,
+        };
         self.mirror.prepare(&commit.ops)?;
         self.mirror.commit(commit).map(drop)
     }
@@ -68,9 +89,22 @@ impl Device {
             Some(content) => (NodeKind::File, NodeContent::File(manifest_root(content))),
             None => (NodeKind::Folder, NodeContent::None),
         };
-        let node =
-            Box::new(NewNode { id, kind, mode: 0o644, uid: 1, gid: 2, content, mtime: None, draft: false });
-        self.run(Op::Create { parent, name: name(text), node }).map(|()| id)
+        let node = Box::new(NewNode {
+            id,
+            kind,
+            mode: 0o644,
+            uid: 1,
+            gid: 2,
+            content,
+            mtime: None,
+            draft: false,
+        });
+        self.run(Op::Create {
+            parent,
+            name: name(text),
+            node,
+        })
+        .map(|()| id)
     }
 
     /// Creates an empty draft, as when an application has just created a file in a mount.
@@ -78,9 +112,21 @@ impl Device {
         let id = self.mirror.new_id().expect("an id is reserved");
         let content = NodeContent::File(ManifestRoot::default());
         let kind = NodeKind::File;
-        let node =
-            Box::new(NewNode { id, kind, mode: 0o644, uid: 1, gid: 2, content, mtime: None, draft: true });
-        self.run(Op::Create { parent, name: name(text), node })
+        let node = Box::new(NewNode {
+            id,
+            kind,
+            mode: 0o644,
+            uid: 1,
+            gid: 2,
+            content,
+            mtime: None,
+            draft: true,
+        });
+        self.run(Op::Create {
+            parent,
+            name: name(text),
+            node,
+        })
     }
 
     /// Sets the content of a file.
@@ -91,24 +137,41 @@ impl Device {
     /// Sets the content and mtime of a file.
     pub fn write_at(&self, node: NodeId, content: u8, mtime: i64) -> Result<()> {
         let mtime = Timestamp(mtime);
-        self.run(Op::SetContent { node, root: manifest_root(content), mtime, interim: None, base: None })
+        self.run(Op::SetContent {
+            node,
+            root: manifest_root(content),
+            mtime,
+            interim: None,
+            base: None,
+        })
     }
 
     /// Renames a node.
     pub fn rename(&self, from: (NodeId, &str), to: (NodeId, &str)) -> Result<()> {
         let from = (from.0, name(from.1));
         let to = (to.0, name(to.1));
-        self.run(Op::Rename { from, to, replace: Replace::Posix })
+        self.run(Op::Rename {
+            from,
+            to,
+            replace: Replace::Posix,
+        })
     }
 
     /// Removes a file.
     pub fn remove(&self, parent: NodeId, text: &str) -> Result<()> {
-        self.run(Op::Unlink { parent, name: name(text), mode: Unlink::File })
+        self.run(Op::Unlink {
+            parent,
+            name: name(text),
+            mode: Unlink::File,
+        })
     }
 
     /// Looks up a name and returns the id of its node.
     pub fn lookup(&self, parent: NodeId, text: &str) -> NodeId {
-        self.mirror.lookup(parent, &name(text)).expect("node exists").id
+        self.mirror
+            .lookup(parent, &name(text))
+            .expect("node exists")
+            .id
     }
 
     /// Pushes up to `limit` entries to the server. Returns true if there were any.
@@ -120,7 +183,12 @@ impl Device {
     /// blocks. Returns true if any entries were sent.
     pub fn push_deferring(&self, limit: usize, deferred_index: Option<usize>) -> bool {
         let mut deferred = DeferredEntries::default();
-        let entries = self.mirror.claim_from(0, limit).expect("outbox is readable").into_iter().enumerate();
+        let entries = self
+            .mirror
+            .claim_from(0, limit)
+            .expect("outbox is readable")
+            .into_iter()
+            .enumerate();
         let entries = entries.filter(|(index, entry)| {
             let is_deferred = deferred_index == Some(*index) || deferred.blocks(entry);
             if is_deferred {
@@ -131,20 +199,31 @@ impl Device {
         let entries: Vec<QueuedEntry> = entries.map(|(_, entry)| entry).collect();
         let response = self.mirror.push(&entries).expect("push succeeded");
         if let Some((rejected, changes)) = response.rejected {
-            let PushRejection::Failed(error) = rejected else { panic!("this server has every chunk") };
+            let PushRejection::Failed(error) = rejected else {
+                panic!("this server has every chunk")
+            };
             let entry = &entries[response.applied];
             let policy = self.policy;
             let label = "conflict";
             let recovery_folder = "Recovered";
-            let options = |stage| ResolveOptions { label, recovery_folder, policy, stage, at: Timestamp(1) };
+            let options = |stage| ResolveOptions {
+                label,
+                recovery_folder,
+                policy,
+                stage,
+                at: Timestamp(1),
+            };
             let resolve = |stage| {
                 self.mirror
                     .resolve(entry, &error, &changes, &options(stage))
                     .expect("the rejection is resolved")
             };
             let rewritten = resolve(RetryStage::Retry).or_else(|| resolve(RetryStage::GiveUp));
-            let rewritten = rewritten.unwrap_or_else(|| panic!("{entry:?} cannot be resolved: {error:?}"));
-            self.mirror.rewrite(rewritten, changes).expect("the entry is rewritten");
+            let rewritten =
+                rewritten.unwrap_or_else(|| panic!("{entry:?} cannot be resolved: {error:?}"));
+            self.mirror
+                .rewrite(rewritten, changes)
+                .expect("the entry is rewritten");
         }
         self.reconcile_some();
         !entries.is_empty()
@@ -152,13 +231,19 @@ impl Device {
 
     /// Reconciles one more batch with the server. Returns true if there is nothing more to do for now.
     pub fn reconcile_some(&self) -> bool {
-        self.mirror.reconcile_some().expect("the batch is reconciled")
+        self.mirror
+            .reconcile_some()
+            .expect("the batch is reconciled")
     }
 
     /// Pushes the whole outbox.
     pub fn push_all(&self) {
         let rounds = (0..MAX_ROUNDS).take_while(|_| self.push(3)).count();
-        assert!(rounds < MAX_ROUNDS, "the outbox never drains: {:?}", self.mirror.claim_from(0, 9));
+        assert!(
+            rounds < MAX_ROUNDS,
+            "the outbox never drains: {:?}",
+            self.mirror.claim_from(0, 9)
+        );
     }
 
     /// Pushes the whole outbox, finishes reconciling and applies the change feed.
@@ -166,7 +251,11 @@ impl Device {
         self.push_all();
         while !self.reconcile_some() {}
         assert!(
-            !self.mirror.queue_state().expect("outbox is readable").needs_reconcile,
+            !self
+                .mirror
+                .queue_state()
+                .expect("outbox is readable")
+                .needs_reconcile,
             "everything is sent and reconciled"
         );
         follow(&self.mirror);
@@ -184,6 +273,14 @@ impl Device {
 /// Returns a manifest root whose size is unique to `content`.
 pub fn manifest_root(content: u8) -> ManifestRoot {
     let size = u64::from(content) + 1;
-    let extents = vec![Extent { id: ChunkId([content; 32]), len_bytes: size }];
-    ManifestRoot { size_bytes: size, allocated_bytes: size, depth: 0, extents }
+    let extents = vec![Extent {
+        id: ChunkId([content; 32]),
+        len_bytes: size,
+    }];
+    ManifestRoot {
+        size_bytes: size,
+        allocated_bytes: size,
+        depth: 0,
+        extents,
+    }
 }

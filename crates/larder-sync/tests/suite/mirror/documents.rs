@@ -38,7 +38,11 @@ impl World {
     /// Returns a device with the file `a.txt`, and the document id of that file.
     fn new(is_online: bool) -> (Self, NodeId) {
         let server = Server::new();
-        let world = Self { device: Device::new(&server), server, is_online };
+        let world = Self {
+            device: Device::new(&server),
+            server,
+            is_online,
+        };
         world.run("new a.txt; wait");
         let document = world.track("a.txt");
         (world, document)
@@ -46,9 +50,15 @@ impl World {
 
     fn track(&self, file: &str) -> NodeId {
         self.device.settle();
-        let node = self.server.catalog.lookup(ROOT, &name(file)).expect("the file exists");
-        let (document, ops) = documents::track(&self.server.catalog, &node).expect("the catalog is readable");
-        ops.into_iter().for_each(|op| self.server.run(op).expect("the file is tracked"));
+        let node = self
+            .server
+            .catalog
+            .lookup(ROOT, &name(file))
+            .expect("the file exists");
+        let (document, ops) =
+            documents::track(&self.server.catalog, &node).expect("the catalog is readable");
+        ops.into_iter()
+            .for_each(|op| self.server.run(op).expect("the file is tracked"));
         document
     }
 
@@ -69,14 +79,20 @@ impl World {
             ["draft", file] => device.create_draft(ROOT, file),
             ["write", file] => device.write(device.lookup(ROOT, file), 2),
             ["mv", from, to] => device.rename((ROOT, from), (ROOT, to)),
-            ["ln", from, to] => {
-                device.run(Op::Link { node: device.lookup(ROOT, from), parent: ROOT, name: name(to) })
-            }
-            ["swap", a, b] => device.run(Op::Exchange { a: (ROOT, name(a)), b: (ROOT, name(b)) }),
+            ["ln", from, to] => device.run(Op::Link {
+                node: device.lookup(ROOT, from),
+                parent: ROOT,
+                name: name(to),
+            }),
+            ["swap", a, b] => device.run(Op::Exchange {
+                a: (ROOT, name(a)),
+                b: (ROOT, name(b)),
+            }),
             ["rm", file] => device.remove(ROOT, file),
             ["wait"] => {
-                self.server
-                    .set_clock(Timestamp(device.clock.fetch_add(HOUR_NS, Ordering::Relaxed) + HOUR_NS));
+                self.server.set_clock(Timestamp(
+                    device.clock.fetch_add(HOUR_NS, Ordering::Relaxed) + HOUR_NS,
+                ));
                 Ok(())
             }
             _ => panic!("unknown step {step}"),
@@ -96,22 +112,40 @@ impl World {
     /// Pushes all changes, and returns the name of a document unless it is deleted.
     fn name_of(&self, document: NodeId) -> Option<String> {
         self.device.settle();
-        let names = self.server.catalog.names(self.node_of(document)).expect("the node exists");
-        names.first().map(|(_, name)| name.to_string_lossy().into_owned())
+        let names = self
+            .server
+            .catalog
+            .names(self.node_of(document))
+            .expect("the node exists");
+        names
+            .first()
+            .map(|(_, name)| name.to_string_lossy().into_owned())
     }
 }
 
 #[test]
 fn only_a_save_passes_a_document_on() {
-    let saves = SAVES.into_iter().chain(TIMED_SAVES).map(|script| (script, Some("a.txt")));
+    let saves = SAVES
+        .into_iter()
+        .chain(TIMED_SAVES)
+        .map(|script| (script, Some("a.txt")));
     let others = [
         ("mv F b.txt; new F", Some("b.txt")),
-        ("new b.txt; mv F tmp; mv b.txt F; mv tmp b.txt", Some("b.txt")),
+        (
+            "new b.txt; mv F tmp; mv b.txt F; mv tmp b.txt",
+            Some("b.txt"),
+        ),
         ("new b.txt; swap b.txt F", Some("b.txt")),
         ("mv F F~; draft F; rm F; mv F~ F", Some("a.txt")),
         ("ln F b.txt; rm b.txt; new b.txt", Some("a.txt")),
-        ("rm F; new F; wait; rm F; new F; wait; rm F; new F", Some("a.txt")),
-        ("mv F F~; new F; rm F~; wait; mv F b.txt; new F", Some("b.txt")),
+        (
+            "rm F; new F; wait; rm F; new F; wait; rm F; new F",
+            Some("a.txt"),
+        ),
+        (
+            "mv F F~; new F; rm F~; wait; mv F b.txt; new F",
+            Some("b.txt"),
+        ),
         ("rm F; new F; wait; mv F b.txt; new F", Some("b.txt")),
         ("new tmp; mv tmp F; wait; rm F; wait; new F", None),
         ("rm F; wait; new F; rm F; new F", None),
@@ -126,7 +160,11 @@ fn only_a_save_passes_a_document_on() {
         for is_online in [true, false] {
             let (world, document) = World::new(is_online);
             world.run(&format!("{}; wait", script.replace('F', "a.txt")));
-            assert_eq!(world.name_of(document).as_deref(), expected, "{script}, online: {is_online}");
+            assert_eq!(
+                world.name_of(document).as_deref(),
+                expected,
+                "{script}, online: {is_online}"
+            );
         }
     }
 }
@@ -170,11 +208,32 @@ fn a_file_by_another_author_does_not_inherit() {
             draft: false,
         };
         for (user, op) in [
-            ("ann", Op::Unlink { parent: ROOT, name: name("a.txt"), mode: Unlink::File }),
-            (creator, Op::Create { parent: ROOT, name: name("a.txt"), node: Box::new(node) }),
+            (
+                "ann",
+                Op::Unlink {
+                    parent: ROOT,
+                    name: name("a.txt"),
+                    mode: Unlink::File,
+                },
+            ),
+            (
+                creator,
+                Op::Create {
+                    parent: ROOT,
+                    name: name("a.txt"),
+                    node: Box::new(node),
+                },
+            ),
         ] {
-            let author = Op::SetAuthor(Box::new(Author { user: Some(user.to_owned()), device: None }));
-            let commit = Commit::new(Timestamp(2 * HOUR_NS), vec![op, author], Durability::Process);
+            let author = Op::SetAuthor(Box::new(Author {
+                user: Some(user.to_owned()),
+                device: None,
+            }));
+            let commit = Commit::new(
+                Timestamp(2 * HOUR_NS),
+                vec![op, author],
+                Durability::Process,
+            );
             catalog.commit(commit).expect("the change is committed");
         }
         assert_eq!(world.name_of(document).as_deref(), expected);
@@ -187,10 +246,28 @@ fn a_record_of_an_older_release_completes_its_save() {
     world.run("mv a.txt aside; new a.txt");
     let now = Timestamp(world.device.clock.load(Ordering::Relaxed));
     let successor = world.device.lookup(ROOT, "a.txt");
-    let vacated = ((ROOT, name("a.txt")), None::<Author>, now, now, true, Some(successor));
-    let value = Some(encode(&(document, Some((ROOT, name("aside"))), vec![vacated])));
+    let vacated = (
+        (ROOT, name("a.txt")),
+        None::<Author>,
+        now,
+        now,
+        true,
+        Some(successor),
+    );
+    let value = Some(encode(&(
+        document,
+        Some((ROOT, name("aside"))),
+        vec![vacated],
+    )));
     let key = [&b"n"[..], &document.0.to_be_bytes()].concat();
-    world.server.run(Op::SetRecord { table: RawTable::Documents, key, value }).expect("it is written");
+    world
+        .server
+        .run(Op::SetRecord {
+            table: RawTable::Documents,
+            key,
+            value,
+        })
+        .expect("it is written");
     world.run("rm aside");
     assert_eq!(world.node_of(document), successor);
 }
@@ -199,7 +276,11 @@ fn a_record_of_an_older_release_completes_its_save() {
 fn a_damaged_record_does_not_block_its_file() {
     let (world, document) = World::new(true);
     let key = [&b"n"[..], &document.0.to_be_bytes()].concat();
-    let damage = Op::SetRecord { table: RawTable::Documents, key, value: Some(vec![0xff]) };
+    let damage = Op::SetRecord {
+        table: RawTable::Documents,
+        key,
+        value: Some(vec![0xff]),
+    };
     world.server.run(damage).expect("the record is written");
     world.run("mv a.txt b.txt; rm b.txt");
     assert_eq!(world.name_of(document), None);
@@ -227,7 +308,10 @@ fn random_histories_match_the_model() {
                     let [before, after] = [*random.choose(&SAVES), *random.choose(&SAVES)];
                     let script = format!("{before}; wait; rm F; wait; new F; {after}");
                     world.run(&script.replace('F', &file));
-                    assert!(world.has_ended(document, last_pushed), "{history:?}, {script}");
+                    assert!(
+                        world.has_ended(document, last_pushed),
+                        "{history:?}, {script}"
+                    );
                     break;
                 }
                 1..=3 => {
@@ -239,7 +323,11 @@ fn random_histories_match_the_model() {
             };
             world.run(&format!("{}; wait", script.replace('F', &old_name)));
             history.push((script, world.is_online));
-            assert_eq!(world.name_of(document).as_ref(), (!is_deleted).then_some(&file), "{history:?}");
+            assert_eq!(
+                world.name_of(document).as_ref(),
+                (!is_deleted).then_some(&file),
+                "{history:?}"
+            );
         }
     }
 }

@@ -15,16 +15,42 @@ type Tree = BTreeMap<String, NodeWithXattrs>;
 /// An action on the server or on the mirror.
 #[derive(Clone, Debug)]
 enum Step {
-    Create { parent: usize, name: usize, folder: bool },
-    Remove { parent: usize, name: usize },
-    Rename { from: (usize, usize), to: (usize, usize) },
-    Link { node: usize, parent: usize, name: usize },
-    Attribute { node: usize, value: Option<u8> },
-    Mode { node: usize, mode: u16 },
+    Create {
+        parent: usize,
+        name: usize,
+        folder: bool,
+    },
+    Remove {
+        parent: usize,
+        name: usize,
+    },
+    Rename {
+        from: (usize, usize),
+        to: (usize, usize),
+    },
+    Link {
+        node: usize,
+        parent: usize,
+        name: usize,
+    },
+    Attribute {
+        node: usize,
+        value: Option<u8>,
+    },
+    Mode {
+        node: usize,
+        mode: u16,
+    },
     Follow,
     Reconcile,
-    Lookup { parent: usize, name: usize },
-    List { parent: usize, limit: usize },
+    Lookup {
+        parent: usize,
+        name: usize,
+    },
+    List {
+        parent: usize,
+        limit: usize,
+    },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -58,9 +84,17 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
         let node = |i: usize| nodes[i % nodes.len()];
         // Impossible actions fail and change nothing.
         let _ = match step {
-            Step::Create { parent, name, folder } => {
+            Step::Create {
+                parent,
+                name,
+                folder,
+            } => {
                 let parent = node(parent);
-                let kind = if folder { NodeKind::Folder } else { NodeKind::File };
+                let kind = if folder {
+                    NodeKind::Folder
+                } else {
+                    NodeKind::File
+                };
                 let is_free = server.is_alive(parent)
                     && server.catalog.node(parent).is_ok_and(|n| n.is_folder())
                     && server.catalog.lookup(parent, &nth_name(name)).is_err();
@@ -69,17 +103,25 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
                 }
                 Ok(())
             }
-            Step::Remove { parent, name } => {
-                server.run(Op::Unlink { parent: node(parent), name: nth_name(name), mode: Unlink::Tree })
-            }
+            Step::Remove { parent, name } => server.run(Op::Unlink {
+                parent: node(parent),
+                name: nth_name(name),
+                mode: Unlink::Tree,
+            }),
             Step::Rename { from, to } => server.run(Op::Rename {
                 from: (node(from.0), nth_name(from.1)),
                 to: (node(to.0), nth_name(to.1)),
                 replace: Replace::Tree,
             }),
-            Step::Link { node: id, parent, name } => {
-                server.run(Op::Link { node: node(id), parent: node(parent), name: nth_name(name) })
-            }
+            Step::Link {
+                node: id,
+                parent,
+                name,
+            } => server.run(Op::Link {
+                node: node(id),
+                parent: node(parent),
+                name: nth_name(name),
+            }),
             Step::Attribute { node: id, value } => server.run(Op::SetXattr {
                 node: node(id),
                 name: b"user.x".to_vec(),
@@ -87,8 +129,14 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
                 mode: XattrMode::Any,
             }),
             Step::Mode { node: id, mode } => {
-                let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
-                server.run(Op::SetAttrs { node: node(id), attrs })
+                let attrs = Attrs {
+                    mode: Some(mode),
+                    ..Attrs::default()
+                };
+                server.run(Op::SetAttrs {
+                    node: node(id),
+                    attrs,
+                })
             }
             Step::Follow => {
                 follow(&mirror);
@@ -120,9 +168,17 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
 /// the change feed reports all of its changes.
 fn replace_stale_versions(local: &mut Tree, remote: &Tree) {
     for (path, local_node) in local {
-        let Some(remote_node) = remote.get(path).map(|remote_node| &remote_node.node) else { continue };
-        let names = remote.values().filter(|other| other.node.id == remote_node.id).count();
-        if local_node.node.version == 0 && !remote_node.is_folder() && remote_node.nlink as usize > names {
+        let Some(remote_node) = remote.get(path).map(|remote_node| &remote_node.node) else {
+            continue;
+        };
+        let names = remote
+            .values()
+            .filter(|other| other.node.id == remote_node.id)
+            .count();
+        if local_node.node.version == 0
+            && !remote_node.is_folder()
+            && remote_node.nlink as usize > names
+        {
             local_node.node.version = remote_node.version;
         }
     }
@@ -141,24 +197,66 @@ proptest! {
 #[test]
 fn linked_file_stays_current_when_its_folder_disappears_and_returns() {
     let steps = [
-        Step::Create { parent: 0, name: 0, folder: true },
-        Step::Create { parent: 0, name: 3, folder: false },
-        Step::Create { parent: 3, name: 4, folder: false },
-        Step::List { parent: 0, limit: 1 },
-        Step::Create { parent: 0, name: 2, folder: true },
+        Step::Create {
+            parent: 0,
+            name: 0,
+            folder: true,
+        },
+        Step::Create {
+            parent: 0,
+            name: 3,
+            folder: false,
+        },
+        Step::Create {
+            parent: 3,
+            name: 4,
+            folder: false,
+        },
+        Step::List {
+            parent: 0,
+            limit: 1,
+        },
+        Step::Create {
+            parent: 0,
+            name: 2,
+            folder: true,
+        },
         // The file `/n4` is also linked as `/n0/n0`.
-        Step::Link { node: 3, parent: 6, name: 0 },
+        Step::Link {
+            node: 3,
+            parent: 6,
+            name: 0,
+        },
         // The mirror does not know the target folder, so it considers `/n0` deleted after reconciling.
-        Step::Rename { from: (5, 0), to: (4, 2) },
-        Step::Create { parent: 0, name: 0, folder: false },
+        Step::Rename {
+            from: (5, 0),
+            to: (4, 2),
+        },
+        Step::Create {
+            parent: 0,
+            name: 0,
+            folder: false,
+        },
         Step::Reconcile,
         // The folder reappears as `/n3`.
-        Step::Rename { from: (4, 2), to: (6, 3) },
-        Step::List { parent: 7, limit: 1 },
+        Step::Rename {
+            from: (4, 2),
+            to: (6, 3),
+        },
+        Step::List {
+            parent: 7,
+            limit: 1,
+        },
         Step::Follow,
         Step::Remove { parent: 6, name: 3 },
     ];
-    for last in [Step::Follow, Step::Mode { node: 3, mode: 0o600 }] {
+    for last in [
+        Step::Follow,
+        Step::Mode {
+            node: 3,
+            mode: 0o600,
+        },
+    ] {
         let [local, remote] = trees_after(steps.iter().cloned().chain([last]));
         assert_eq!(local, remote);
     }

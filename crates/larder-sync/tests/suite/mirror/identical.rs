@@ -36,9 +36,13 @@ impl Kv for CountingKv {
 /// Creates `folders` folders whose files all have the content `content`.
 fn fill(device: &Device, folders: usize, content: u8) {
     for number in 0..folders {
-        let folder = device.create_node(ROOT, &format!("folder {number}"), None).expect("folder was created");
+        let folder = device
+            .create_node(ROOT, &format!("folder {number}"), None)
+            .expect("folder was created");
         for file in 0..FILES_PER_FOLDER {
-            device.create_node(folder, &format!("file {file}"), Some(content)).expect("file was created");
+            device
+                .create_node(folder, &format!("file {file}"), Some(content))
+                .expect("file was created");
         }
     }
 }
@@ -60,7 +64,12 @@ fn count_reads(folders: usize, content: u8) -> u64 {
     let server_tree = tree(&server.catalog);
     assert_eq!(
         server_tree.len(),
-        folders * if content == 1 { 1 + FILES_PER_FOLDER } else { 1 + 2 * FILES_PER_FOLDER }
+        folders
+            * if content == 1 {
+                1 + FILES_PER_FOLDER
+            } else {
+                1 + 2 * FILES_PER_FOLDER
+            }
     );
     assert_eq!(tree(&two.mirror), server_tree);
     read
@@ -86,16 +95,22 @@ fn save_by_renaming(replaces_existing: bool, sends_temporary_names: bool) {
     let server = Server::new();
     let devices = [Device::new(&server), Device::new(&server)];
     if replaces_existing {
-        let old = devices[0].create_node(ROOT, "file", Some(1)).expect("file was created");
+        let old = devices[0]
+            .create_node(ROOT, "file", Some(1))
+            .expect("file was created");
         devices[0].settle();
         assert_eq!(devices[1].lookup(ROOT, "file"), old);
     }
     for (device, temporary) in devices.iter().zip(["one", "two"]) {
-        device.create_node(ROOT, temporary, Some(2)).expect("file was created");
+        device
+            .create_node(ROOT, temporary, Some(2))
+            .expect("file was created");
         if sends_temporary_names {
             device.push_all();
         }
-        device.rename((ROOT, temporary), (ROOT, "file")).expect("the file is renamed");
+        device
+            .rename((ROOT, temporary), (ROOT, "file"))
+            .expect("the file is renamed");
     }
     for device in [&devices[0], &devices[1], &devices[0]] {
         device.settle();
@@ -119,9 +134,9 @@ fn save_by_renaming(replaces_existing: bool, sends_temporary_names: bool) {
 #[test]
 fn identical_files_merge_regardless_of_their_temporary_names() {
     for replaces_existing in [false, true] {
-        [false, true]
-            .into_iter()
-            .for_each(|sends_temporary_names| save_by_renaming(replaces_existing, sends_temporary_names));
+        [false, true].into_iter().for_each(|sends_temporary_names| {
+            save_by_renaming(replaces_existing, sends_temporary_names)
+        });
     }
 }
 
@@ -129,14 +144,18 @@ fn identical_files_merge_regardless_of_their_temporary_names() {
 fn copy_is_kept_if_the_identical_file_changes() {
     let server = Server::new();
     let [one, two] = [(); 2].map(|()| Device::new(&server));
-    let letter = one.create_node(ROOT, "letter", Some(1)).expect("file was created");
+    let letter = one
+        .create_node(ROOT, "letter", Some(1))
+        .expect("file was created");
     one.settle();
     assert_eq!(two.lookup(ROOT, "letter"), letter);
     // Both users keep the old content under the same name, one by moving the file and the other by copying
     // it.
-    two.create_node(ROOT, "backup", Some(1)).expect("the copy is created");
+    two.create_node(ROOT, "backup", Some(1))
+        .expect("the copy is created");
     two.write(letter, 2).expect("the original is written");
-    one.rename((ROOT, "letter"), (ROOT, "backup")).expect("the file is renamed");
+    one.rename((ROOT, "letter"), (ROOT, "backup"))
+        .expect("the file is renamed");
     one.settle();
     two.settle();
     assert_eq!(Vec::from_iter(two.contents()), [2, 3]);
@@ -147,16 +166,26 @@ fn copy_is_kept_if_the_identical_file_changes() {
 fn renamed_old_file_is_not_merged() {
     let server = Server::new();
     let [one, two] = [(); 2].map(|()| Device::new(&server));
-    let old = one.create_node(ROOT, "old", Some(1)).expect("file was created");
+    let old = one
+        .create_node(ROOT, "old", Some(1))
+        .expect("file was created");
     one.settle();
     assert_eq!(two.lookup(ROOT, "old"), old);
     two.clock.fetch_add(2 * DAY_NS, Ordering::Relaxed);
-    two.rename((ROOT, "old"), (ROOT, "new")).expect("the file is renamed");
-    one.create_node(ROOT, "new", Some(1)).expect("an equal file is created");
+    two.rename((ROOT, "old"), (ROOT, "new"))
+        .expect("the file is renamed");
+    one.create_node(ROOT, "new", Some(1))
+        .expect("an equal file is created");
     one.settle();
     two.settle();
-    assert!(server.is_alive(old), "share links and favorites refer to it");
-    assert_eq!(tree(&server.catalog).into_keys().collect::<Vec<_>>(), ["/new", "/new (conflict)"]);
+    assert!(
+        server.is_alive(old),
+        "share links and favorites refer to it"
+    );
+    assert_eq!(
+        tree(&server.catalog).into_keys().collect::<Vec<_>>(),
+        ["/new", "/new (conflict)"]
+    );
 }
 
 #[test]
@@ -168,12 +197,29 @@ fn identical_symlinks_with_the_same_name_merge() {
             let id = device.mirror.new_id().expect("an id is reserved");
             let kind = NodeKind::Symlink;
             let content = NodeContent::Target(target.into());
-            let node = NewNode { id, kind, mode: 0o777, uid: 1, gid: 2, content, mtime: None, draft: false };
-            let op = Op::Create { parent: ROOT, name: name(text), node: Box::new(node) };
+            let node = NewNode {
+                id,
+                kind,
+                mode: 0o777,
+                uid: 1,
+                gid: 2,
+                content,
+                mtime: None,
+                draft: false,
+            };
+            let op = Op::Create {
+                parent: ROOT,
+                name: name(text),
+                node: Box::new(node),
+            };
             device.run(op).expect("the symlink is created");
         }
     }
     devices.iter().for_each(Device::settle);
-    assert_eq!(tree(&server.catalog).len(), 3, "only different targets conflict");
+    assert_eq!(
+        tree(&server.catalog).len(),
+        3,
+        "only different targets conflict"
+    );
     assert_eq!(tree(&devices[1].mirror), tree(&server.catalog));
 }

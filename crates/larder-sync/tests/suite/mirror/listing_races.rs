@@ -26,7 +26,13 @@ fn stale_listing_does_not_hide_new_entries() {
 /// Sets the content of a file on the server.
 fn write(server: &Server, file: NodeId, content: u8) {
     let mtime = Timestamp(1);
-    let op = Op::SetContent { node: file, root: manifest_root(content), mtime, interim: None, base: None };
+    let op = Op::SetContent {
+        node: file,
+        root: manifest_root(content),
+        mtime,
+        interim: None,
+        base: None,
+    };
     server.run(op).expect("the change is committed");
 }
 
@@ -43,7 +49,10 @@ fn files_written_during_their_first_listing_are_current() {
     }));
     assert_eq!(tree(&*mirror), tree(&server.catalog));
     assert_eq!(
-        mirror.lookup(ROOT, &name("file")).expect("node exists").manifest_root(),
+        mirror
+            .lookup(ROOT, &name("file"))
+            .expect("node exists")
+            .manifest_root(),
         Some(&manifest_root(1))
     );
 }
@@ -54,7 +63,13 @@ fn stale_listing_does_not_restore_old_content() {
     let folder = server.create(ROOT, "folder", NodeKind::Folder);
     let other = server.create(ROOT, "other", NodeKind::Folder);
     let file = server.create(folder, "file", NodeKind::File);
-    server.run(Op::Link { node: file, parent: other, name: name("link") }).expect("the change is committed");
+    server
+        .run(Op::Link {
+            node: file,
+            parent: other,
+            name: name("link"),
+        })
+        .expect("the change is committed");
     let mirror = new_mirror(&server);
     for known in [ROOT, folder] {
         mirror.list(known, None, 9).expect("the folder is listed");
@@ -68,13 +83,19 @@ fn stale_listing_does_not_restore_old_content() {
         follow(&follower);
         // Everything below a restored folder is marked as stale.
         server
-            .run(Op::Undelete { node: folder, to: (ROOT, name("folder")) })
+            .run(Op::Undelete {
+                node: folder,
+                to: (ROOT, name("folder")),
+            })
             .expect("the folder is restored");
         follow(&follower);
     }));
     mirror.list(other, None, 9).expect("the folder is listed");
     assert_eq!(
-        mirror.lookup(other, &name("link")).expect("node exists").manifest_root(),
+        mirror
+            .lookup(other, &name("link"))
+            .expect("node exists")
+            .manifest_root(),
         Some(&manifest_root(1))
     );
 }
@@ -91,10 +112,16 @@ fn changes_during_a_request_for_subtrees_arrive_through_the_feed() {
         write(server, file, 1);
         server.remove(folder, "removed");
         server.create(folder, "new", NodeKind::File);
-        sender.send(std::thread::spawn(move || follow(&follower))).expect("the test is waiting");
+        sender
+            .send(std::thread::spawn(move || follow(&follower)))
+            .expect("the test is waiting");
     }));
     mirror.load_subtrees(&[ROOT]).expect("the tree is listed");
-    thread.try_recv().expect("the hook has run").join().expect("the feed is followed");
+    thread
+        .try_recv()
+        .expect("the hook has run")
+        .join()
+        .expect("the feed is followed");
     assert_eq!(tree(mirror.local()), tree(&server.catalog));
 }
 

@@ -23,8 +23,12 @@ fn a_draft_in_a_merged_folder_keeps_its_name() {
     let server = Server::new();
     let theirs = server.create(ROOT, "folder", NodeKind::Folder);
     let device = Device::new(&server);
-    let ours = device.create_node(ROOT, "folder", None).expect("folder was created");
-    device.create_draft(ours, "draft").expect("the draft is created");
+    let ours = device
+        .create_node(ROOT, "folder", None)
+        .expect("folder was created");
+    device
+        .create_draft(ours, "draft")
+        .expect("the draft is created");
     device.push(1);
     // The server's listing of the folder does not include the draft.
     assert_eq!(names(&device.mirror), ["/folder", "/folder/draft"]);
@@ -49,20 +53,45 @@ fn a_recovery_folder_can_be_listed_before_it_is_sent() {
     let server = Server::new();
     let device = Device::new(&server);
     assert_eq!(names(&device.mirror), Vec::<String>::new());
-    let id = device.create_node(ROOT, "file", Some(1)).expect("file was created");
+    let id = device
+        .create_node(ROOT, "file", Some(1))
+        .expect("file was created");
     // The server rejects the file, because another node already has its id.
     let content = NodeContent::File(manifest_root(7));
     let kind = NodeKind::File;
-    let node = NewNode { id, kind, mode: 0o644, uid: 1, gid: 2, content, mtime: None, draft: false };
-    let create = Op::Create { parent: ROOT, name: name("other"), node: Box::new(node) };
+    let node = NewNode {
+        id,
+        kind,
+        mode: 0o644,
+        uid: 1,
+        gid: 2,
+        content,
+        mtime: None,
+        draft: false,
+    };
+    let create = Op::Create {
+        parent: ROOT,
+        name: name("other"),
+        node: Box::new(node),
+    };
     server.run(create).expect("node was created");
     device.push(1);
     server.is_unreachable.store(true, Ordering::Relaxed);
-    assert!(names(&device.mirror).contains(&"/Recovered/file".to_owned()), "{:?}", names(&device.mirror));
+    assert!(
+        names(&device.mirror).contains(&"/Recovered/file".to_owned()),
+        "{:?}",
+        names(&device.mirror)
+    );
     server.is_unreachable.store(false, Ordering::Relaxed);
     device.settle();
-    assert_eq!(names(&server.catalog), ["/Recovered", "/Recovered/file", "/other"]);
-    assert_eq!(names(&device.mirror), ["/Recovered", "/Recovered/file", "/other"]);
+    assert_eq!(
+        names(&server.catalog),
+        ["/Recovered", "/Recovered/file", "/other"]
+    );
+    assert_eq!(
+        names(&device.mirror),
+        ["/Recovered", "/Recovered/file", "/other"]
+    );
 }
 
 #[test]
@@ -70,8 +99,12 @@ fn a_merged_folder_stays_usable_offline() {
     let server = Server::new();
     let device = Device::new(&server);
     assert_eq!(names(&device.mirror), Vec::<String>::new());
-    let ours = device.create_node(ROOT, "trip", None).expect("the folder is created");
-    device.create_node(ours, "mine", Some(1)).expect("the file is created");
+    let ours = device
+        .create_node(ROOT, "trip", None)
+        .expect("the folder is created");
+    device
+        .create_node(ours, "mine", Some(1))
+        .expect("the file is created");
     let theirs = server.create(ROOT, "trip", NodeKind::Folder);
     server.create(theirs, "theirs", NodeKind::File);
     // The connection is lost right after the server has rejected the folder.
@@ -79,9 +112,15 @@ fn a_merged_folder_stays_usable_offline() {
     server.is_unreachable.store(true, Ordering::Relaxed);
     assert_eq!(names(&device.mirror), ["/trip", "/trip/mine"]);
     let lookup = device.mirror.lookup(theirs, &name("new"));
-    assert_eq!(lookup.map_err(|error| error.kind()), Err(ErrorKind::NotFound));
+    assert_eq!(
+        lookup.map_err(|error| error.kind()),
+        Err(ErrorKind::NotFound)
+    );
     server.is_unreachable.store(false, Ordering::Relaxed);
-    assert_eq!(names(&device.mirror), ["/trip", "/trip/mine", "/trip/theirs"]);
+    assert_eq!(
+        names(&device.mirror),
+        ["/trip", "/trip/mine", "/trip/theirs"]
+    );
 }
 
 #[test]
@@ -93,8 +132,21 @@ fn a_merged_folder_is_listed_in_the_background() {
     let mirror = device.deps.mirror.clone();
     let id = mirror.new_id().expect("an id is reserved");
     let (kind, content) = (NodeKind::Folder, NodeContent::None);
-    let node = NewNode { id, kind, mode: 0o755, uid: 1, gid: 2, content, mtime: None, draft: false };
-    device.commit(Op::Create { parent: ROOT, name: name("trip"), node: Box::new(node) });
+    let node = NewNode {
+        id,
+        kind,
+        mode: 0o755,
+        uid: 1,
+        gid: 2,
+        content,
+        mtime: None,
+        draft: false,
+    };
+    device.commit(Op::Create {
+        parent: ROOT,
+        name: name("trip"),
+        node: Box::new(node),
+    });
     let theirs = server.create(ROOT, "trip", NodeKind::Folder);
     let inner = server.create(theirs, "inner", NodeKind::Folder);
     server.create(inner, "file", NodeKind::File);

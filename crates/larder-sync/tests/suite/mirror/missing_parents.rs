@@ -37,7 +37,9 @@ fn files_below_purged_folders_keep_their_path() {
             let device = Device::new(&server);
             let names = &["D", "s", "t", "u", "v"][..levels];
             let folders = folders(&server, &device, names);
-            device.create_node(folders[levels - 1], "f", Some(1)).expect("file was created");
+            device
+                .create_node(folders[levels - 1], "f", Some(1))
+                .expect("file was created");
             server.remove(ROOT, "D");
             server.purge(purged);
             follow(&device.mirror);
@@ -50,7 +52,11 @@ fn files_below_purged_folders_keep_their_path() {
             );
             let path = format!("/{}/f", names.join("/"));
             assert!(paths(&server.catalog).contains(&path), "{levels} {purged}");
-            assert_eq!(tree(&device.mirror), tree(&server.catalog), "{levels} {purged}");
+            assert_eq!(
+                tree(&device.mirror),
+                tree(&server.catalog),
+                "{levels} {purged}"
+            );
             assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
         }
     }
@@ -60,16 +66,23 @@ fn files_below_purged_folders_keep_their_path() {
 fn folders_are_restored_even_if_some_were_purged() {
     let server = Server::new();
     let device = Device::new(&server);
-    let [top, subfolder] = folders(&server, &device, &["D", "s"])[..] else { panic!("expected two folders") };
+    let [top, subfolder] = folders(&server, &device, &["D", "s"])[..] else {
+        panic!("expected two folders")
+    };
     for number in 0..3 {
-        device.create_node(subfolder, &format!("f{number}"), Some(number)).expect("file was created");
+        device
+            .create_node(subfolder, &format!("f{number}"), Some(number))
+            .expect("file was created");
     }
     server.remove(top, "s");
     server.remove(ROOT, "D");
     server.purge(1);
     assert!(server.catalog.node(top).is_ok() && server.catalog.node(subfolder).is_err());
     device.settle();
-    assert_eq!(paths(&server.catalog), ["/D", "/D/s", "/D/s/f0", "/D/s/f1", "/D/s/f2"]);
+    assert_eq!(
+        paths(&server.catalog),
+        ["/D", "/D/s", "/D/s/f0", "/D/s/f1", "/D/s/f2"]
+    );
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
 }
@@ -83,15 +96,28 @@ fn many_changes_below_a_deleted_folder_restore_it_once() {
     assert_eq!(device.lookup(folders[1], "old"), old);
     device.write(old, 1).expect("the file is written");
     for number in 0..50 {
-        device.create_node(folders[1], &format!("f{number}"), Some(2)).expect("file was created");
+        device
+            .create_node(folders[1], &format!("f{number}"), Some(2))
+            .expect("file was created");
     }
-    device.rename((folders[1], "f0"), (folders[0], "renamed")).expect("the file is renamed");
-    device.remove(folders[1], "f1").expect("the name is removed");
+    device
+        .rename((folders[1], "f0"), (folders[0], "renamed"))
+        .expect("the file is renamed");
+    device
+        .remove(folders[1], "f1")
+        .expect("the name is removed");
     server.remove(ROOT, "D");
     server.purge(100);
     device.settle();
     assert_eq!(paths(&server.catalog).len(), 2 + 50);
-    assert_eq!(server.catalog.node(old).expect("node exists").manifest_root(), Some(&manifest_root(1)));
+    assert_eq!(
+        server
+            .catalog
+            .node(old)
+            .expect("node exists")
+            .manifest_root(),
+        Some(&manifest_root(1))
+    );
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
 }
@@ -106,10 +132,22 @@ fn changes_without_content_below_a_purged_folder_are_dropped() {
         assert_eq!(device.lookup(folders[1], text), id);
     }
     let modified_file = device.lookup(folders[1], "changes");
-    device.rename((folders[1], "moves"), (folders[0], "moved")).expect("the file is renamed");
-    device.remove(folders[1], "goes").expect("the name is removed");
-    let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
-    device.run(Op::SetAttrs { node: modified_file, attrs }).expect("the change is committed");
+    device
+        .rename((folders[1], "moves"), (folders[0], "moved"))
+        .expect("the file is renamed");
+    device
+        .remove(folders[1], "goes")
+        .expect("the name is removed");
+    let attrs = Attrs {
+        mode: Some(0o600),
+        ..Attrs::default()
+    };
+    device
+        .run(Op::SetAttrs {
+            node: modified_file,
+            attrs,
+        })
+        .expect("the change is committed");
     server.remove(ROOT, "D");
     server.purge(100);
     device.settle();
@@ -124,10 +162,16 @@ fn folder_moved_out_of_sight(server: &Arc<Server>) -> (Device, NodeId) {
     let outer = server.create(ROOT, "outer", NodeKind::Folder);
     let unknown = server.create(outer, "unknown", NodeKind::Folder);
     let device = Device::new(server);
-    let [a, lost] = folders(server, &device, &["a", "s"])[..] else { panic!("expected two folders") };
+    let [a, lost] = folders(server, &device, &["a", "s"])[..] else {
+        panic!("expected two folders")
+    };
     let to = (unknown, name("moved"));
     server
-        .run(Op::Rename { from: (a, name("s")), to, replace: Replace::Nothing })
+        .run(Op::Rename {
+            from: (a, name("s")),
+            to,
+            replace: Replace::Nothing,
+        })
         .expect("the change is committed");
     follow(&device.mirror);
     (device, lost)
@@ -137,9 +181,15 @@ fn folder_moved_out_of_sight(server: &Arc<Server>) -> (Device, NodeId) {
 fn files_without_a_known_parent_go_to_the_recovery_folder() {
     let server = Server::new();
     let (device, lost) = folder_moved_out_of_sight(&server);
-    let subfolder = device.create_node(lost, "below", None).expect("folder was created");
-    let first = device.create_node(subfolder, "first.txt", Some(1)).expect("file was created");
-    device.create_node(subfolder, "second.txt", Some(2)).expect("file was created");
+    let subfolder = device
+        .create_node(lost, "below", None)
+        .expect("folder was created");
+    let first = device
+        .create_node(subfolder, "first.txt", Some(1))
+        .expect("file was created");
+    device
+        .create_node(subfolder, "second.txt", Some(2))
+        .expect("file was created");
     device.mirror.claim_from(0, 9).expect("outbox is readable");
     device.write(first, 3).expect("the file is written");
     server.remove(ROOT, "outer");
@@ -147,15 +197,26 @@ fn files_without_a_known_parent_go_to_the_recovery_folder() {
     device.settle();
     let server_paths = paths(&server.catalog);
     let files = |paths: &[String]| -> Vec<String> {
-        paths.iter().filter(|path| path.ends_with(".txt")).cloned().collect()
+        paths
+            .iter()
+            .filter(|path| path.ends_with(".txt"))
+            .cloned()
+            .collect()
     };
-    let expected = ["/Recovered/moved/below/first.txt", "/Recovered/moved/below/second.txt"];
+    let expected = [
+        "/Recovered/moved/below/first.txt",
+        "/Recovered/moved/below/second.txt",
+    ];
     assert_eq!(files(&server_paths), expected, "{server_paths:?}");
     assert_eq!(device.contents(), [3, 4].into());
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     let conflicts = device.mirror.conflicts().expect("records are readable");
     let old: Vec<_> = conflicts.into_iter().map(|conflict| conflict.old).collect();
-    assert_eq!(old, [Some("/moved/below".to_owned())], "the folder's children need no record of their own");
+    assert_eq!(
+        old,
+        [Some("/moved/below".to_owned())],
+        "the folder's children need no record of their own"
+    );
 }
 
 #[test]
@@ -167,15 +228,28 @@ fn files_in_a_folder_cycle_are_recovered_with_a_short_path() {
     };
     // The server moved both folders, but the device knows of only one move.
     let node = device.mirror.local().node(outer).expect("node exists");
-    let node = Node { parent: inner, version: node.version + 1, ..node };
+    let node = Node {
+        parent: inner,
+        version: node.version + 1,
+        ..node
+    };
     let node = Box::new(NodeWithXattrs::new(node, Vec::new()));
-    super::apply_remote(&device.mirror, larder_device_proto::RemoteChange::Node(node));
-    device.create_node(inner, "file", Some(1)).expect("file was created");
+    super::apply_remote(
+        &device.mirror,
+        larder_device_proto::RemoteChange::Node(node),
+    );
+    device
+        .create_node(inner, "file", Some(1))
+        .expect("file was created");
     server.remove(ROOT, "outer");
     server.purge(100);
     device.settle();
-    let expected =
-        ["/Recovered", "/Recovered/outer", "/Recovered/outer/inner", "/Recovered/outer/inner/file"];
+    let expected = [
+        "/Recovered",
+        "/Recovered/outer",
+        "/Recovered/outer/inner",
+        "/Recovered/outer/inner/file",
+    ];
     assert_eq!(paths(&server.catalog), expected);
 }
 
@@ -183,7 +257,9 @@ fn files_in_a_folder_cycle_are_recovered_with_a_short_path() {
 fn recovered_files_are_recorded_with_both_paths() {
     let server = Server::new();
     let (device, lost) = folder_moved_out_of_sight(&server);
-    device.create_node(lost, "file", Some(1)).expect("file was created");
+    device
+        .create_node(lost, "file", Some(1))
+        .expect("file was created");
     // Another device with the same label has already created the recovery folder.
     let existing = server.create(ROOT, "Recovered", NodeKind::Folder);
     server.create(existing, "other", NodeKind::File);
@@ -195,10 +271,19 @@ fn recovered_files_are_recorded_with_both_paths() {
         paths(&server.catalog)
     );
     let conflicts = device.mirror.conflicts().expect("records are readable");
-    let [conflict] = &conflicts[..] else { panic!("expected one conflict") };
-    assert_eq!((conflict.theirs, conflict.old.as_deref()), (ROOT, Some("/moved/file")));
+    let [conflict] = &conflicts[..] else {
+        panic!("expected one conflict")
+    };
     assert_eq!(
-        device.mirror.node(conflict.ours).expect("node exists").manifest_root(),
+        (conflict.theirs, conflict.old.as_deref()),
+        (ROOT, Some("/moved/file"))
+    );
+    assert_eq!(
+        device
+            .mirror
+            .node(conflict.ours)
+            .expect("node exists")
+            .manifest_root(),
         Some(&manifest_root(1))
     );
     assert_eq!(device.mirror.recovered_count(), 1);
@@ -209,15 +294,26 @@ fn recovered_files_are_recorded_with_both_paths() {
 fn conflict_records_without_paths_are_readable() {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = device.create_node(ROOT, "file", Some(1)).expect("file was created");
+    let file = device
+        .create_node(ROOT, "file", Some(1))
+        .expect("file was created");
     device.settle();
     let record = format!(r#"{{"theirs":1,"ours":{file},"over":"Name","at":7}}"#);
     let table = larder_store::catalog::RawTable::Conflicts;
     let key = file.0.to_be_bytes().to_vec();
-    commit(&device.mirror, vec![Op::SetRecord { table, key, value: Some(record.into_bytes()) }])
-        .expect("the change is committed");
+    commit(
+        &device.mirror,
+        vec![Op::SetRecord {
+            table,
+            key,
+            value: Some(record.into_bytes()),
+        }],
+    )
+    .expect("the change is committed");
     let conflicts = device.mirror.conflicts().expect("records are readable");
-    let [conflict] = &conflicts[..] else { panic!("expected one conflict") };
+    let [conflict] = &conflicts[..] else {
+        panic!("expected one conflict")
+    };
     assert_eq!((conflict.ours, &conflict.old), (file, &None));
 }
 
@@ -225,7 +321,9 @@ fn conflict_records_without_paths_are_readable() {
 fn files_whose_id_is_taken_go_to_the_recovery_folder() {
     let server = Server::new();
     let device = Device::new(&server);
-    let id = device.create_node(ROOT, "file", Some(1)).expect("file was created");
+    let id = device
+        .create_node(ROOT, "file", Some(1))
+        .expect("file was created");
     let content = NodeContent::File(manifest_root(7));
     let node = Box::new(NewNode {
         id,
@@ -237,9 +335,18 @@ fn files_whose_id_is_taken_go_to_the_recovery_folder() {
         mtime: None,
         draft: false,
     });
-    server.run(Op::Create { parent: ROOT, name: name("other"), node }).expect("node was created");
+    server
+        .run(Op::Create {
+            parent: ROOT,
+            name: name("other"),
+            node,
+        })
+        .expect("node was created");
     device.settle();
-    assert_eq!(paths(&server.catalog), ["/Recovered", "/Recovered/file", "/other"]);
+    assert_eq!(
+        paths(&server.catalog),
+        ["/Recovered", "/Recovered/file", "/other"]
+    );
     assert_eq!(device.contents(), [2, 8].into());
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
 }
@@ -248,8 +355,12 @@ fn files_whose_id_is_taken_go_to_the_recovery_folder() {
 fn files_in_the_recovery_folder_are_recovered_too() {
     let server = Server::new();
     let device = Device::new(&server);
-    let [top] = folders(&server, &device, &["Recovered"])[..] else { panic!("expected a folder") };
-    let id = device.create_node(top, "file", Some(1)).expect("file was created");
+    let [top] = folders(&server, &device, &["Recovered"])[..] else {
+        panic!("expected a folder")
+    };
+    let id = device
+        .create_node(top, "file", Some(1))
+        .expect("file was created");
     device.write(id, 2).expect("the file is written");
     let content = NodeContent::File(manifest_root(7));
     let node = Box::new(NewNode {
@@ -262,7 +373,13 @@ fn files_in_the_recovery_folder_are_recovered_too() {
         mtime: None,
         draft: false,
     });
-    server.run(Op::Create { parent: ROOT, name: name("other"), node }).expect("node was created");
+    server
+        .run(Op::Create {
+            parent: ROOT,
+            name: name("other"),
+            node,
+        })
+        .expect("node was created");
     device.settle();
     assert_eq!(device.contents(), [3, 8].into());
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
@@ -270,41 +387,82 @@ fn files_in_the_recovery_folder_are_recovered_too() {
 
 /// Creates a different node on the server with the id of one of a device's nodes.
 fn occupy_id(server: &Server, id: NodeId, kind: NodeKind) {
-    let content =
-        if kind == NodeKind::File { NodeContent::File(manifest_root(7)) } else { NodeContent::None };
-    let node =
-        Box::new(NewNode { id, kind, mode: 0o644, uid: 1, gid: 2, content, mtime: None, draft: false });
-    server.run(Op::Create { parent: ROOT, name: name("other"), node }).expect("node was created");
+    let content = if kind == NodeKind::File {
+        NodeContent::File(manifest_root(7))
+    } else {
+        NodeContent::None
+    };
+    let node = Box::new(NewNode {
+        id,
+        kind,
+        mode: 0o644,
+        uid: 1,
+        gid: 2,
+        content,
+        mtime: None,
+        draft: false,
+    });
+    server
+        .run(Op::Create {
+            parent: ROOT,
+            name: name("other"),
+            node,
+        })
+        .expect("node was created");
 }
 
 #[test]
 fn folders_in_the_recovery_folder_are_recovered_too() {
-    for (kind, is_top) in [(NodeKind::File, false), (NodeKind::Folder, false), (NodeKind::Folder, true)] {
+    for (kind, is_top) in [
+        (NodeKind::File, false),
+        (NodeKind::Folder, false),
+        (NodeKind::Folder, true),
+    ] {
         let server = Server::new();
         let device = Device::new(&server);
-        let top = device.create_node(ROOT, "Recovered", None).expect("folder was created");
+        let top = device
+            .create_node(ROOT, "Recovered", None)
+            .expect("folder was created");
         if !is_top {
             device.settle();
         }
-        let folder = device.create_node(top, "folder", None).expect("folder was created");
-        let subfolder = device.create_node(folder, "below", None).expect("folder was created");
-        let first = device.create_node(folder, "first", Some(1)).expect("file was created");
-        device.create_node(subfolder, "second", Some(2)).expect("file was created");
+        let folder = device
+            .create_node(top, "folder", None)
+            .expect("folder was created");
+        let subfolder = device
+            .create_node(folder, "below", None)
+            .expect("folder was created");
+        let first = device
+            .create_node(folder, "first", Some(1))
+            .expect("file was created");
+        device
+            .create_node(subfolder, "second", Some(2))
+            .expect("file was created");
         device.mirror.claim_from(0, 9).expect("outbox is readable");
         device.write(first, 3).expect("the file is written");
         occupy_id(&server, if is_top { top } else { folder }, kind);
         device.settle();
         let server_paths = paths(&server.catalog);
         let count_ending_with = |count_ending_with: &str| {
-            server_paths.iter().filter(|path| path.ends_with(count_ending_with)).count()
+            server_paths
+                .iter()
+                .filter(|path| path.ends_with(count_ending_with))
+                .count()
         };
         assert_eq!(
-            (count_ending_with("/first"), count_ending_with("/below/second")),
+            (
+                count_ending_with("/first"),
+                count_ending_with("/below/second")
+            ),
             (1, 1),
             "{server_paths:?}"
         );
         assert_eq!(server_paths.len(), 6, "{server_paths:?}");
-        let contents = if kind == NodeKind::File { vec![3, 4, 8] } else { vec![3, 4] };
+        let contents = if kind == NodeKind::File {
+            vec![3, 4, 8]
+        } else {
+            vec![3, 4]
+        };
         assert_eq!(device.contents(), contents.into_iter().collect());
         assert_eq!(tree(&device.mirror), tree(&server.catalog));
     }
@@ -314,12 +472,22 @@ fn folders_in_the_recovery_folder_are_recovered_too() {
 fn renamed_folders_whose_id_is_taken_keep_their_files() {
     let server = Server::new();
     let device = Device::new(&server);
-    let [top] = folders(&server, &device, &["Recovered"])[..] else { panic!("expected a folder") };
-    let folder = device.create_node(top, "folder", None).expect("folder was created");
-    device.create_node(folder, "first", Some(1)).expect("file was created");
+    let [top] = folders(&server, &device, &["Recovered"])[..] else {
+        panic!("expected a folder")
+    };
+    let folder = device
+        .create_node(top, "folder", None)
+        .expect("folder was created");
+    device
+        .create_node(folder, "first", Some(1))
+        .expect("file was created");
     device.mirror.claim_from(0, 9).expect("outbox is readable");
-    device.rename((top, "folder"), (ROOT, "renamed")).expect("the file is renamed");
-    device.create_node(folder, "second", Some(2)).expect("file was created");
+    device
+        .rename((top, "folder"), (ROOT, "renamed"))
+        .expect("the file is renamed");
+    device
+        .create_node(folder, "second", Some(2))
+        .expect("file was created");
     occupy_id(&server, folder, NodeKind::Folder);
     device.settle();
     assert_eq!(device.contents(), [2, 3].into());
@@ -330,7 +498,9 @@ fn renamed_folders_whose_id_is_taken_keep_their_files() {
 fn undeleted_folders_show_their_current_entries() {
     let server = Server::new();
     let device = Device::new(&server);
-    let [top, subfolder] = folders(&server, &device, &["D", "s"])[..] else { panic!("expected two folders") };
+    let [top, subfolder] = folders(&server, &device, &["D", "s"])[..] else {
+        panic!("expected two folders")
+    };
     server.create(subfolder, "stays", NodeKind::File);
     server.create(subfolder, "goes", NodeKind::File);
     assert_eq!(tree(&device.mirror).len(), 4);
@@ -338,12 +508,24 @@ fn undeleted_folders_show_their_current_entries() {
     server.remove(ROOT, "D");
     // The device learns of the new file only after the file was deleted along with its folders.
     follow(&device.mirror);
-    server.run(Op::Undelete { node: top, to: (ROOT, name("back")) }).expect("the folder is restored");
     server
-        .run(Op::Unlink { parent: subfolder, name: name("goes"), mode: Unlink::File })
+        .run(Op::Undelete {
+            node: top,
+            to: (ROOT, name("back")),
+        })
+        .expect("the folder is restored");
+    server
+        .run(Op::Unlink {
+            parent: subfolder,
+            name: name("goes"),
+            mode: Unlink::File,
+        })
         .expect("the change is committed");
     follow(&device.mirror);
-    assert_eq!(paths(&device.mirror), ["/back", "/back/s", "/back/s/new", "/back/s/stays"]);
+    assert_eq!(
+        paths(&device.mirror),
+        ["/back", "/back/s", "/back/s/new", "/back/s/stays"]
+    );
     assert_eq!(device.lookup(subfolder, "new"), new);
 }
 
@@ -354,9 +536,23 @@ fn recreate(server: &Server, at: (NodeId, &str), id: NodeId, content: Option<u8>
         Some(content) => (NodeKind::File, NodeContent::File(manifest_root(content))),
         None => (NodeKind::Folder, NodeContent::None),
     };
-    let node =
-        Box::new(NewNode { id, kind, mode: 0o755, uid: 1, gid: 2, content, mtime: None, draft: false });
-    server.run(Op::Create { parent: at.0, name: name(at.1), node }).expect("node was created");
+    let node = Box::new(NewNode {
+        id,
+        kind,
+        mode: 0o755,
+        uid: 1,
+        gid: 2,
+        content,
+        mtime: None,
+        draft: false,
+    });
+    server
+        .run(Op::Create {
+            parent: at.0,
+            name: name(at.1),
+            node,
+        })
+        .expect("node was created");
 }
 
 #[test]
@@ -385,12 +581,19 @@ fn folders_recreated_elsewhere_have_no_old_entries() {
 fn nodes_recreated_in_place_show_their_new_state() {
     let server = Server::new();
     let device = Device::new(&server);
-    let [top, subfolder] = folders(&server, &device, &["D", "s"])[..] else { panic!("expected two folders") };
+    let [top, subfolder] = folders(&server, &device, &["D", "s"])[..] else {
+        panic!("expected two folders")
+    };
     let file = server.create(subfolder, "file", NodeKind::File);
     for mode in [0o600, 0o640, 0o644] {
         for node in [subfolder, file] {
-            let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
-            server.run(Op::SetAttrs { node, attrs }).expect("the change is committed");
+            let attrs = Attrs {
+                mode: Some(mode),
+                ..Attrs::default()
+            };
+            server
+                .run(Op::SetAttrs { node, attrs })
+                .expect("the change is committed");
         }
     }
     assert_eq!(tree(&device.mirror), tree(&server.catalog));

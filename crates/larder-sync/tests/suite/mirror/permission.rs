@@ -36,21 +36,40 @@ fn open_files_are_saved_after_access_becomes_read_only() {
     let drive = device.deps.drive.clone();
     let mount = drive.mount();
     let user = Actor::new(Frontend::Mount, 1, 1, "ed");
-    let writing = OpenFlags { write: true, ..OpenFlags::default() };
-    let (node, handle) = mount.create(&user, (ROOT, name("letter")), 0o644, writing).expect("it is created");
+    let writing = OpenFlags {
+        write: true,
+        ..OpenFlags::default()
+    };
+    let (node, handle) = mount
+        .create(&user, (ROOT, name("letter")), 0o644, writing)
+        .expect("it is created");
     mount.write(handle, 0, b"Dear Ann").expect("it is written");
 
     server.is_read_only.store(true, Ordering::Relaxed);
     device.deps.mirror.check_permission();
     mount.release(handle).expect("it is stored on this device");
     assert!(drive.unsaved().is_empty());
-    let open = |flags| mount.open(&user, node.id, flags).map(drop).map_err(|error| error.kind());
+    let open = |flags| {
+        mount
+            .open(&user, node.id, flags)
+            .map(drop)
+            .map_err(|error| error.kind())
+    };
     assert_eq!(open(writing), Err(ErrorKind::ReadOnly));
-    assert_eq!(open(OpenFlags { read: true, ..OpenFlags::default() }), Ok(()));
+    assert_eq!(
+        open(OpenFlags {
+            read: true,
+            ..OpenFlags::default()
+        }),
+        Ok(())
+    );
 
     server.is_read_only.store(false, Ordering::Relaxed);
     device.push();
-    let sent = server.lookup(ROOT, &name("letter")).expect("the catalog is readable").expect("it was sent");
+    let sent = server
+        .lookup(ROOT, &name("letter"))
+        .expect("the catalog is readable")
+        .expect("it was sent");
     assert_eq!(sent.node.size_bytes(), 8);
 }
 
@@ -63,7 +82,10 @@ fn rejected_id_request_alone_does_not_make_the_mirror_read_only() {
     // user may write, and that the rejection had some other cause.
     grant_write_at_request(&server, 1);
     follow(&device.mirror);
-    assert!(!server.is_read_only.load(Ordering::Relaxed), "the device has checked its permission");
+    assert!(
+        !server.is_read_only.load(Ordering::Relaxed),
+        "the device has checked its permission"
+    );
     assert!(device.mirror.is_writable());
 
     // When a mirror is first opened, it requests the project before it requests ids.
@@ -78,17 +100,38 @@ fn mirror_accepts_changes_once_it_has_ids() {
     let file = server.create(ROOT, "file", NodeKind::File);
     server.is_unreachable.store(true, Ordering::Relaxed);
     let device = Device::new(&server);
-    assert!(device.mirror.is_writable(), "its mount would stay read-only");
+    assert!(
+        device.mirror.is_writable(),
+        "its mount would stay read-only"
+    );
     let unavailable = Some(ErrorKind::Unavailable);
-    assert_eq!(device.mirror.new_id().err().map(|error| error.kind()), unavailable);
-    assert_eq!(device.write(file, 1).err().map(|error| error.kind()), unavailable);
-    assert_eq!(device.mirror.require_ids().err().map(|error| error.kind()), unavailable);
+    assert_eq!(
+        device.mirror.new_id().err().map(|error| error.kind()),
+        unavailable
+    );
+    assert_eq!(
+        device.write(file, 1).err().map(|error| error.kind()),
+        unavailable
+    );
+    assert_eq!(
+        device.mirror.require_ids().err().map(|error| error.kind()),
+        unavailable
+    );
 
     server.is_unreachable.store(false, Ordering::Relaxed);
     device.mirror.require_ids().expect("the server grants ids");
-    let new = device.create_node(ROOT, "new", Some(1)).expect("the file is created");
+    let new = device
+        .create_node(ROOT, "new", Some(1))
+        .expect("the file is created");
     device.settle();
-    assert_eq!(server.catalog.lookup(ROOT, &name("new")).expect("it was sent").id, new);
+    assert_eq!(
+        server
+            .catalog
+            .lookup(ROOT, &name("new"))
+            .expect("it was sent")
+            .id,
+        new
+    );
 }
 
 #[test]
@@ -109,15 +152,24 @@ fn remote_changes_arrive_while_id_requests_are_rejected() {
     let mirror = device.deps.mirror.clone();
     server.is_unreachable.store(true, Ordering::Relaxed);
     let follower = FeedFollower::start(device.deps.clone()).expect("threads start");
-    wait_for("no ids are requested", &|| follower.last_id_error().is_some());
+    wait_for("no ids are requested", &|| {
+        follower.last_id_error().is_some()
+    });
 
     server.is_unreachable.store(false, Ordering::Relaxed);
     server.create(ROOT, "new", NodeKind::File);
-    wait_for("the change does not arrive", &|| mirror.local().lookup(ROOT, &name("new")).is_ok());
+    wait_for("the change does not arrive", &|| {
+        mirror.local().lookup(ROOT, &name("new")).is_ok()
+    });
     let requests = server.request_count();
-    wait_for("the feed is not followed", &|| server.request_count() > requests + 1000);
+    wait_for("the feed is not followed", &|| {
+        server.request_count() > requests + 1000
+    });
     assert_eq!((follower.disconnects(), follower.last_error()), (0, None));
-    assert!(mirror.new_id().is_err(), "the server has asked the device to wait for an hour");
+    assert!(
+        mirror.new_id().is_err(),
+        "the server has asked the device to wait for an hour"
+    );
     let retry = || {
         follower.retry_now();
         mirror.new_id().is_ok()
@@ -132,7 +184,13 @@ fn mirror_without_ids_detects_read_only_access() {
     server.is_unreachable.store(true, Ordering::Relaxed);
     let device = Device::new(&server);
     server.is_read_only.store(true, Ordering::Relaxed);
-    device.mirror.require_ids().expect("there is nothing to wait for");
+    device
+        .mirror
+        .require_ids()
+        .expect("there is nothing to wait for");
     assert!(!device.mirror.is_writable());
-    assert_eq!(device.remove(ROOT, "file").err().map(|error| error.kind()), Some(ErrorKind::ReadOnly));
+    assert_eq!(
+        device.remove(ROOT, "file").err().map(|error| error.kind()),
+        Some(ErrorKind::ReadOnly)
+    );
 }

@@ -10,8 +10,13 @@ use larder_testkit::Server;
 
 #[test]
 fn folders_reappear_without_their_purged_entries() {
-    for (purged, moved, created) in [(1, false, 1), (2, false, 1), (2, true, 1), (9, false, 1), (9, true, 5)]
-    {
+    for (purged, moved, created) in [
+        (1, false, 1),
+        (2, false, 1),
+        (2, true, 1),
+        (9, false, 1),
+        (9, true, 5),
+    ] {
         let server = Server::new();
         let [one, two] = [(); 2].map(|()| Device::new(&server));
         let top = server.create(ROOT, "top", NodeKind::Folder);
@@ -24,14 +29,17 @@ fn folders_reappear_without_their_purged_entries() {
             assert_eq!(tree(&device.mirror).len(), 4);
         }
         if moved {
-            one.rename((ROOT, "top"), (ROOT, "moved")).expect("the folder is renamed");
+            one.rename((ROOT, "top"), (ROOT, "moved"))
+                .expect("the folder is renamed");
         }
-        one.create_node(folder, "new", Some(1)).expect("file was created");
+        one.create_node(folder, "new", Some(1))
+            .expect("file was created");
         server.remove(ROOT, "top");
         server.purge(purged);
         one.settle();
         for number in 1..created {
-            one.create_node(folder, &format!("new {number}"), Some(1)).expect("file was created");
+            one.create_node(folder, &format!("new {number}"), Some(1))
+                .expect("file was created");
         }
         one.settle();
         follow(&two.mirror);
@@ -60,14 +68,18 @@ fn purged_names_are_not_found_after_their_folder_reappears() {
             assert_eq!(device.lookup(folder, "file"), file);
             follow(&device.mirror);
         }
-        one.create_node(folder, "new", Some(1)).expect("file was created");
+        one.create_node(folder, "new", Some(1))
+            .expect("file was created");
         server.remove(ROOT, "folder");
         server.purge(purged);
         one.settle();
         follow(&two.mirror);
         two.settle();
         for device in [&one, &two] {
-            let missing = device.mirror.lookup(folder, &name("file")).expect_err("it was purged");
+            let missing = device
+                .mirror
+                .lookup(folder, &name("file"))
+                .expect_err("it was purged");
             assert_eq!(missing.kind(), ErrorKind::NotFound);
         }
     }
@@ -80,8 +92,13 @@ fn files_reappear_with_their_new_content_after_a_purge() {
     let file = server.create(ROOT, "file", NodeKind::File);
     // Raise the version, so that the file later reappears with a lower version than the devices know.
     for mode in 0o600..0o610 {
-        let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
-        server.run(Op::SetAttrs { node: file, attrs }).expect("the change is committed");
+        let attrs = Attrs {
+            mode: Some(mode),
+            ..Attrs::default()
+        };
+        server
+            .run(Op::SetAttrs { node: file, attrs })
+            .expect("the change is committed");
     }
     for device in [&one, &two] {
         follow(&device.mirror);
@@ -93,7 +110,10 @@ fn files_reappear_with_their_new_content_after_a_purge() {
     one.settle();
     follow(&two.mirror);
     assert_eq!(
-        two.mirror.lookup(ROOT, &name("file")).expect("node exists").manifest_root(),
+        two.mirror
+            .lookup(ROOT, &name("file"))
+            .expect("node exists")
+            .manifest_root(),
         Some(&manifest_root(1))
     );
     assert_eq!(tree(&two.mirror), tree(&server.catalog));

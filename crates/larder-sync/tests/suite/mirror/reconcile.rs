@@ -19,7 +19,9 @@ fn device_needing_reconcile() -> (Arc<Server>, Device, NodeId) {
     server.tree_page_entries.store(1, Ordering::Relaxed);
     let one = Device::new(&server);
     let two = Device::new(&server);
-    let file = one.create_node(ROOT, "file", Some(0)).expect("file was created");
+    let file = one
+        .create_node(ROOT, "file", Some(0))
+        .expect("file was created");
     one.settle();
     let mut last_folder = ROOT;
     for number in 0..FOLDERS {
@@ -30,7 +32,10 @@ fn device_needing_reconcile() -> (Arc<Server>, Device, NodeId) {
         two.lookup(last_folder, "kept");
     }
     let gone = server.create(last_folder, "gone", NodeKind::File);
-    let removed = server.lookup(last_folder, &name("gone")).expect("server responds").expect("node exists");
+    let removed = server
+        .lookup(last_folder, &name("gone"))
+        .expect("server responds")
+        .expect("node exists");
     server
         .run(Op::Unlink {
             parent: last_folder,
@@ -54,7 +59,11 @@ fn device_needing_reconcile() -> (Arc<Server>, Device, NodeId) {
 }
 
 fn needs_reconcile(device: &Device) -> bool {
-    device.mirror.queue_state().expect("outbox is readable").needs_reconcile
+    device
+        .mirror
+        .queue_state()
+        .expect("outbox is readable")
+        .needs_reconcile
 }
 
 #[test]
@@ -62,15 +71,31 @@ fn reconciling_completes_under_constant_writes() {
     let (_server, device, last_folder) = device_needing_reconcile();
     let mut rounds = 0;
     while rounds == 0 || needs_reconcile(&device) {
-        device.create_node(ROOT, &format!("new {rounds}"), Some(3)).expect("file was created");
-        device.create_node(ROOT, &format!("more {rounds}"), Some(3)).expect("file was created");
+        device
+            .create_node(ROOT, &format!("new {rounds}"), Some(3))
+            .expect("file was created");
+        device
+            .create_node(ROOT, &format!("more {rounds}"), Some(3))
+            .expect("file was created");
         assert!(device.push(1));
         rounds += 1;
         assert!(rounds < 4 * FOLDERS, "reconciling never finishes");
-        assert!(device.mirror.queue_state().expect("outbox is readable").len > 0, "the queue is never empty");
+        assert!(
+            device.mirror.queue_state().expect("outbox is readable").len > 0,
+            "the queue is never empty"
+        );
     }
-    assert!(rounds > FOLDERS / 2, "reconciling took several rounds: {rounds}");
-    assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
+    assert!(
+        rounds > FOLDERS / 2,
+        "reconciling took several rounds: {rounds}"
+    );
+    assert!(
+        device
+            .mirror
+            .local()
+            .lookup(last_folder, &name("gone"))
+            .is_err()
+    );
 }
 
 #[test]
@@ -92,7 +117,13 @@ fn interrupted_reconciling_resumes_where_it_stopped() {
         "{first_half_requests} and {remaining_requests} requests"
     );
     assert!(!needs_reconcile(&device));
-    assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
+    assert!(
+        device
+            .mirror
+            .local()
+            .lookup(last_folder, &name("gone"))
+            .is_err()
+    );
 }
 
 #[test]
@@ -103,7 +134,13 @@ fn reconciling_lists_many_folders_per_request() {
     device.settle();
     let requests = server.request_count() - before;
     assert!(requests < FOLDERS / 2, "{requests} requests");
-    assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
+    assert!(
+        device
+            .mirror
+            .local()
+            .lookup(last_folder, &name("gone"))
+            .is_err()
+    );
 }
 
 #[test]
@@ -111,9 +148,21 @@ fn a_damaged_folder_is_not_mistaken_for_a_missing_one() {
     let (server, device, last_folder) = device_needing_reconcile();
     server.tree_page_entries.store(4096, Ordering::Relaxed);
     *server.damaged_folder.lock() = Some(last_folder);
-    let error = device.mirror.reconcile(|_| ()).expect_err("the folder cannot be listed");
+    let error = device
+        .mirror
+        .reconcile(|_| ())
+        .expect_err("the folder cannot be listed");
     assert_eq!(error.kind(), ErrorKind::Corrupt);
     *server.damaged_folder.lock() = None;
-    device.mirror.reconcile(|_| ()).expect("the comparison resumes");
-    assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
+    device
+        .mirror
+        .reconcile(|_| ())
+        .expect("the comparison resumes");
+    assert!(
+        device
+            .mirror
+            .local()
+            .lookup(last_folder, &name("gone"))
+            .is_err()
+    );
 }

@@ -21,8 +21,10 @@ use std::sync::atomic::Ordering;
 /// Returns the mtime and ctime of every node in a catalog, by path.
 fn times(catalog: &dyn Catalog) -> BTreeMap<String, (Timestamp, Timestamp)> {
     let root = catalog.node(ROOT).expect("the root exists");
-    let mut times: BTreeMap<_, _> =
-        tree(catalog).into_iter().map(|(path, entry)| (path, (entry.node.mtime, entry.node.ctime))).collect();
+    let mut times: BTreeMap<_, _> = tree(catalog)
+        .into_iter()
+        .map(|(path, entry)| (path, (entry.node.mtime, entry.node.ctime)))
+        .collect();
     times.insert("/".into(), (root.mtime, root.ctime));
     times
 }
@@ -41,17 +43,39 @@ fn with_clock_skew(offset: i64) -> (Arc<Server>, Device, NodeId) {
 fn sending_a_change_keeps_all_times() {
     // The device's clock is an hour behind the server's, an hour ahead of it, or just within the skew that a
     // server accepts.
-    for offset in [-3_600_000_000_000, 3_600_000_000_000, MAX_CLOCK_SKEW_NS - 1000] {
+    for offset in [
+        -3_600_000_000_000,
+        3_600_000_000_000,
+        MAX_CLOCK_SKEW_NS - 1000,
+    ] {
         let (server, device, folder) = with_clock_skew(offset);
-        let file = device.create_node(folder, "file", Some(1)).expect("file was created");
-        let set = Attrs { mtime: Some(Timestamp(981_000_000)), ..Attrs::default() };
-        device.run(Op::SetAttrs { node: folder, attrs: set }).expect("the change is committed");
+        let file = device
+            .create_node(folder, "file", Some(1))
+            .expect("file was created");
+        let set = Attrs {
+            mtime: Some(Timestamp(981_000_000)),
+            ..Attrs::default()
+        };
+        device
+            .run(Op::SetAttrs {
+                node: folder,
+                attrs: set,
+            })
+            .expect("the change is committed");
         device.push_all();
         device.write(file, 2).expect("the file is written");
-        device.create_node(folder, "folder", None).expect("folder was created");
-        device.rename((folder, "file"), (ROOT, "file")).expect("the file is renamed");
         device
-            .run(Op::Link { node: file, parent: folder, name: name("other") })
+            .create_node(folder, "folder", None)
+            .expect("folder was created");
+        device
+            .rename((folder, "file"), (ROOT, "file"))
+            .expect("the file is renamed");
+        device
+            .run(Op::Link {
+                node: file,
+                parent: folder,
+                name: name("other"),
+            })
             .expect("the change is committed");
         device.remove(ROOT, "file").expect("the name is removed");
         let before = times(&device.mirror);
@@ -69,11 +93,23 @@ fn the_time_of_an_unlink_does_not_replace_a_later_ctime() {
     // With one of these offsets, the unlink has the same time as the server's commit.
     for offset in 0..4 {
         let (server, device, folder) = with_clock_skew(offset);
-        let file = device.create_node(ROOT, "first", Some(1)).expect("file was created");
-        device.run(Op::Link { node: file, parent: ROOT, name: name("second") }).expect("the link is created");
+        let file = device
+            .create_node(ROOT, "first", Some(1))
+            .expect("file was created");
+        device
+            .run(Op::Link {
+                node: file,
+                parent: ROOT,
+                name: name("second"),
+            })
+            .expect("the link is created");
         device.remove(ROOT, "first").expect("the name is removed");
-        device.create_node(folder, "other", Some(2)).expect("file was created");
-        device.rename((ROOT, "second"), (folder, "third")).expect("the file is renamed");
+        device
+            .create_node(folder, "other", Some(2))
+            .expect("file was created");
+        device
+            .rename((ROOT, "second"), (folder, "third"))
+            .expect("the file is renamed");
         let before = times(&device.mirror);
         device.settle();
         assert_eq!(times(&server.catalog), before, "{offset}");
@@ -83,22 +119,48 @@ fn the_time_of_an_unlink_does_not_replace_a_later_ctime() {
 #[test]
 fn own_changes_are_not_reported_back() {
     let (_, device, folder) = with_clock_skew(1_000_000);
-    let file = device.create_node(folder, "file", Some(1)).expect("file was created");
+    let file = device
+        .create_node(folder, "file", Some(1))
+        .expect("file was created");
     device.write(file, 2).expect("the file is written");
-    let before = device.mirror.latest_cursor().expect("the feed has a position");
+    let before = device
+        .mirror
+        .latest_cursor()
+        .expect("the feed has a position");
     let entries = device.mirror.claim_from(0, 9).expect("outbox is readable");
     device.mirror.push(&entries).expect("push succeeded");
     follow(&device.mirror);
-    assert_eq!(device.mirror.changes(&before, 9).expect("the feed is readable").0, []);
+    assert_eq!(
+        device
+            .mirror
+            .changes(&before, 9)
+            .expect("the feed is readable")
+            .0,
+        []
+    );
 }
 
 /// Creates a draft, as a mount does when it starts writing a file.
 fn create_draft(device: &Device, parent: NodeId, text: &str) -> NodeId {
     let id = device.mirror.new_id().expect("an id is reserved");
     let content = NodeContent::File(manifest_root(1));
-    let node =
-        NewNode { id, kind: NodeKind::File, mode: 0o644, uid: 1, gid: 2, content, mtime: None, draft: true };
-    device.run(Op::Create { parent, name: name(text), node: Box::new(node) }).expect("node was created");
+    let node = NewNode {
+        id,
+        kind: NodeKind::File,
+        mode: 0o644,
+        uid: 1,
+        gid: 2,
+        content,
+        mtime: None,
+        draft: true,
+    };
+    device
+        .run(Op::Create {
+            parent,
+            name: name(text),
+            node: Box::new(node),
+        })
+        .expect("node was created");
     id
 }
 
@@ -116,7 +178,11 @@ fn folders_keep_their_times_while_drafts_are_written() {
         let before = device.mirror.node(folder).expect("node exists");
         follow(&device.mirror);
         let after = device.mirror.node(folder).expect("node exists");
-        assert_eq!((after.mtime, after.ctime), (before.mtime, before.ctime), "{offset}");
+        assert_eq!(
+            (after.mtime, after.ctime),
+            (before.mtime, before.ctime),
+            "{offset}"
+        );
         device.write(one, 3).expect("the file is published");
         let before = times(&device.mirror);
         device.settle();
@@ -149,7 +215,9 @@ fn publishing_a_draft_bumps_a_folder_time_set_by_another_client() {
 fn discarded_drafts_leave_the_same_folder_times_everywhere() {
     let (server, device, folder) = with_clock_skew(3_600_000_000_000);
     create_draft(&device, folder, "removed");
-    device.remove(folder, "removed").expect("the name is removed");
+    device
+        .remove(folder, "removed")
+        .expect("the name is removed");
     let before = times(&device.mirror);
     device.settle();
     assert_eq!(times(&device.mirror), before);
@@ -158,7 +226,11 @@ fn discarded_drafts_leave_the_same_folder_times_everywhere() {
     create_draft(&device, folder, "lost");
     let device = Device::with_index(device.backup(), &server);
     assert_eq!(
-        device.mirror.lookup(folder, &name("lost")).expect_err("the draft is lost").kind(),
+        device
+            .mirror
+            .lookup(folder, &name("lost"))
+            .expect_err("the draft is lost")
+            .kind(),
         ErrorKind::NotFound
     );
     device.settle();
@@ -174,15 +246,20 @@ fn folders_changed_by_two_devices_get_a_new_time() {
     for device in [&one, &two] {
         assert_eq!(device.lookup(ROOT, "folder"), folder);
     }
-    one.create_node(folder, "one", None).expect("folder was created");
-    two.create_node(folder, "two", None).expect("folder was created");
+    one.create_node(folder, "one", None)
+        .expect("folder was created");
+    two.create_node(folder, "two", None)
+        .expect("folder was created");
     let seen = [&one, &two].map(|device| device.mirror.node(folder).expect("node exists"));
     one.settle();
     two.settle();
     one.settle();
     for (device, seen) in [&one, &two].into_iter().zip(seen) {
         let after = device.mirror.node(folder).expect("node exists");
-        assert!(after.mtime != seen.mtime && after.ctime != seen.ctime, "{after:?}");
+        assert!(
+            after.mtime != seen.mtime && after.ctime != seen.ctime,
+            "{after:?}"
+        );
     }
     assert_eq!(times(&one.mirror), times(&two.mirror));
 }
@@ -190,7 +267,9 @@ fn folders_changed_by_two_devices_get_a_new_time() {
 #[test]
 fn servers_reject_times_days_ahead_but_devices_keep_them() {
     let (server, device, folder) = with_clock_skew(MAX_CLOCK_SKEW_NS + 1_000_000);
-    let file = device.create_node(folder, "file", Some(1)).expect("file was created");
+    let file = device
+        .create_node(folder, "file", Some(1))
+        .expect("file was created");
     let before = times(&device.mirror);
     device.settle();
     let remote = server.catalog.node(folder).expect("node exists");
@@ -198,7 +277,13 @@ fn servers_reject_times_days_ahead_but_devices_keep_them() {
     assert_eq!(times(&device.mirror), before);
     // Later changes by other clients get the server's time.
     server
-        .run(Op::SetAttrs { node: file, attrs: Attrs { mode: Some(0o600), ..Attrs::default() } })
+        .run(Op::SetAttrs {
+            node: file,
+            attrs: Attrs {
+                mode: Some(0o600),
+                ..Attrs::default()
+            },
+        })
         .expect("the change is committed");
     follow(&device.mirror);
     let ctime_in = |catalog: &dyn Catalog| catalog.node(file).expect("node exists").ctime;
@@ -208,28 +293,53 @@ fn servers_reject_times_days_ahead_but_devices_keep_them() {
 #[test]
 fn history_uses_the_server_clock() {
     let (server, device, folder) = with_clock_skew(3_600_000_000_000);
-    let file = device.create_node(folder, "file", Some(1)).expect("file was created");
+    let file = device
+        .create_node(folder, "file", Some(1))
+        .expect("file was created");
     device.push_all();
     device.write(file, 2).expect("the file is written");
     device.push_all();
     device.remove(folder, "file").expect("the name is removed");
     device.settle();
-    assert!(server.catalog.versions(file).expect("there are versions")[0].ended_at.0 < 1000);
-    assert!(server.catalog.deleted(folder, None).expect("the history is readable")[0].at.0 < 1000);
+    assert!(
+        server.catalog.versions(file).expect("there are versions")[0]
+            .ended_at
+            .0
+            < 1000
+    );
+    assert!(
+        server
+            .catalog
+            .deleted(folder, None)
+            .expect("the history is readable")[0]
+            .at
+            .0
+            < 1000
+    );
 }
 
 #[test]
 fn recreated_folders_get_the_server_times() {
     let (server, device, folder) = with_clock_skew(3_600_000_000_000);
     let first = server.catalog.node(folder).expect("node exists").ctime;
-    device.create_node(folder, "file", Some(1)).expect("file was created");
     device
-        .run(Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree })
+        .create_node(folder, "file", Some(1))
+        .expect("file was created");
+    device
+        .run(Op::Unlink {
+            parent: ROOT,
+            name: name("folder"),
+            mode: Unlink::Tree,
+        })
         .expect("the change is committed");
     device.settle();
     let before = Timestamp(i64::MAX);
     server
-        .run(Op::PurgeHistory { before, interim_before: before, limit: 100 })
+        .run(Op::PurgeHistory {
+            before,
+            interim_before: before,
+            limit: 100,
+        })
         .expect("the change is committed");
     // The folder is recreated by a device that has received no changes since.
     let node = Box::new(NewNode {
@@ -242,7 +352,11 @@ fn recreated_folders_get_the_server_times() {
         mtime: None,
         draft: false,
     });
-    let ops = vec![Op::Create { parent: ROOT, name: name("folder"), node }];
+    let ops = vec![Op::Create {
+        parent: ROOT,
+        name: name("folder"),
+        node,
+    }];
     server
         .catalog
         .commit(Commit {
@@ -261,9 +375,15 @@ fn recreated_folders_get_the_server_times() {
 /// recovery folder, as a device does after too many rejections.
 fn recover(device: &Device) {
     let entries = device.mirror.claim_from(0, 1).expect("outbox is readable");
-    let (rejection, changes) =
-        device.mirror.push(&entries).expect("push succeeded").rejected.expect("the server rejects an entry");
-    let PushRejection::Failed(rejection) = rejection else { panic!("this server has every chunk") };
+    let (rejection, changes) = device
+        .mirror
+        .push(&entries)
+        .expect("push succeeded")
+        .rejected
+        .expect("the server rejects an entry");
+    let PushRejection::Failed(rejection) = rejection else {
+        panic!("this server has every chunk")
+    };
     let options = ResolveOptions {
         label: "conflict",
         recovery_folder: "Recovered",
@@ -276,7 +396,10 @@ fn recover(device: &Device) {
         .resolve(&entries[0], &rejection, &changes, &options)
         .expect("the rejection is resolved")
         .expect("the change is recovered");
-    device.mirror.rewrite(rewrite, changes).expect("the entry is rewritten");
+    device
+        .mirror
+        .rewrite(rewrite, changes)
+        .expect("the entry is rewritten");
 }
 
 #[test]
@@ -287,10 +410,19 @@ fn recovering_a_folder_preserves_its_file_times() {
     // The server deletes the folder and gives its name to a new one, while the device restores the old
     // folder.
     server
-        .run(Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree })
+        .run(Op::Unlink {
+            parent: ROOT,
+            name: name("folder"),
+            mode: Unlink::Tree,
+        })
         .expect("the change is committed");
     follow(&device.mirror);
-    device.run(Op::Undelete { node: folder, to: (ROOT, name("folder")) }).expect("the folder is restored");
+    device
+        .run(Op::Undelete {
+            node: folder,
+            to: (ROOT, name("folder")),
+        })
+        .expect("the folder is restored");
     server.create(ROOT, "folder", NodeKind::Folder);
     recover(&device);
     let ctime_in = |catalog: &dyn Catalog| catalog.node(file).expect("node exists").ctime;
@@ -300,7 +432,12 @@ fn recovering_a_folder_preserves_its_file_times() {
         "the file is in the local recovery folder"
     );
     // The folder is restored on the server before the device has sent its changes.
-    server.run(Op::Undelete { node: folder, to: (ROOT, name("back")) }).expect("the folder is restored");
+    server
+        .run(Op::Undelete {
+            node: folder,
+            to: (ROOT, name("back")),
+        })
+        .expect("the folder is restored");
     follow(&device.mirror);
     device.settle();
     assert_eq!(device.lookup(folder, "file"), file);
@@ -318,10 +455,20 @@ fn times_of_unchanged_nodes_are_ignored() {
         mtime: Some(Timestamp(77)),
         ctime: Timestamp(77),
     };
-    let attrs = Attrs { mode: Some(0o700), ..Attrs::default() };
-    let steps = vec![larder_store::catalog::OutboxStep::Attrs { node: folder, attrs }];
+    let attrs = Attrs {
+        mode: Some(0o700),
+        ..Attrs::default()
+    };
+    let steps = vec![larder_store::catalog::OutboxStep::Attrs {
+        node: folder,
+        attrs,
+    }];
     let op_id = larder_core::OpId(1);
-    let entry = larder_store::catalog::OutboxEntry { op_id, steps, times: vec![times(other), times(folder)] };
+    let entry = larder_store::catalog::OutboxEntry {
+        op_id,
+        steps,
+        times: vec![times(other), times(folder)],
+    };
     let ops = entries_to_ops(&[entry]);
     let commit = Commit {
         at: Timestamp(50),
@@ -330,12 +477,19 @@ fn times_of_unchanged_nodes_are_ignored() {
         ops,
         durability: Durability::Process,
     };
-    server.catalog.commit(commit).expect("the entry is committed");
+    server
+        .catalog
+        .commit(commit)
+        .expect("the entry is committed");
     assert_eq!(server.catalog.node(other).expect("node exists"), before);
     let changed = server.catalog.node(folder).expect("node exists");
     assert_eq!(changed.ctime, Timestamp(50), "the device saw another ctime");
     server
-        .run(Op::Unlink { parent: ROOT, name: name("other"), mode: Unlink::Tree })
+        .run(Op::Unlink {
+            parent: ROOT,
+            name: name("other"),
+            mode: Unlink::Tree,
+        })
         .expect("the change is committed");
 }
 
@@ -372,15 +526,21 @@ proptest! {
 fn setting_unchanged_attributes_changes_only_the_local_ctime() {
     let (server, one, _) = with_clock_skew(HOUR_NS);
     let two = Device::new(&server);
-    let file = one.create_node(ROOT, "file", Some(1)).expect("file was created");
+    let file = one
+        .create_node(ROOT, "file", Some(1))
+        .expect("file was created");
     one.settle();
     two.settle();
     assert_eq!(two.lookup(ROOT, "file"), file);
     let before = one.mirror.node(file).expect("node exists");
     // SQLite does this whenever it opens a file.
     for _ in 0..5 {
-        let attrs = Attrs { mode: Some(before.mode), ..Attrs::default() };
-        one.run(Op::SetAttrs { node: file, attrs }).expect("the change is committed");
+        let attrs = Attrs {
+            mode: Some(before.mode),
+            ..Attrs::default()
+        };
+        one.run(Op::SetAttrs { node: file, attrs })
+            .expect("the change is committed");
     }
     assert!(one.mirror.node(file).expect("node exists").ctime > before.ctime);
     assert_eq!(one.mirror.queue_state().expect("outbox is readable").len, 0);
@@ -388,8 +548,18 @@ fn setting_unchanged_attributes_changes_only_the_local_ctime() {
     two.write(file, 2).expect("the file is written");
     two.settle();
     one.settle();
-    assert_eq!(one.mirror.node(file).expect("node exists").manifest_root(), Some(&manifest_root(2)));
-    assert_eq!(server.catalog.node(file).expect("node exists").manifest_root(), Some(&manifest_root(2)));
+    assert_eq!(
+        one.mirror.node(file).expect("node exists").manifest_root(),
+        Some(&manifest_root(2))
+    );
+    assert_eq!(
+        server
+            .catalog
+            .node(file)
+            .expect("node exists")
+            .manifest_root(),
+        Some(&manifest_root(2))
+    );
 }
 
 #[test]
@@ -401,8 +571,18 @@ fn reviving_a_file_restored_elsewhere_changes_no_times() {
     follow(&device.mirror);
     // An application still has the file open and writes to it, so this device revives the file. The server
     // has already restored it at another path, and changes nothing.
-    device.run(Op::Revive { node: file, to: (folder, name("file")) }).expect("the file is restored");
-    server.run(Op::Undelete { node: file, to: (ROOT, name("file")) }).expect("the file is restored");
+    device
+        .run(Op::Revive {
+            node: file,
+            to: (folder, name("file")),
+        })
+        .expect("the file is restored");
+    server
+        .run(Op::Undelete {
+            node: file,
+            to: (ROOT, name("file")),
+        })
+        .expect("the file is restored");
     device.settle();
     assert_eq!(times(&device.mirror), times(&server.catalog));
 }

@@ -11,7 +11,9 @@ use larder_device_proto::{Cancel, Origin};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend};
 use larder_store::memory::MemoryChunks;
 use larder_store::{ChunkStore, KvCatalog};
-use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up};
+use larder_sync::{
+    ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up,
+};
 use larder_testkit::Random;
 use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 use std::sync::Arc;
@@ -70,29 +72,64 @@ impl Device {
         let faults = Faults::default();
         let clock = Clock::manual(time());
         let started = Instant::now();
-        let store = KvCatalog::open(disk.clone(), time(), (session as u32, 7)).expect("catalog opens");
+        let store =
+            KvCatalog::open(disk.clone(), time(), (session as u32, 7)).expect("catalog opens");
         let faulty_catalog = Arc::new(Faulty::new(store, faults.clone()));
         let origin: Arc<dyn Origin> = link.clone();
-        let mirror = Mirror::open(faulty_catalog, origin.clone(), time, session).expect("mirror opens");
+        let mirror =
+            Mirror::open(faulty_catalog, origin.clone(), time, session).expect("mirror opens");
         let mirror = Arc::new(mirror);
-        let faulty =
-            Arc::new(Faulty::new(SharedLog { chunks: chunks.clone(), disk: disk.clone() }, faults.clone()));
-        let deps = DriveDeps { chunks: faulty, catalog: mirror.clone(), clock: clock.clone(), random };
+        let faulty = Arc::new(Faulty::new(
+            SharedLog {
+                chunks: chunks.clone(),
+                disk: disk.clone(),
+            },
+            faults.clone(),
+        ));
+        let deps = DriveDeps {
+            chunks: faulty,
+            catalog: mirror.clone(),
+            clock: clock.clone(),
+            random,
+        };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         let label = Arc::new(|_| "conflict".into());
         let conflicts = ConflictSettings { label, policy };
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
         let recovery_folder = Arc::new(|_| "Recovered".to_owned());
-        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor, recovery_folder);
+        let deps = SyncDeps::new(
+            drive.clone(),
+            mirror.clone(),
+            origin,
+            actor,
+            recovery_folder,
+        );
         let uploader = Uploader::new(deps.clone(), conflicts, started);
         let wakes_at = Duration::ZERO;
         let user = User::new(link.clone(), mirror.clone(), drive.clone(), faults.clone());
-        Self { link, mirror, user, clock, deps, uploader, disk, chunks, faults, policy, started, wakes_at }
+        Self {
+            link,
+            mirror,
+            user,
+            clock,
+            deps,
+            uploader,
+            disk,
+            chunks,
+            faults,
+            policy,
+            started,
+            wakes_at,
+        }
     }
 
     /// Kills the device, or cuts its power if `power_cut` is true, and restarts it.
     pub fn crash(self, power_cut: bool, session: u64) -> Self {
-        let disk = if power_cut { self.disk.after_power_cut() } else { self.disk.after_crash() };
+        let disk = if power_cut {
+            self.disk.after_power_cut()
+        } else {
+            self.disk.after_crash()
+        };
         self.restart_with(disk, session)
     }
 
@@ -107,7 +144,12 @@ impl Device {
     }
 
     fn restart_with(self, disk: Disk, session: u64) -> Self {
-        let Self { link, chunks, policy, .. } = self;
+        let Self {
+            link,
+            chunks,
+            policy,
+            ..
+        } = self;
         Self::with_stores(Stores { disk, chunks }, link, policy, session)
     }
 
@@ -122,7 +164,11 @@ impl Device {
             StoreCall::Read,
         ];
         let call = calls[rng.below(calls.len() as u64) as usize];
-        let kind = if rng.one_in(2) { ErrorKind::NoSpace } else { ErrorKind::Unavailable };
+        let kind = if rng.one_in(2) {
+            ErrorKind::NoSpace
+        } else {
+            ErrorKind::Unavailable
+        };
         if matches!(call, StoreCall::CommitResponse | StoreCall::Sync) {
             self.user.may_lose_responses.store(true, Ordering::Relaxed);
         }
@@ -137,7 +183,11 @@ impl Device {
 
     /// Purges the device's history, as happens when its disk or cache is full.
     pub fn purge(&self) -> Result<()> {
-        self.deps.drive.retention().purge_history_older_than(0).map(drop)
+        self.deps
+            .drive
+            .retention()
+            .purge_history_older_than(0)
+            .map(drop)
     }
 
     /// Clears the faults of the device's stores.
@@ -165,27 +215,46 @@ impl Device {
             .map(|seen| seen.0)
             .filter(|node| node.is_file() && !node.draft)
             .collect();
-        let Some(node) = files.get(rng.below(files.len() as u64) as usize) else { return Ok(None) };
+        let Some(node) = files.get(rng.below(files.len() as u64) as usize) else {
+            return Ok(None);
+        };
         let manifest_root = node.manifest_root().expect("node is a file");
         if is_damaged(manifest_root) {
             return Ok(None);
         }
-        let ids: Vec<ChunkId> = manifest_root.extents.iter().map(|extent| extent.id).collect();
+        let ids: Vec<ChunkId> = manifest_root
+            .extents
+            .iter()
+            .map(|extent| extent.id)
+            .collect();
         let missing = self.deps.drive.chunks().missing(&ids)?;
         let lease = self.deps.drive.chunks().lease();
-        self.link.chunks(node.id, &missing, &Cancel::default(), &mut |index, body| {
-            let body = body.ok_or_else(|| Error::unavailable("the server lacks a chunk"))?;
-            if ChunkId::from_body(&body) != missing[index] {
-                return Err(Error::unavailable("wrong bytes"));
-            }
-            self.deps.drive.chunks().put(&lease, &missing[index], &body).map(drop)
-        })?;
+        self.link
+            .chunks(node.id, &missing, &Cancel::default(), &mut |index, body| {
+                let body = body.ok_or_else(|| Error::unavailable("the server lacks a chunk"))?;
+                if ChunkId::from_body(&body) != missing[index] {
+                    return Err(Error::unavailable("wrong bytes"));
+                }
+                self.deps
+                    .drive
+                    .chunks()
+                    .put(&lease, &missing[index], &body)
+                    .map(drop)
+            })?;
         let bytes = self.deps.drive.reader(node)?.read(0, usize::MAX)?;
         let mut content = bytes.to_vec();
         while (content.len() as u64) < manifest_root.size_bytes {
-            content.extend_from_slice(&self.deps.drive.reader(node)?.read(content.len() as u64, usize::MAX)?);
+            content.extend_from_slice(
+                &self
+                    .deps
+                    .drive
+                    .reader(node)?
+                    .read(content.len() as u64, usize::MAX)?,
+            );
         }
-        Ok(Some(content_number(&content).expect("content was written by a user")))
+        Ok(Some(
+            content_number(&content).expect("content was written by a user"),
+        ))
     }
 
     /// Runs the next upload step if it is due. Returns true if there was something to send.
@@ -218,10 +287,19 @@ impl Device {
     /// chunk.
     pub fn stored_contents(&self, nodes: &[NodeId]) -> Vec<u64> {
         let number_if_complete = |manifest_root: &larder_core::ManifestRoot| {
-            let bodies = manifest_root.extents.iter().map(|extent| self.chunks.get(&extent.id));
-            bodies.collect::<Result<Vec<_>>>().ok().and_then(|bodies| content_number(&bodies.concat()))
+            let bodies = manifest_root
+                .extents
+                .iter()
+                .map(|extent| self.chunks.get(&extent.id));
+            bodies
+                .collect::<Result<Vec<_>>>()
+                .ok()
+                .and_then(|bodies| content_number(&bodies.concat()))
         };
-        manifest_roots(self.mirror.local(), nodes).iter().filter_map(number_if_complete).collect()
+        manifest_roots(self.mirror.local(), nodes)
+            .iter()
+            .filter_map(number_if_complete)
+            .collect()
     }
 }
 

@@ -19,15 +19,28 @@ struct State {
 
 impl Disk {
     fn from_pairs(pairs: Vec<KeyValue>) -> Self {
-        let edits = pairs.iter().cloned().map(|(key, value)| (key, Some(value))).collect();
+        let edits = pairs
+            .iter()
+            .cloned()
+            .map(|(key, value)| (key, Some(value)))
+            .collect();
         let disk = Self::default();
-        disk.0.current.apply(WriteBatch { edits, changes: Vec::new() }).expect("state was copied");
+        disk.0
+            .current
+            .apply(WriteBatch {
+                edits,
+                changes: Vec::new(),
+            })
+            .expect("state was copied");
         *disk.0.durable.lock() = pairs;
         disk
     }
 
     fn snapshot(&self) -> Vec<KeyValue> {
-        self.0.current.scan(b"", None, usize::MAX).expect("disk is readable")
+        self.0
+            .current
+            .scan(b"", None, usize::MAX)
+            .expect("disk is readable")
     }
 
     /// Makes the whole index durable. Syncing the chunks calls this too, because the chunks and the index

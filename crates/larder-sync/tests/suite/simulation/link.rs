@@ -50,8 +50,17 @@ pub fn manifest_roots(catalog: &dyn Catalog, nodes: &[NodeId]) -> Vec<ManifestRo
     let mut roots = Vec::new();
     for id in nodes {
         let current = catalog.node(*id).ok();
-        let former = catalog.versions(*id).unwrap_or_default().into_iter().map(|old| old.node);
-        roots.extend(current.into_iter().chain(former).filter_map(|node| node.manifest_root().cloned()));
+        let former = catalog
+            .versions(*id)
+            .unwrap_or_default()
+            .into_iter()
+            .map(|old| old.node);
+        roots.extend(
+            current
+                .into_iter()
+                .chain(former)
+                .filter_map(|node| node.manifest_root().cloned()),
+        );
     }
     roots
 }
@@ -94,7 +103,11 @@ impl Link {
         if self.is_offline.load(Ordering::Relaxed) {
             return 0;
         }
-        if self.is_reliable.load(Ordering::Relaxed) { FAULT_ODDS } else { self.rng.lock().below(FAULT_ODDS) }
+        if self.is_reliable.load(Ordering::Relaxed) {
+            FAULT_ODDS
+        } else {
+            self.rng.lock().below(FAULT_ODDS)
+        }
     }
 
     fn call<T>(&self, call: impl Fn() -> Result<T>) -> Result<T> {
@@ -123,11 +136,15 @@ impl Link {
             .filter_map(OutboxStep::manifest_root)
             .flat_map(|manifest_root| &manifest_root.extents);
         let ids = extents.map(|extent| extent.id).filter(|id| !id.is_hole());
-        ids.filter(|id| self.server_chunks.get(id).is_none()).collect()
+        ids.filter(|id| self.server_chunks.get(id).is_none())
+            .collect()
     }
 
     fn is_applied(&self, entry: &OutboxEntry) -> bool {
-        self.server.catalog.is_applied(entry.op_id).expect("index is readable")
+        self.server
+            .catalog
+            .is_applied(entry.op_id)
+            .expect("index is readable")
     }
 
     /// Returns true once in `odds` on average, unless faults are off.
@@ -139,17 +156,24 @@ impl Link {
         let locked = self.rng.lock().below(entries.len() as u64) as usize;
         if self.one_in(LOCKED_ODDS) && !self.is_applied(&entries[locked]) {
             let mut pushed = self.apply_until_missing_chunks(&entries[..locked])?;
-            pushed.rejected.get_or_insert_with(|| PushRejection::Failed(Error::unavailable("locked")));
+            pushed
+                .rejected
+                .get_or_insert_with(|| PushRejection::Failed(Error::unavailable("locked")));
             return Ok(pushed);
         }
         self.apply_until_missing_chunks(entries)
     }
 
     fn apply_until_missing_chunks(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
-        let complete = entries.iter().take_while(|entry| self.missing_chunks(entry).is_empty()).count();
+        let complete = entries
+            .iter()
+            .take_while(|entry| self.missing_chunks(entry).is_empty())
+            .count();
         let mut pushed = self.server.push(&entries[..complete])?;
         if pushed.rejected.is_none() && complete < entries.len() {
-            pushed.rejected = Some(PushRejection::MissingChunks(self.missing_chunks(&entries[complete])));
+            pushed.rejected = Some(PushRejection::MissingChunks(
+                self.missing_chunks(&entries[complete]),
+            ));
         }
         Ok(pushed)
     }
@@ -172,7 +196,13 @@ impl Origin for Link {
         self.call(|| self.server.lookup(folder, name))
     }
 
-    fn chunks(&self, _: NodeId, ids: &[ChunkId], _: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
+    fn chunks(
+        &self,
+        _: NodeId,
+        ids: &[ChunkId],
+        _: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
         let fault = self.fault();
         for (index, id) in ids.iter().enumerate() {
             let body = self.server_chunks.get(id);
@@ -199,7 +229,13 @@ impl Origin for Link {
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        self.call(|| Ok(ids.iter().filter(|id| self.server_chunks.get(id).is_none()).copied().collect()))
+        self.call(|| {
+            Ok(ids
+                .iter()
+                .filter(|id| self.server_chunks.get(id).is_none())
+                .copied()
+                .collect())
+        })
     }
 
     fn upload(&self, server_chunks: &[Bytes]) -> Result<()> {
@@ -207,10 +243,11 @@ impl Origin for Link {
             if self.one_in(DISK_FULL_ODDS) {
                 return Err(Error::new(ErrorKind::NoSpace, "the server's disk is full"));
             }
-            self.server_chunks
-                .0
-                .lock()
-                .extend(server_chunks.iter().map(|body| (ChunkId::from_body(body), body.clone())));
+            self.server_chunks.0.lock().extend(
+                server_chunks
+                    .iter()
+                    .map(|body| (ChunkId::from_body(body), body.clone())),
+            );
             Ok(())
         })
     }
@@ -233,7 +270,12 @@ impl Origin for Link {
         self.server.rules(device)
     }
 
-    fn set_rules(&self, device: Option<&str>, expected_version: u64, text: &str) -> Result<RulesRecord> {
+    fn set_rules(
+        &self,
+        device: Option<&str>,
+        expected_version: u64,
+        text: &str,
+    ) -> Result<RulesRecord> {
         self.server.set_rules(device, expected_version, text)
     }
 }

@@ -21,7 +21,11 @@ fn tree(server: &Server) -> Vec<(Node, NodeId, Name)> {
     let mut nodes = Vec::new();
     let mut folders = vec![ROOT];
     while let Some(folder) = folders.pop() {
-        for entry in server.catalog.list(folder, None, 10_000).expect("the folder is listed") {
+        for entry in server
+            .catalog
+            .list(folder, None, 10_000)
+            .expect("the folder is listed")
+        {
             folders.extend(entry.node.is_folder().then_some(entry.node.id));
             nodes.push((entry.node, folder, entry.name));
         }
@@ -30,14 +34,22 @@ fn tree(server: &Server) -> Vec<(Node, NodeId, Name)> {
 }
 
 /// Returns the numbers of the given contents, skipping damaged ones.
-fn content_numbers(manifest_roots_to_read: Vec<ManifestRoot>, server_chunks: &ServerChunks) -> BTreeSet<u64> {
-    let read = manifest_roots_to_read.into_iter().filter(|manifest_root| !is_damaged(manifest_root)).map(
-        |manifest_root| {
+fn content_numbers(
+    manifest_roots_to_read: Vec<ManifestRoot>,
+    server_chunks: &ServerChunks,
+) -> BTreeSet<u64> {
+    let read = manifest_roots_to_read
+        .into_iter()
+        .filter(|manifest_root| !is_damaged(manifest_root))
+        .map(|manifest_root| {
             let body = |id| server_chunks.get(id).expect("server has every chunk");
-            let chunks: Vec<_> = manifest_root.extents.iter().map(|extent| body(&extent.id)).collect();
+            let chunks: Vec<_> = manifest_root
+                .extents
+                .iter()
+                .map(|extent| body(&extent.id))
+                .collect();
             content_number(&chunks.concat()).expect("content has a number")
-        },
-    );
+        });
     read.collect()
 }
 
@@ -48,16 +60,30 @@ pub fn act(server: &Server, rng: &mut Random) -> String {
     let mut pick = || tree.get(rng.below(1 + tree.len() as u64) as usize).cloned();
     let one = pick();
     let other = pick();
-    let into = other.filter(|(node, ..)| node.is_folder()).map_or(ROOT, |(node, ..)| node.id);
+    let into = other
+        .filter(|(node, ..)| node.is_folder())
+        .map_or(ROOT, |(node, ..)| node.id);
     let to = (into, name(&format!("n{}", rng.below(4))));
     match (rng.below(10), one) {
         (0..3, Some((node, parent, name))) => {
-            let result = server.run(Op::Unlink { parent, name, mode: Unlink::Tree });
+            let result = server.run(Op::Unlink {
+                parent,
+                name,
+                mode: Unlink::Tree,
+            });
             format!("the server removes {:?}: {result:?}", node.id)
         }
         (3..5, Some((node, parent, name))) => {
-            let renamed = Op::Rename { from: (parent, name), to: to.clone(), replace: Replace::Nothing };
-            format!("the server renames {:?} to {to:?}: {:?}", node.id, server.run(renamed))
+            let renamed = Op::Rename {
+                from: (parent, name),
+                to: to.clone(),
+                replace: Replace::Nothing,
+            };
+            format!(
+                "the server renames {:?} to {to:?}: {:?}",
+                node.id,
+                server.run(renamed)
+            )
         }
         (5, _) => {
             let is_free = server.catalog.lookup(to.0, &to.1).is_err();
@@ -71,17 +97,27 @@ pub fn act(server: &Server, rng: &mut Random) -> String {
                 return "the server changes nothing".into();
             }
             server.create(to.0, &to.1.to_string(), NodeKind::Folder);
-            let result = server.run(Op::Unlink { parent: to.0, name: to.1.clone(), mode: Unlink::Tree });
+            let result = server.run(Op::Unlink {
+                parent: to.0,
+                name: to.1.clone(),
+                mode: Unlink::Tree,
+            });
             format!("the server creates and removes a folder at {to:?}: {result:?}")
         }
         _ => {
             let created = server.created.lock().clone();
             let deleted = |id: &NodeId| server.catalog.node(*id).is_ok_and(|node| node.nlink == 0);
             let deleted: Vec<NodeId> = created.into_iter().filter(deleted).collect();
-            let Some(node) = deleted.get(rng.below(1 + deleted.len() as u64) as usize).copied() else {
+            let Some(node) = deleted
+                .get(rng.below(1 + deleted.len() as u64) as usize)
+                .copied()
+            else {
                 return "the server has nothing to restore".into();
             };
-            let result = server.run(Op::Undelete { node, to: to.clone() });
+            let result = server.run(Op::Undelete {
+                node,
+                to: to.clone(),
+            });
             format!("the server restores {node:?} to {to:?}: {result:?}")
         }
     }
@@ -91,11 +127,26 @@ pub fn act(server: &Server, rng: &mut Random) -> String {
 /// numbers of the contents that may be gone.
 pub fn purge(server: &Server, server_chunks: &ServerChunks, rng: &mut Random) -> BTreeSet<u64> {
     let all = readable_contents(server, server_chunks);
-    let live = tree(server).into_iter().filter_map(|(node, ..)| node.manifest_root().cloned()).collect();
+    let live = tree(server)
+        .into_iter()
+        .filter_map(|(node, ..)| node.manifest_root().cloned())
+        .collect();
     let live = content_numbers(live, server_chunks);
-    let before = if rng.one_in(2) { Timestamp(i64::MAX) } else { Timestamp(rng.below(CLOCK_RANGE) as i64) };
-    let limit = if rng.one_in(2) { FULL_PURGE_LIMIT } else { 1 + rng.below(4) as usize };
-    let purge = Op::PurgeHistory { before, interim_before: before, limit };
+    let before = if rng.one_in(2) {
+        Timestamp(i64::MAX)
+    } else {
+        Timestamp(rng.below(CLOCK_RANGE) as i64)
+    };
+    let limit = if rng.one_in(2) {
+        FULL_PURGE_LIMIT
+    } else {
+        1 + rng.below(4) as usize
+    };
+    let purge = Op::PurgeHistory {
+        before,
+        interim_before: before,
+        limit,
+    };
     server.run(purge).expect("the change is committed");
     server_chunks.sweep(server);
     all.difference(&live).copied().collect()

@@ -3,8 +3,12 @@
 use super::content::content;
 use super::link::Link;
 use super::{ROOT, name, time};
-use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp};
-use larder_drive::{Actor, Destination, Drive, Frontend, Handle, Mount, OpenFlags, RenameFlags, WriteTarget};
+use larder_core::{
+    ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp,
+};
+use larder_drive::{
+    Actor, Destination, Drive, Frontend, Handle, Mount, OpenFlags, RenameFlags, WriteTarget,
+};
 use larder_store::catalog::{Attrs, Commit, NewNode, Replace, Unlink};
 use larder_store::{Catalog, Durability, Op};
 use larder_sync::Mirror;
@@ -21,7 +25,11 @@ pub const IDENTICAL_PREFIX: &str = "equal";
 /// Maximum number of attempts to list a tree. No sequence of faults lasts this long.
 const MAX_LIST_ATTEMPTS: usize = 10_000;
 
-const WRITING: OpenFlags = OpenFlags { read: true, write: true, truncate: false };
+const WRITING: OpenFlags = OpenFlags {
+    read: true,
+    write: true,
+    truncate: false,
+};
 
 /// A node with its parent and name. The root has neither.
 type VisibleNode = (Node, Option<Location>);
@@ -90,7 +98,11 @@ impl User {
     /// the mirror has cached.
     pub fn visible_nodes(&self) -> Result<Vec<VisibleNode>> {
         let is_offline = self.link.is_offline.load(Ordering::Relaxed);
-        let catalog = if is_offline { self.mirror.local() } else { &*self.mirror };
+        let catalog = if is_offline {
+            self.mirror.local()
+        } else {
+            &*self.mirror
+        };
         let mut nodes = vec![(self.drive.node(ROOT)?, None)];
         let mut at = 0;
         let mut folders = BTreeSet::new();
@@ -104,7 +116,11 @@ impl User {
                     Err(error) if error.kind() == ErrorKind::NotFound => continue,
                     listed => listed?,
                 };
-                nodes.extend(listed.into_iter().map(|entry| (entry.node, Some((folder.id, entry.name)))));
+                nodes.extend(
+                    listed
+                        .into_iter()
+                        .map(|entry| (entry.node, Some((folder.id, entry.name)))),
+                );
             }
         }
         Ok(nodes)
@@ -116,7 +132,10 @@ impl User {
         let visible_nodes = (0..MAX_LIST_ATTEMPTS)
             .find_map(|_| self.visible_nodes().ok())
             .expect("the faults eventually stop");
-        let files = visible_nodes.into_iter().map(|(node, _)| node).filter(Node::is_file);
+        let files = visible_nodes
+            .into_iter()
+            .map(|(node, _)| node)
+            .filter(Node::is_file);
         files.map(|file| (file.id, file.mtime.0 as u64)).collect()
     }
 
@@ -131,7 +150,8 @@ impl User {
         let accepted = self.try_act(rng, number);
         let after = self.files();
         if let Some(open_file) = &mut *self.open_file.lock() {
-            open_file.is_removed |= before.contains_key(&open_file.id) && !after.contains_key(&open_file.id);
+            open_file.is_removed |=
+                before.contains_key(&open_file.id) && !after.contains_key(&open_file.id);
         }
         let mut seen = [before, after].map(|files| files.into_values().collect::<BTreeSet<u64>>());
         seen[0].extend(self.replaced.lock().take());
@@ -143,13 +163,22 @@ impl User {
         let mut upload = self.drive.upload();
         upload.write(&content(number))?;
         let mtime = Some(Timestamp(number as i64));
-        let target = WriteTarget { parent, name, expect: Vec::new(), mtime, mode: 0o644 };
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime,
+            mode: 0o644,
+        };
         Ok(upload.finish(&self.actor, target)?.id)
     }
 
     /// Renames a file within the root folder.
     pub fn rename(&self, from: Name, to: Name) -> Result<()> {
-        let to = Destination { replace: Replace::Posix, ..(ROOT, to).into() };
+        let to = Destination {
+            replace: Replace::Posix,
+            ..(ROOT, to).into()
+        };
         self.drive.rename(&self.actor, (ROOT, from), to)
     }
 
@@ -166,17 +195,29 @@ impl User {
     }
 
     /// Opens or creates a file in the mount, or writes or removes the file that an earlier action opened.
-    fn act_in_mount(&self, rng: &mut Random, at: Location, number: u64) -> Result<Option<(u64, NodeId)>> {
+    fn act_in_mount(
+        &self,
+        rng: &mut Random,
+        at: Location,
+        number: u64,
+    ) -> Result<Option<(u64, NodeId)>> {
         self.clear_response_faults();
         if self.open_file.lock().is_none() {
             let mut files = self.visible_nodes()?;
-            files.retain(|(node, at)| node.is_file() && at.as_ref().is_some_and(|at| !is_identical_file(at)));
+            files.retain(|(node, at)| {
+                node.is_file() && at.as_ref().is_some_and(|at| !is_identical_file(at))
+            });
             if files.is_empty() || rng.one_in(2) {
                 return self.create(at).map(|()| None);
             }
             let (node, at) = files.swap_remove(rng.below(files.len() as u64) as usize);
             let handle = self.mount.open(&self.mount_actor(), node.id, WRITING)?;
-            *self.open_file.lock() = at.map(|at| OpenFile { handle, id: node.id, at, is_removed: false });
+            *self.open_file.lock() = at.map(|at| OpenFile {
+                handle,
+                id: node.id,
+                at,
+                is_removed: false,
+            });
             return Ok(None);
         }
         if rng.one_in(3) {
@@ -187,7 +228,15 @@ impl User {
         // number.
         self.faults.clear();
         let open_file = self.open_file.lock().take();
-        let Some(OpenFile { handle, id, is_removed, .. }) = open_file else { return Ok(None) };
+        let Some(OpenFile {
+            handle,
+            id,
+            is_removed,
+            ..
+        }) = open_file
+        else {
+            return Ok(None);
+        };
         *self.replaced.lock() = self.mount.node(id).ok().map(|node| node.mtime.0 as u64);
         let written = self.write_open(handle, id, number);
         self.mount.release(handle).and(written)?;
@@ -196,16 +245,31 @@ impl User {
 
     /// Creates a file in the mount, and leaves it open.
     fn create(&self, at: Location) -> Result<()> {
-        let (node, handle) = self.mount.create(&self.mount_actor(), at.clone(), 0o644, WRITING)?;
-        *self.open_file.lock() = Some(OpenFile { handle, id: node.id, at, is_removed: false });
+        let (node, handle) = self
+            .mount
+            .create(&self.mount_actor(), at.clone(), 0o644, WRITING)?;
+        *self.open_file.lock() = Some(OpenFile {
+            handle,
+            id: node.id,
+            at,
+            is_removed: false,
+        });
         Ok(())
     }
 
     fn write_open(&self, handle: Handle, id: NodeId, number: u64) -> Result<()> {
-        self.mount.set_size(&self.mount_actor(), id, 0, Some(handle))?;
+        self.mount
+            .set_size(&self.mount_actor(), id, 0, Some(handle))?;
         self.mount.write(handle, 0, &content(number))?;
         let mtime = Some(Timestamp(number as i64));
-        match self.mount.set_attrs(&self.mount_actor(), id, Attrs { mtime, ..Attrs::default() }) {
+        match self.mount.set_attrs(
+            &self.mount_actor(),
+            id,
+            Attrs {
+                mtime,
+                ..Attrs::default()
+            },
+        ) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             // The file may no longer be in the catalog, but its content must be kept.
             _ => self.mount.fsync(handle),
@@ -215,11 +279,27 @@ impl User {
     /// Removes the open file and then closes it. The file stays open if it cannot be removed.
     fn remove_open(&self) {
         let open_file = self.open_file.lock().take();
-        let Some(OpenFile { handle, id, at, is_removed }) = open_file else { return };
+        let Some(OpenFile {
+            handle,
+            id,
+            at,
+            is_removed,
+        }) = open_file
+        else {
+            return;
+        };
         // The file may have been renamed or replaced since it was opened.
-        let has_name = self.mount.lookup(at.0, &at.1).is_ok_and(|node| node.id == id);
+        let has_name = self
+            .mount
+            .lookup(at.0, &at.1)
+            .is_ok_and(|node| node.id == id);
         if has_name && self.mount.unlink(&self.mount_actor(), at.0, &at.1).is_err() {
-            *self.open_file.lock() = Some(OpenFile { handle, id, at, is_removed });
+            *self.open_file.lock() = Some(OpenFile {
+                handle,
+                id,
+                at,
+                is_removed,
+            });
             return;
         }
         // An error means that the file has content that could not be stored. The mount keeps it.
@@ -235,21 +315,27 @@ impl User {
         }
         let open_file = self.open_file.lock().take();
         if let Some(open_file) = open_file {
-            self.mount.release(open_file.handle).expect("the file is closed");
+            self.mount
+                .release(open_file.handle)
+                .expect("the file is closed");
         }
         self.mount.sync_all().expect("the stores have no faults");
     }
 
     fn rename_in_mount(&self, rng: &mut Random, to: Location) -> Result<()> {
         self.clear_response_faults();
-        let mut names: Vec<Location> =
-            self.visible_nodes()?.into_iter().filter_map(|visible_node| visible_node.1).collect();
+        let mut names: Vec<Location> = self
+            .visible_nodes()?
+            .into_iter()
+            .filter_map(|visible_node| visible_node.1)
+            .collect();
         names.retain(|at| !is_identical_file(at));
         if names.is_empty() {
             return Ok(());
         }
         let from = names.swap_remove(rng.below(names.len() as u64) as usize);
-        self.mount.rename(&self.mount_actor(), from, to, RenameFlags::Replace)
+        self.mount
+            .rename(&self.mount_actor(), from, to, RenameFlags::Replace)
     }
 
     /// Creates or removes an empty file, or does both, as if from another thread during a request. Sends no
@@ -263,11 +349,16 @@ impl User {
         let mut at = 0;
         while let Some(folder) = folders.get(at).copied() {
             at += 1;
-            for entry in local.list(folder, None, 1000).expect("the folder is listed") {
+            for entry in local
+                .list(folder, None, 1000)
+                .expect("the folder is listed")
+            {
                 let node = entry.node;
                 if node.is_folder() && !folders.contains(&node.id) {
                     folders.push(node.id);
-                } else if node.manifest_root().is_some_and(|manifest_root| manifest_root.size_bytes == 0)
+                } else if node
+                    .manifest_root()
+                    .is_some_and(|manifest_root| manifest_root.size_bytes == 0)
                     && !node.draft
                     && Some(node.id) != open_file
                 {
@@ -275,7 +366,10 @@ impl User {
                 }
             }
         }
-        let at = (folders[rng.below(folders.len() as u64) as usize], name(&format!("n{}", rng.below(4))));
+        let at = (
+            folders[rng.below(folders.len() as u64) as usize],
+            name(&format!("n{}", rng.below(4))),
+        );
         match rng.below(4) {
             choice @ (0 | 1) => {
                 let is_draft = choice == 0;
@@ -296,27 +390,53 @@ impl User {
     /// Creates an empty file. Returns false if that fails.
     fn create_in_mirror(&self, at: Location, draft: bool) -> bool {
         // The server may not have granted any ids yet.
-        let Ok(id) = self.mirror.new_id() else { return false };
+        let Ok(id) = self.mirror.new_id() else {
+            return false;
+        };
         let content = NodeContent::File(Default::default());
         let kind = NodeKind::File;
-        let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft };
-        self.commit_to_mirror(Op::Create { parent: at.0, name: at.1, node: Box::new(node) })
+        let node = NewNode {
+            id,
+            kind,
+            mode: 0o644,
+            uid: 0,
+            gid: 0,
+            content,
+            mtime: None,
+            draft,
+        };
+        self.commit_to_mirror(Op::Create {
+            parent: at.0,
+            name: at.1,
+            node: Box::new(node),
+        })
     }
 
     fn unlink_in_mirror(&self, at: Location) -> bool {
-        self.commit_to_mirror(Op::Unlink { parent: at.0, name: at.1, mode: Unlink::File })
+        self.commit_to_mirror(Op::Unlink {
+            parent: at.0,
+            name: at.1,
+            mode: Unlink::File,
+        })
     }
 
     /// Commits a change directly to the mirror, bypassing the drive. Returns false on failure.
     fn commit_to_mirror(&self, op: Op) -> bool {
         let durability = Durability::Process;
-        let commit = Commit { at: time(), op_id: None, preconditions: Vec::new(), ops: vec![op], durability };
+        let commit = Commit {
+            at: time(),
+            op_id: None,
+            preconditions: Vec::new(),
+            ops: vec![op],
+            durability,
+        };
         self.mirror.commit(commit).is_ok()
     }
 
     fn try_act(&self, rng: &mut Random, number: u64) -> Result<Option<(u64, NodeId)>> {
         let mut visible_nodes = self.visible_nodes()?;
-        visible_nodes.retain(|(node, at)| !node.draft && !at.as_ref().is_some_and(is_identical_file));
+        visible_nodes
+            .retain(|(node, at)| !node.draft && !at.as_ref().is_some_and(is_identical_file));
         let mut pick = || visible_nodes[rng.below(visible_nodes.len() as u64) as usize].clone();
         let a = pick();
         let b = pick();
@@ -328,30 +448,48 @@ impl User {
             (0..5, ..) => {
                 let old = self.mirror.local().lookup(folder, &to);
                 let id = self.write(folder, to, number)?;
-                *self.replaced.lock() = old.ok().filter(|old| old.id == id).map(|old| old.mtime.0 as u64);
+                *self.replaced.lock() = old
+                    .ok()
+                    .filter(|old| old.id == id)
+                    .map(|old| old.mtime.0 as u64);
                 return Ok(Some((number, id)));
             }
             (5, ..) => drop(self.drive.make_folder(&self.actor, folder, to, 0o755)?),
             (6, Some((parent, name)), _) => {
-                let what = if a.0.is_folder() { Unlink::EmptyFolder } else { Unlink::File };
+                let what = if a.0.is_folder() {
+                    Unlink::EmptyFolder
+                } else {
+                    Unlink::File
+                };
                 self.drive.remove(&self.actor, parent, &name, what)?;
             }
             (7, Some((parent, name)), _) => {
-                self.drive.remove(&self.actor, parent, &name, Unlink::Tree)?;
+                self.drive
+                    .remove(&self.actor, parent, &name, Unlink::Tree)?;
             }
             (8, Some(one), Some(other)) => {
                 let exchange = Op::Exchange { a: one, b: other };
-                self.drive.commit(&self.actor, Vec::new(), vec![exchange], Durability::Process)?;
+                self.drive
+                    .commit(&self.actor, Vec::new(), vec![exchange], Durability::Process)?;
             }
             (12, ..) => {
                 let previous_folder = std::mem::replace(&mut *self.previous_folder.lock(), folder);
-                let folder = if rng.one_in(2) { previous_folder } else { folder };
+                let folder = if rng.one_in(2) {
+                    previous_folder
+                } else {
+                    folder
+                };
                 return self.act_in_mount(rng, (folder, to), number);
             }
             (13, ..) => self.rename_in_mount(rng, (folder, to))?,
-            (14, ..) if b.0.is_file() => drop(self.mount.link(&self.mount_actor(), b.0.id, folder, to)?),
+            (14, ..) if b.0.is_file() => {
+                drop(self.mount.link(&self.mount_actor(), b.0.id, folder, to)?)
+            }
             (_, _, Some(from)) => {
-                let to = Destination { replace: Replace::Posix, ..(folder, to).into() };
+                let to = Destination {
+                    replace: Replace::Posix,
+                    ..(folder, to).into()
+                };
                 self.drive.rename(&self.actor, from, to)?;
             }
             _ => {}

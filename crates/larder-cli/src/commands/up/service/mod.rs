@@ -25,8 +25,8 @@ use std::path::{Path, PathBuf};
 
 /// The options that have an effect together with `--service`.
 const SUPPORTED_OPTIONS: [&str; 12] = [
-    "service", "listen", "backup", "show", "notify", "data", "no-mount", "daemon", "config", "log", "json",
-    "verbose",
+    "service", "listen", "backup", "show", "notify", "data", "no-mount", "daemon", "config", "log",
+    "json", "verbose",
 ];
 
 /// Rejects an `up --service` whose options the service would not get, such as `--encryption-key`. `matches`
@@ -35,14 +35,22 @@ const SUPPORTED_OPTIONS: [&str; 12] = [
 /// # Errors
 /// `Invalid`, naming the first such option.
 pub fn check_service_options(larder: &Command, matches: &ArgMatches) -> Result<()> {
-    let (Some(up), Some(matches)) = (larder.find_subcommand("up"), matches.subcommand_matches("up")) else {
+    let (Some(up), Some(matches)) = (
+        larder.find_subcommand("up"),
+        matches.subcommand_matches("up"),
+    ) else {
         return Ok(());
     };
     if !matches.get_flag("service") {
         return Ok(());
     }
     for option in up.get_arguments() {
-        let Some(name) = option.get_long().filter(|name| !SUPPORTED_OPTIONS.contains(name)) else { continue };
+        let Some(name) = option
+            .get_long()
+            .filter(|name| !SUPPORTED_OPTIONS.contains(name))
+        else {
+            continue;
+        };
         if matches
             .value_source(option.get_id().as_str())
             .is_some_and(|source| source != ValueSource::DefaultValue)
@@ -67,7 +75,9 @@ pub fn check_service_options(larder: &Command, matches: &ArgMatches) -> Result<(
 /// would lose access; errors from stopping, moving and starting.
 pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
-        return Err(Error::denied("this requires root: run `sudo larder up --service`"));
+        return Err(Error::denied(
+            "this requires root: run `sudo larder up --service`",
+        ));
     }
     let service = Unit::System(SERVICE);
     if !service.exists() {
@@ -79,7 +89,8 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
         Some(data) => Placement::plan(&absolute(data)?, false)?,
         None => Placement::plan(&default_drive()?, true)?,
     };
-    let is_new = !contains_drive(&placement.from) && !context.config.should_restore(&options.backup);
+    let is_new =
+        !contains_drive(&placement.from) && !context.config.should_restore(&options.backup);
     settings::save(context, options, &placement.from)?;
     service.control(&["stop"])?;
     stop(context, &placement.from)?;
@@ -91,7 +102,9 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     let mut lines = Vec::new();
     if is_new {
         lines.push(format!("The service now runs a new drive in {data}."));
-        lines.push("Login    run `sudo larder user password admin` to get a password for admin".to_owned());
+        lines.push(
+            "Login    run `sudo larder user password admin` to get a password for admin".to_owned(),
+        );
     } else {
         lines.push(format!(
             "The service now runs the drive from {data}, with all its files, users and passwords."
@@ -103,11 +116,16 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
         ));
         lines.push("         Without it, nobody can restore the backup.".to_owned());
     }
-    lines.push(format!("Next     run `larder mount {url}` to see your files in ~/Shared"));
+    lines.push(format!(
+        "Next     run `larder mount {url}` to see your files in ~/Shared"
+    ));
     lines.push(format!(
         "         check the service with `sudo larder status`; its settings are in {SYSTEM_CONFIG_FILE}"
     ));
-    context.print(&lines.join("\n"), &json!({ "data": data, "was": placement.from.display().to_string() }));
+    context.print(
+        &lines.join("\n"),
+        &json!({ "data": data, "was": placement.from.display().to_string() }),
+    );
     Ok(())
 }
 
@@ -119,7 +137,10 @@ fn service_url(context: &CliContext) -> Option<String> {
 
 /// Returns the data directory of the user who runs sudo. Returns the service's directory instead if only the
 /// service has a drive, or if its drive has already been put on another disk.
-#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
 fn default_drive() -> Result<PathBuf> {
     let user = std::env::var("SUDO_USER").unwrap_or_else(|_| "root".to_owned());
     let home = home_directory(&user)
@@ -130,12 +151,18 @@ fn default_drive() -> Result<PathBuf> {
         return Ok(own);
     }
     check_service_disk(service_data)?;
-    Ok(if contains_drive(service_data) { service_data.to_owned() } else { own })
+    Ok(if contains_drive(service_data) {
+        service_data.to_owned()
+    } else {
+        own
+    })
 }
 
 /// Stops the process that has the drive open, and waits until all its data is durable.
 fn stop(context: &CliContext, data: &Path) -> Result<()> {
     let store = context.store_in(Some(data.to_path_buf()))?;
-    let Some(status) = client::status(&store)? else { return client::wait_for_exit(&store, None) };
+    let Some(status) = client::status(&store)? else {
+        return client::wait_for_exit(&store, None);
+    };
     terminate(&store, status.pid)
 }

@@ -4,7 +4,8 @@
 //! into the data directory. Nothing is deleted: an empty drive that the service has created is renamed.
 
 use super::system::{
-    SERVICE_USER, check_reachable, create_on_other_disk, is_on_other_disk, mount_point, run, run_as_service,
+    SERVICE_USER, check_reachable, create_on_other_disk, is_on_other_disk, mount_point, run,
+    run_as_service,
 };
 use larder_core::{Error, Result};
 use larder_daemon::actor::user_name;
@@ -59,7 +60,9 @@ impl Placement {
             check_drive_or_empty(&from, &from)?;
         }
         let service_data = Path::new(SERVICE_DATA);
-        let is_current = service_data.canonicalize().is_ok_and(|current| current == from);
+        let is_current = service_data
+            .canonicalize()
+            .is_ok_and(|current| current == from);
         if !is_current {
             check_unused(&from)?;
         }
@@ -108,14 +111,21 @@ impl Placement {
         }
         if self.to == service_data {
             // Only root controls this path, in which /var may be a symlink.
-            change_owner(&service_data.canonicalize().map_err(io_error(service_data))?)?;
+            change_owner(
+                &service_data
+                    .canonicalize()
+                    .map_err(io_error(service_data))?,
+            )?;
         } else {
             change_owner(&self.to)?;
         }
 
         let drop_in = Path::new(SERVICE_DISK_DROP_IN);
         if let Some(text) = &self.drop_in {
-            run("install", &["-D", "-m", "644", "/dev/null", SERVICE_DISK_DROP_IN])?;
+            run(
+                "install",
+                &["-D", "-m", "644", "/dev/null", SERVICE_DISK_DROP_IN],
+            )?;
             fs::write(drop_in, text).map_err(io_error(drop_in))?;
         } else if drop_in.exists() {
             fs::remove_file(drop_in).map_err(io_error(drop_in))?;
@@ -137,8 +147,11 @@ fn disk_drop_in(disk: &Path) -> Result<String> {
     // These characters have a meaning to systemd or to the shell.
     let is_special = |c: char| c.is_control() || "\"'`\\$%".contains(c);
     let Some(disk) = disk.to_str().filter(|disk| !disk.contains(is_special)) else {
-        return Err(Error::invalid(format!("the mount point {} has special characters", disk.display()))
-            .with_hint("mount the disk at a simple path, such as /mnt/data"));
+        return Err(Error::invalid(format!(
+            "the mount point {} has special characters",
+            disk.display()
+        ))
+        .with_hint("mount the disk at a simple path, such as /mnt/data"));
     };
     Ok(format!(
         r#"# Written by `larder up --service`, because the drive is not on the system disk.
@@ -209,8 +222,11 @@ fn superblock_owner(dir: &Path) -> Option<u32> {
 /// `replacement` can take its place.
 fn check_unused(replacement: &Path) -> Result<()> {
     if replacement.starts_with(SERVICE_DATA) {
-        return Err(Error::invalid(format!("{} is inside {SERVICE_DATA}", replacement.display()))
-            .with_hint("move it, or mount its disk somewhere else, such as /mnt/data"));
+        return Err(Error::invalid(format!(
+            "{} is inside {SERVICE_DATA}",
+            replacement.display()
+        ))
+        .with_hint("move it, or mount its disk somewhere else, such as /mnt/data"));
     }
     if !contains_drive(Path::new(SERVICE_DATA)) {
         return Ok(());
@@ -225,7 +241,8 @@ fn check_unused(replacement: &Path) -> Result<()> {
     {
         return Ok(());
     }
-    let message = format!("the service already has a drive with files, users or projects, in {SERVICE_DATA}");
+    let message =
+        format!("the service already has a drive with files, users or projects, in {SERVICE_DATA}");
     Err(Error::exists(message)
         .with_hint("mount that drive with `larder mount 127.0.0.1:4918`, and copy the files over"))
 }
@@ -261,8 +278,15 @@ fn pin(dir: &Path) -> Result<(File, PathBuf)> {
 fn change_owner(dir: &Path) -> Result<()> {
     let (_handle, pinned) = pin(dir)?;
     check_drive_or_empty(&pinned, dir)?;
-    run("chown", &["-R", &format!("{SERVICE_USER}:"), &pinned.to_string_lossy()]).map(drop).map_err(|error| {
-        error.context(dir.display()).with_hint("the drive needs a writable Linux file system, such as ext4")
+    run(
+        "chown",
+        &["-R", &format!("{SERVICE_USER}:"), &pinned.to_string_lossy()],
+    )
+    .map(drop)
+    .map_err(|error| {
+        error
+            .context(dir.display())
+            .with_hint("the drive needs a writable Linux file system, such as ext4")
     })
 }
 
@@ -284,14 +308,20 @@ fn rename_unused() -> Result<()> {
 
 /// Reports a rename immediately, because a later step may fail.
 fn report_unused(unused: &Path) {
-    eprintln!("larder: moved the previous contents of {SERVICE_DATA} to {}", unused.display());
+    eprintln!(
+        "larder: moved the previous contents of {SERVICE_DATA} to {}",
+        unused.display()
+    );
 }
 
 /// Returns `path`, with a number appended if it exists.
 fn unused_name(path: &Path) -> PathBuf {
-    let numbered = (2..u32::MAX).map(|number| PathBuf::from(format!("{}-{number}", path.display())));
+    let numbered =
+        (2..u32::MAX).map(|number| PathBuf::from(format!("{}-{number}", path.display())));
     let mut names = std::iter::once(path.to_owned()).chain(numbered);
-    names.find(|name| name.symlink_metadata().is_err()).expect("some number is unused")
+    names
+        .find(|name| name.symlink_metadata().is_err())
+        .expect("some number is unused")
 }
 
 /// Moves a drive. Across file systems, the original is only removed once the copy is complete and durable.
@@ -305,13 +335,29 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
     if is_mount_point {
         fs::set_permissions(to, Permissions::from_mode(0o700)).map_err(io_error(to))?;
     }
-    let temp = if is_mount_point { to.join(COPY_NAME) } else { to.with_file_name(COPY_NAME) };
+    let temp = if is_mount_point {
+        to.join(COPY_NAME)
+    } else {
+        to.with_file_name(COPY_NAME)
+    };
     // An interrupted copy may have left files that the drive has deleted since.
     let _ = fs::remove_dir_all(&temp);
     let temp_name = temp.display().to_string();
-    if let Err(error) = run("cp", &["-a", "--sparse=always", "-T", &from.to_string_lossy(), &temp_name]) {
+    if let Err(error) = run(
+        "cp",
+        &[
+            "-a",
+            "--sparse=always",
+            "-T",
+            &from.to_string_lossy(),
+            &temp_name,
+        ],
+    ) {
         let _ = fs::remove_dir_all(&temp);
-        return Err(error.with_hint(format!("the drive is stopped, and still in {}", shown.display())));
+        return Err(error.with_hint(format!(
+            "the drive is stopped, and still in {}",
+            shown.display()
+        )));
     }
     if temp.is_symlink() {
         fs::remove_file(&temp).map_err(io_error(&temp))?;
@@ -340,7 +386,8 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
 fn move_entries(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from).map_err(io_error(from))? {
         let entry = entry.map_err(io_error(from))?;
-        if entry.file_name() != "lost+found" && entry.file_name() != COPY_NAME && entry.path() != to {
+        if entry.file_name() != "lost+found" && entry.file_name() != COPY_NAME && entry.path() != to
+        {
             create_private(to)?;
             fs::rename(entry.path(), to.join(entry.file_name())).map_err(io_error(from))?;
         }

@@ -29,7 +29,9 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     let mut text = old_text.clone();
     if let Some(listen) = options.listen {
         text = with_setting(&text, "listen", &json!(listen.to_string()));
-    } else if !text.lines().any(|line| sets(line, "listen")) && data.join(self_signed::CERT_FILE).exists() {
+    } else if !text.lines().any(|line| sets(line, "listen"))
+        && data.join(self_signed::CERT_FILE).exists()
+    {
         // A certificate shows that the drive has served other machines, but not on which address.
         let hint = "add `--listen 0.0.0.0` to allow them, or `--listen 127.0.0.1` to keep them out";
         return Err(Error::invalid("other machines may be using this drive").with_hint(hint));
@@ -38,8 +40,12 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     let backup = context.config.backup(&options.backup)?.url;
     if let Some(url) = backup.as_ref().filter(|_| options.backup.backup.is_some()) {
         if as_directory(url).is_none() {
-            let hint = format!("set `backup` in {SYSTEM_CONFIG_FILE}, and credentials in {ENVIRONMENT_FILE}");
-            return Err(Error::invalid("with --service, --backup must be a directory").with_hint(hint));
+            let hint = format!(
+                "set `backup` in {SYSTEM_CONFIG_FILE}, and credentials in {ENVIRONMENT_FILE}"
+            );
+            return Err(
+                Error::invalid("with --service, --backup must be a directory").with_hint(hint),
+            );
         }
         // The service would fail at every start, because a drive has only one backup.
         let has_objects = std::fs::read_dir(url).is_ok_and(|mut entries| entries.next().is_some());
@@ -47,8 +53,11 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
             && current.url != *url
             && !has_objects
         {
-            return Err(Error::invalid(format!("this drive already has a backup in {}", current.url))
-                .with_hint("to start a new backup, run `sudo larder backup stop` first"));
+            return Err(Error::invalid(format!(
+                "this drive already has a backup in {}",
+                current.url
+            ))
+            .with_hint("to start a new backup, run `sudo larder backup stop` first"));
         }
         if !Path::new(url).exists() {
             create_on_other_disk(Path::new(url))?;
@@ -76,14 +85,18 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     }
     if old_text.is_empty() {
         // The service's user must be able to read the file, regardless of the umask.
-        run("install", &["-D", "-m", "644", "/dev/null", SYSTEM_CONFIG_FILE])?;
+        run(
+            "install",
+            &["-D", "-m", "644", "/dev/null", SYSTEM_CONFIG_FILE],
+        )?;
     }
     std::fs::write(SYSTEM_CONFIG_FILE, text).map_err(|e| Error::io(SYSTEM_CONFIG_FILE, e))
 }
 
 /// Returns true if `line` assigns a value to `key`.
 fn sets(line: &str, key: &str) -> bool {
-    line.split_once('=').is_some_and(|(name, _)| name.trim() == key)
+    line.split_once('=')
+        .is_some_and(|(name, _)| name.trim() == key)
 }
 
 /// Returns the TOML document `text` with `key` set to `value`, which is a string or a list of strings. JSON
@@ -110,19 +123,28 @@ fn with_setting(text: &str, key: &str, value: &Value) -> String {
 fn save_notify(notify: &str) -> Result<()> {
     NotifyTarget::parse(notify).map_err(|error| Error::invalid(format!("--notify: {error}")))?;
     if !Path::new(ENVIRONMENT_FILE).exists() {
-        run("install", &["-D", "-m", "600", "/dev/null", ENVIRONMENT_FILE])?;
+        run(
+            "install",
+            &["-D", "-m", "600", "/dev/null", ENVIRONMENT_FILE],
+        )?;
     }
     let io_error = |e| Error::io(ENVIRONMENT_FILE, e);
     std::fs::set_permissions(ENVIRONMENT_FILE, Permissions::from_mode(0o600)).map_err(io_error)?;
     let text = std::fs::read_to_string(ENVIRONMENT_FILE).map_err(io_error)?;
-    let other_lines: String =
-        text.split_inclusive('\n').filter(|line| !sets(line, "LARDER_NOTIFY")).collect();
+    let other_lines: String = text
+        .split_inclusive('\n')
+        .filter(|line| !sets(line, "LARDER_NOTIFY"))
+        .collect();
     // Source: EnvironmentFile= in systemd.exec(5).
     let mut value = notify.trim().to_owned();
     for special in ['\\', '"', '`', '$'] {
         value = value.replace(special, &format!("\\{special}"));
     }
-    std::fs::write(ENVIRONMENT_FILE, format!("LARDER_NOTIFY=\"{value}\"\n{other_lines}")).map_err(io_error)
+    std::fs::write(
+        ENVIRONMENT_FILE,
+        format!("LARDER_NOTIFY=\"{value}\"\n{other_lines}"),
+    )
+    .map_err(io_error)
 }
 
 /// Checks that the service can write to a backup in a directory. The owner is not changed automatically,
@@ -132,7 +154,9 @@ fn check_backup_access(url: &str) -> Result<()> {
         return Ok(());
     }
     if !Path::new(url).exists() {
-        return Err(Error::not_found(format!("the backup is not at {url}")).with_hint("mount its disk"));
+        return Err(
+            Error::not_found(format!("the backup is not at {url}")).with_hint("mount its disk")
+        );
     }
     check_reachable(Path::new(url))?;
     let mut find = vec!["find", "-H", url];
@@ -149,16 +173,20 @@ fn check_backup_access(url: &str) -> Result<()> {
 
 /// Checks that the service can list a folder that it is to show.
 fn check_readable(dir: &Path) -> Result<()> {
-    let dir = dir.canonicalize().map_err(|e| Error::io(dir.display().to_string(), e))?;
+    let dir = dir
+        .canonicalize()
+        .map_err(|e| Error::io(dir.display().to_string(), e))?;
     check_reachable(&dir)?;
     let dir = dir.display().to_string();
     if run_as_service(&["test", "-r", &dir, "-a", "-x", &dir]).is_ok() {
         return Ok(());
     }
-    Err(Error::denied(format!("the service's user cannot read {dir}")).with_hint(format!(
-        "allow it with `sudo setfacl -R -m u:{SERVICE_USER}:rX,d:u:{SERVICE_USER}:rX {}`",
-        shell_quote(&dir)
-    )))
+    Err(
+        Error::denied(format!("the service's user cannot read {dir}")).with_hint(format!(
+            "allow it with `sudo setfacl -R -m u:{SERVICE_USER}:rX,d:u:{SERVICE_USER}:rX {}`",
+            shell_quote(&dir)
+        )),
+    )
 }
 
 #[cfg(test)]

@@ -12,8 +12,11 @@ pub const SERVICE_USER: &str = "larder";
 /// Runs a program, and returns its output.
 pub fn run(program: &str, arguments: &[&str]) -> Result<Vec<u8>> {
     // Some programs fail if their working directory is inaccessible.
-    let output =
-        Command::new(program).current_dir("/").args(arguments).output().map_err(|e| Error::io(program, e))?;
+    let output = Command::new(program)
+        .current_dir("/")
+        .args(arguments)
+        .output()
+        .map_err(|e| Error::io(program, e))?;
     if output.status.success() {
         return Ok(output.stdout);
     }
@@ -32,9 +35,16 @@ pub fn run_as_service(command: &[&str]) -> Result<Vec<u8>> {
 /// # Errors
 /// `Denied`, naming the outermost folder that is closed.
 pub fn check_reachable(path: &Path) -> Result<()> {
-    let is_closed = |folder: &&Path| run_as_service(&["test", "-x", &folder.to_string_lossy()]).is_err();
-    let Some(closed) = path.ancestors().skip(1).take_while(is_closed).last() else { return Ok(()) };
-    Err(Error::denied(format!("the service's user cannot reach {}", path.display())).with_hint(format!(
+    let is_closed =
+        |folder: &&Path| run_as_service(&["test", "-x", &folder.to_string_lossy()]).is_err();
+    let Some(closed) = path.ancestors().skip(1).take_while(is_closed).last() else {
+        return Ok(());
+    };
+    Err(Error::denied(format!(
+        "the service's user cannot reach {}",
+        path.display()
+    ))
+    .with_hint(format!(
         "grant access with `sudo setfacl -m u:{SERVICE_USER}:x {}`",
         shell_quote(&closed.to_string_lossy())
     )))
@@ -42,13 +52,19 @@ pub fn check_reachable(path: &Path) -> Result<()> {
 
 /// Returns the mount point of the file system that contains `path`, which need not exist.
 pub fn mount_point(path: &Path) -> &Path {
-    let is_mount_point = |folder: &&Path| run("mountpoint", &["-q", &folder.to_string_lossy()]).is_ok();
-    path.ancestors().find(is_mount_point).unwrap_or(Path::new("/"))
+    let is_mount_point =
+        |folder: &&Path| run("mountpoint", &["-q", &folder.to_string_lossy()]).is_ok();
+    path.ancestors()
+        .find(is_mount_point)
+        .unwrap_or(Path::new("/"))
 }
 
 /// Returns true if `path` is not on the file system that holds /var/lib. The path need not exist.
 pub fn is_on_other_disk(path: &Path) -> bool {
-    let device = |path: &Path| path.ancestors().find_map(|folder| Some(folder.metadata().ok()?.dev()));
+    let device = |path: &Path| {
+        path.ancestors()
+            .find_map(|folder| Some(folder.metadata().ok()?.dev()))
+    };
     device(path) != device(Path::new("/var/lib"))
 }
 
@@ -60,8 +76,10 @@ pub fn is_on_other_disk(path: &Path) -> bool {
 pub fn create_on_other_disk(path: &Path) -> Result<()> {
     let shown = path.to_string_lossy();
     if !is_on_other_disk(path) || mount_point(path) == Path::new("/") {
-        return Err(Error::not_found(format!("{shown} would be created on the system disk"))
-            .with_hint("check the path, and that its disk is mounted"));
+        return Err(
+            Error::not_found(format!("{shown} would be created on the system disk"))
+                .with_hint("check the path, and that its disk is mounted"),
+        );
     }
     if !path.exists() {
         run("install", &["-d", &shown])?;

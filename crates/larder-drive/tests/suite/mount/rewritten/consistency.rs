@@ -24,11 +24,21 @@ const MANY_FILES: u64 = 280;
 type State = BTreeMap<String, Vec<Extent>>;
 
 fn state(catalog: &dyn Catalog, folder: NodeId) -> State {
-    let listed = catalog.list(folder, None, usize::MAX).expect("the folder is listed");
+    let listed = catalog
+        .list(folder, None, usize::MAX)
+        .expect("the folder is listed");
     let visible = listed.into_iter().filter(|entry| !entry.node.draft);
     visible
         .map(|entry| {
-            (entry.name.to_string(), entry.node.manifest_root().cloned().unwrap_or_default().extents)
+            (
+                entry.name.to_string(),
+                entry
+                    .node
+                    .manifest_root()
+                    .cloned()
+                    .unwrap_or_default()
+                    .extents,
+            )
         })
         .collect()
 }
@@ -48,19 +58,32 @@ struct App {
 impl App {
     /// Starts an application in a new folder.
     fn new(device: &Arc<Device>, folder: &str) -> Self {
-        let created = device.mount.make(&device.actor, (ROOT, name(folder)), MakeKind::Folder, 0o755);
+        let created =
+            device
+                .mount
+                .make(&device.actor, (ROOT, name(folder)), MakeKind::Folder, 0o755);
         let folder = created.expect("the folder is created").id;
         let random = Some(Arc::new(Mutex::new(Random::seeded())));
-        let app = Self { device: device.clone(), folder, states: Arc::default(), random };
+        let app = Self {
+            device: device.clone(),
+            folder,
+            states: Arc::default(),
+            random,
+        };
         app.record();
         app
     }
 
     fn record(&self) {
-        self.states.lock().insert(state(&*self.device.mirror, self.folder));
-        let Some(mut random) = self.random.as_ref().map(|random| random.lock()) else { return };
+        self.states
+            .lock()
+            .insert(state(&*self.device.mirror, self.folder));
+        let Some(mut random) = self.random.as_ref().map(|random| random.lock()) else {
+            return;
+        };
         if random.one_in(3) {
-            self.device.push_due(Duration::from_millis(*random.choose(&PAUSES_MS)));
+            self.device
+                .push_due(Duration::from_millis(*random.choose(&PAUSES_MS)));
         }
     }
 
@@ -71,13 +94,18 @@ impl App {
         let pause = Duration::from_millis(*random.lock().choose(&PAUSES_MS));
         let pending = Arc::new(Mutex::new(Some(action)));
         let pending_in_hook = pending.clone();
-        let app_during_upload = Self { random: None, ..self.clone() };
+        let app_during_upload = Self {
+            random: None,
+            ..self.clone()
+        };
         let interrupts = move || {
             if let Some(action) = pending_in_hook.lock().take() {
                 action(&app_during_upload);
             }
         };
-        self.device.faults.after_next_outbox_read(Box::new(interrupts));
+        self.device
+            .faults
+            .after_next_outbox_read(Box::new(interrupts));
         self.device.push_due(pause);
         let not_yet_run = pending.lock().take();
         if let Some(action) = not_yet_run {
@@ -90,10 +118,16 @@ impl App {
         let Device { mount, actor, .. } = &*self.device;
         let handle = match mount.lookup(self.folder, &name(file)) {
             Ok(node) => mount.open(actor, node.id, RDWR),
-            Err(_) => mount.create(actor, (self.folder, name(file)), 0o644, RDWR).map(|created| created.1),
+            Err(_) => mount
+                .create(actor, (self.folder, name(file)), 0o644, RDWR)
+                .map(|created| created.1),
         };
         let handle = handle.expect("the file is open");
-        let written = if appends { mount.append(handle, bytes) } else { mount.write(handle, 0, bytes) };
+        let written = if appends {
+            mount.append(handle, bytes)
+        } else {
+            mount.write(handle, 0, bytes)
+        };
         assert_eq!(written.expect("the file is written"), bytes.len());
         mount.fsync(handle).expect("the file is synced");
         self.record();
@@ -103,13 +137,19 @@ impl App {
 
     fn rename(&self, from: &str, to: &str) {
         let [from, to] = [from, to].map(|text| (self.folder, name(text)));
-        let renamed = self.device.mount.rename(&self.device.actor, from, to, RenameFlags::Replace);
+        let renamed = self
+            .device
+            .mount
+            .rename(&self.device.actor, from, to, RenameFlags::Replace);
         renamed.expect("the file is renamed");
         self.record();
     }
 
     fn remove(&self, file: &str) {
-        let removed = self.device.mount.unlink(&self.device.actor, self.folder, &name(file));
+        let removed = self
+            .device
+            .mount
+            .unlink(&self.device.actor, self.folder, &name(file));
         removed.expect("the name is removed");
         self.record();
     }
@@ -154,19 +194,29 @@ fn save_by_renaming(app: &App, number: u64) {
 
 /// Calls `check` with the server's state of `folder` after each commit.
 fn watch(device: &Device, folder: NodeId, mut check: impl FnMut(&State) + Send + 'static) {
-    *device.server.on_commit.lock() = Some(Box::new(move |server: &KvCatalog| check(&state(server, folder))));
+    *device.server.on_commit.lock() = Some(Box::new(move |server: &KvCatalog| {
+        check(&state(server, folder))
+    }));
 }
 
 #[test]
 fn a_server_shows_only_states_that_the_device_had() {
-    for transact in [merge_segments, commit_with_journal, commit_with_log, save_by_renaming] {
+    for transact in [
+        merge_segments,
+        commit_with_journal,
+        commit_with_log,
+        save_by_renaming,
+    ] {
         let device = Device::new();
         let app = App::new(&device, "folder");
         let states = app.states.clone();
         let count = Arc::new(Mutex::new(0));
         let counted = count.clone();
         watch(&device, app.folder, move |visible| {
-            assert!(states.lock().contains(visible), "the device never had {visible:?}");
+            assert!(
+                states.lock().contains(visible),
+                "the device never had {visible:?}"
+            );
             *counted.lock() += 1;
         });
         for number in 0..TRANSACTIONS {
@@ -177,7 +227,10 @@ fn a_server_shows_only_states_that_the_device_had() {
             }
         }
         device.settle(&[]);
-        assert_eq!(state(&device.server.catalog, app.folder), state(&*device.mirror, app.folder));
+        assert_eq!(
+            state(&device.server.catalog, app.folder),
+            state(&*device.mirror, app.folder)
+        );
         assert!(*count.lock() > 3, "the server's state was checked");
     }
 }
@@ -185,7 +238,9 @@ fn a_server_shows_only_states_that_the_device_had() {
 /// Returns the number of the newest file that the file `index` refers to. That number is encoded as the
 /// length of the index file.
 fn newest(visible: &State, index: &str) -> u64 {
-    visible.get(index).map_or(0, |extents| extents.iter().map(|extent| extent.len_bytes).sum())
+    visible.get(index).map_or(0, |extents| {
+        extents.iter().map(|extent| extent.len_bytes).sum()
+    })
 }
 
 #[test]
@@ -211,14 +266,19 @@ fn index_is_not_sent_before_the_files_it_references() {
         references.rename("main.lock", "main");
     }
     device.settle(&[]);
-    assert_eq!(newest(&state(&device.server.catalog, references.folder), "main"), TRANSACTIONS);
+    assert_eq!(
+        newest(&state(&device.server.catalog, references.folder), "main"),
+        TRANSACTIONS
+    );
 }
 
 #[test]
 fn catalog_does_not_overtake_photos_in_a_busy_folder() {
     let device = Device::new();
-    let [photos, catalog] =
-        ["photos", "catalogue"].map(|folder| App { random: None, ..App::new(&device, folder) });
+    let [photos, catalog] = ["photos", "catalogue"].map(|folder| App {
+        random: None,
+        ..App::new(&device, folder)
+    });
     photos.write("notes", b"1", true);
     catalog.write("index", b"", true);
     device.push();
@@ -244,7 +304,10 @@ fn catalog_does_not_overtake_photos_in_a_busy_folder() {
         // This moves the photo after the catalog in the outbox.
         photos.write(&number.to_string(), b"tags", true);
         edit_notes();
-        assert_eq!(newest(&state(&device.server.catalog, catalog.folder), "index"), number);
+        assert_eq!(
+            newest(&state(&device.server.catalog, catalog.folder), "index"),
+            number
+        );
     }
     device.settle(&[]);
 }
@@ -253,11 +316,17 @@ fn catalog_does_not_overtake_photos_in_a_busy_folder() {
 #[ignore = "slow; tests/run runs it"]
 fn an_index_comes_after_many_files_and_before_removals() {
     let device = Device::new();
-    let app = App { random: None, ..App::new(&device, "folder") };
+    let app = App {
+        random: None,
+        ..App::new(&device, "folder")
+    };
     watch(&device, app.folder, |visible| {
         let last = newest(visible, "index");
         let first = last.saturating_sub(MANY_FILES);
-        assert!((first + 1..=last).all(|number| visible.contains_key(&number.to_string())), "up to {last}");
+        assert!(
+            (first + 1..=last).all(|number| visible.contains_key(&number.to_string())),
+            "up to {last}"
+        );
     });
     let add = |number: u64| {
         app.write(&number.to_string(), &number.to_le_bytes(), false);
@@ -272,14 +341,20 @@ fn an_index_comes_after_many_files_and_before_removals() {
     }
     device.settle(&[]);
     let stored = state(&device.server.catalog, app.folder);
-    assert_eq!((newest(&stored, "index"), stored.len() as u64), (2 * MANY_FILES, MANY_FILES + 1));
+    assert_eq!(
+        (newest(&stored, "index"), stored.len() as u64),
+        (2 * MANY_FILES, MANY_FILES + 1)
+    );
 }
 
 #[test]
 #[ignore = "slow; tests/run runs it"]
 fn many_changed_files_are_sent_as_a_consistent_snapshot() {
     let device = Device::new();
-    let app = App { random: None, ..App::new(&device, "folder") };
+    let app = App {
+        random: None,
+        ..App::new(&device, "folder")
+    };
     let write_all = |byte: &[u8]| {
         (0..MANY_FILES).for_each(|number| app.write(&number.to_string(), byte, false));
         app.write("index", b"1", true);
@@ -304,16 +379,23 @@ fn many_changed_files_are_sent_as_a_consistent_snapshot() {
         }
     });
     device.settle(&[]);
-    assert_eq!(newest(&state(&device.server.catalog, app.folder), "index"), 3);
+    assert_eq!(
+        newest(&state(&device.server.catalog, app.folder), "index"),
+        3
+    );
 }
 
 #[test]
 #[ignore = "slow; tests/run runs it"]
 fn changes_during_an_upload_do_not_wait_for_an_unmount() {
     let device = Device::new();
-    let app = App { random: None, ..App::new(&device, "folder") };
-    let write_all =
-        |byte: &[u8]| (0..MANY_FILES).for_each(|number| app.write(&number.to_string(), byte, false));
+    let app = App {
+        random: None,
+        ..App::new(&device, "folder")
+    };
+    let write_all = |byte: &[u8]| {
+        (0..MANY_FILES).for_each(|number| app.write(&number.to_string(), byte, false))
+    };
     write_all(b"1");
     device.settle(&[]);
     write_all(b"2");
@@ -326,7 +408,10 @@ fn changes_during_an_upload_do_not_wait_for_an_unmount() {
 #[test]
 fn busy_folder_does_not_delay_other_folders() {
     let device = Device::new();
-    let [busy, quiet] = ["busy", "calm"].map(|folder| App { random: None, ..App::new(&device, folder) });
+    let [busy, quiet] = ["busy", "calm"].map(|folder| App {
+        random: None,
+        ..App::new(&device, folder)
+    });
     let uploaded = |app: &App, file: &str| newest(&state(&device.server.catalog, app.folder), file);
     busy.write("database", &[7; 1000], true);
     quiet.write("letter", b"1", true);
@@ -346,6 +431,9 @@ fn busy_folder_does_not_delay_other_folders() {
     device.push_due(Duration::from_secs(4));
     quiet.write("letter", b"1", true);
     device.push_due(Duration::from_millis(100));
-    assert_eq!([uploaded(&busy, "database"), uploaded(&quiet, "letter")], [199_000, count + 1]);
+    assert_eq!(
+        [uploaded(&busy, "database"), uploaded(&quiet, "letter")],
+        [199_000, count + 1]
+    );
     device.settle(&[]);
 }

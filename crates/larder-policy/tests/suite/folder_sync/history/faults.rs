@@ -9,7 +9,9 @@ use larder_policy::folder_sync::{SyncAction, TreePath};
 impl World {
     /// Injects the next fault. Returns true if it prevents `action`.
     pub(super) fn inject_fault(&mut self, action: &SyncAction) -> bool {
-        let Some(fault) = self.faults.pop().flatten() else { return false };
+        let Some(fault) = self.faults.pop().flatten() else {
+            return false;
+        };
         let path = match action {
             SyncAction::Adopt(_) | SyncAction::Forget(_) => return false,
             // An item that cannot be renamed is copied instead.
@@ -31,8 +33,12 @@ impl World {
     /// Simulates a user writing the file at `path`. Returns false if there is no such file.
     fn write(&mut self, on: Side, path: &TreePath) -> bool {
         let number = self.next_number();
-        let Some(actual_path) = self.actual_path(on, path) else { return false };
-        let file = self.trees[on as usize].get_mut(&actual_path).filter(|item| !item.content.is_folder());
+        let Some(actual_path) = self.actual_path(on, path) else {
+            return false;
+        };
+        let file = self.trees[on as usize]
+            .get_mut(&actual_path)
+            .filter(|item| !item.content.is_folder());
         let Some(file) = file else { return false };
         let old = std::mem::replace(&mut file.content, file_content(number));
         self.live_contents.remove(&old.size_bytes());

@@ -16,7 +16,10 @@ impl World {
     }
 
     fn time(&self, folder: u64) -> Timestamp {
-        self.times.get(&folder).copied().unwrap_or(Timestamp(folder as i64))
+        self.times
+            .get(&folder)
+            .copied()
+            .unwrap_or(Timestamp(folder as i64))
     }
 
     /// Gives the folder `to`, which a run is creating on side `on`, the mtime of the source folder `from`.
@@ -24,23 +27,31 @@ impl World {
         let time = self.time(from);
         self.times.insert(to, time);
         let remote_number = if on == Side::Remote { to } else { from };
-        self.recorded_times.insert(remote_number, FolderTimes::equal(time));
+        self.recorded_times
+            .insert(remote_number, FolderTimes::equal(time));
     }
 
     /// Returns the local and remote item numbers of each folder that exists on both sides.
     fn folders(&mut self) -> Vec<[u64; 2]> {
         let local = self.local();
         let remote = &self.trees[1];
-        let pairs = local.iter().filter_map(|(path, here)| Some([here, remote.get(path)?]));
+        let pairs = local
+            .iter()
+            .filter_map(|(path, here)| Some([here, remote.get(path)?]));
         let folders = pairs.filter(|pair| pair.iter().all(|item| item.content.is_folder()));
-        folders.map(|pair| pair.map(|item| item.id.number)).collect()
+        folders
+            .map(|pair| pair.map(|item| item.id.number))
+            .collect()
     }
 
     /// Records the current mtimes, as a run does before changing anything.
     pub(super) fn record_times(&mut self) {
         for pair in self.folders() {
             let mtimes = pair.map(|folder| Some(self.time(folder)));
-            self.recorded_times.entry(pair[1]).or_default().observe(mtimes);
+            self.recorded_times
+                .entry(pair[1])
+                .or_default()
+                .observe(mtimes);
         }
     }
 
@@ -62,6 +73,8 @@ impl World {
 
     /// Returns true if every folder has the same mtime on both sides.
     pub(super) fn has_equal_times(&mut self) -> bool {
-        self.folders().into_iter().all(|[here, there]| self.time(here) == self.time(there))
+        self.folders()
+            .into_iter()
+            .all(|[here, there]| self.time(here) == self.time(there))
     }
 }

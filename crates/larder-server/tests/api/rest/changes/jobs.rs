@@ -12,7 +12,13 @@ use std::time::{Duration, Instant};
 /// Copies the folder `a` with `Prefer: respond-async`.
 fn copy(world: &World, requester: &Caller, to: &str) -> TestResponse {
     let body = json!({ "deltas": [{ "op": "copy", "path": "a", "to": to }] });
-    send(world, Ok(requester), &format!("POST {UPDATE}"), &[("Prefer", "wait=1, respond-async")], &body)
+    send(
+        world,
+        Ok(requester),
+        &format!("POST {UPDATE}"),
+        &[("Prefer", "wait=1, respond-async")],
+        &body,
+    )
 }
 
 /// Starts a copy of 1,501 entries whose first commit blocks until the returned sender is signaled. Also
@@ -23,14 +29,30 @@ fn blocked_copy(world: &World, requester: &Caller) -> (String, mpsc::Sender<()>)
         world.put(folder.id, &number.to_string(), b"");
     }
     let (resume, wait) = mpsc::channel();
-    world.faults.before_next_commit(Box::new(move || wait.recv().expect("the test resumes the commit")));
+    world.faults.before_next_commit(Box::new(move || {
+        wait.recv().expect("the test resumes the commit")
+    }));
     let response = copy(world, requester, "b");
-    assert_eq!((response.status, response.header("preference-applied")), (202, Some("respond-async")));
-    (response.header("location").expect("the job has a URL").to_owned(), resume)
+    assert_eq!(
+        (response.status, response.header("preference-applied")),
+        (202, Some("respond-async"))
+    );
+    (
+        response
+            .header("location")
+            .expect("the job has a URL")
+            .to_owned(),
+        resume,
+    )
 }
 
 /// Polls a job until its state satisfies `is_wanted`.
-fn state(world: &World, requester: &Caller, job: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+fn state(
+    world: &World,
+    requester: &Caller,
+    job: &str,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Value {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let state = ok(world, requester, &format!("GET {job}"), Value::Null);
@@ -46,20 +68,35 @@ fn long_copy_reports_progress_and_its_result() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
     let (job, resume) = blocked_copy(&world, &ann);
-    assert!(state(&world, &ann, &job, |state| state["done"].as_u64() >= Some(1000))["status"].is_null());
+    assert!(
+        state(&world, &ann, &job, |state| state["done"].as_u64()
+            >= Some(1000))["status"]
+            .is_null()
+    );
     for method in ["GET", "DELETE"] {
-        send(&world, Ok(&ed), &format!("{method} {job}"), &[], &Value::Null).assert_problem(404, "not-found");
+        send(
+            &world,
+            Ok(&ed),
+            &format!("{method} {job}"),
+            &[],
+            &Value::Null,
+        )
+        .assert_problem(404, "not-found");
     }
 
     resume.send(()).expect("the copy waits");
     let finished = state(&world, &ann, &job, |state| !state["status"].is_null());
     assert_eq!(
-        (&finished["status"], &finished["response"]["results"][0]["path"]),
+        (
+            &finished["status"],
+            &finished["response"]["results"][0]["path"]
+        ),
         (&json!(200), &json!("b"))
     );
     assert_eq!(read(&world, &ann, "entries?path=b")["total"], 1500);
     ok(&world, &ann, &format!("DELETE {job}"), Value::Null);
-    send(&world, Ok(&ann), &format!("GET {job}"), &[], &Value::Null).assert_problem(404, "not-found");
+    send(&world, Ok(&ann), &format!("GET {job}"), &[], &Value::Null)
+        .assert_problem(404, "not-found");
 }
 
 #[test]
@@ -71,15 +108,31 @@ fn long_undo_reports_its_phase_and_total() {
         world.put(NodeId::ROOT, file, b"");
     }
     let (resume, wait) = mpsc::channel();
-    world.faults.before_next_commit(Box::new(move || wait.recv().expect("the test resumes the commit")));
+    world.faults.before_next_commit(Box::new(move || {
+        wait.recv().expect("the test resumes the commit")
+    }));
     let body = json!({ "since": "2026-01-01T00:00:01Z" });
     let prefer = [("Prefer", "respond-async")];
-    let response = send(&world, Ok(&ann), "POST /api/projects/home/undo", &prefer, &body);
+    let response = send(
+        &world,
+        Ok(&ann),
+        "POST /api/projects/home/undo",
+        &prefer,
+        &body,
+    );
     let job = response.header("location").expect("the job has a URL");
-    let blocked = state(&world, &ann, job, |state| state["phase"] == "applying" && state["done"] == 3);
-    assert_eq!((&blocked["total"], &blocked["status"]), (&json!(3), &Value::Null));
+    let blocked = state(&world, &ann, job, |state| {
+        state["phase"] == "applying" && state["done"] == 3
+    });
+    assert_eq!(
+        (&blocked["total"], &blocked["status"]),
+        (&json!(3), &Value::Null)
+    );
     resume.send(()).expect("the undo waits");
-    assert_eq!(state(&world, &ann, job, |state| !state["status"].is_null())["response"]["removed"], 3);
+    assert_eq!(
+        state(&world, &ann, job, |state| !state["status"].is_null())["response"]["removed"],
+        3
+    );
 }
 
 #[test]
@@ -87,7 +140,9 @@ fn canceled_copy_leaves_nothing_behind() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let (job, resume) = blocked_copy(&world, &ann);
-    state(&world, &ann, &job, |state| state["done"].as_u64() >= Some(1000));
+    state(&world, &ann, &job, |state| {
+        state["done"].as_u64() >= Some(1000)
+    });
     ok(&world, &ann, &format!("POST {job}/cancel"), Value::Null);
     resume.send(()).expect("the copy waits");
     let finished = state(&world, &ann, &job, |state| !state["status"].is_null());
@@ -115,18 +170,36 @@ fn restore_stops_when_its_user_loses_access() {
     }));
     let body = json!({ "path": "a", "at": "2100-01-01T00:00:00Z", "to": "b" });
     let prefer = [("Prefer", "respond-async")];
-    let response = send(&world, Ok(&ed), "POST /api/projects/home/versions/restore", &prefer, &body);
+    let response = send(
+        &world,
+        Ok(&ed),
+        "POST /api/projects/home/versions/restore",
+        &prefer,
+        &body,
+    );
     let job = response.header("location").expect("the job has a URL");
     // Progress is reported before the commit, so waiting for progress could block the role change instead.
-    blocked.recv_timeout(Duration::from_secs(60)).expect("the restore commits");
+    blocked
+        .recv_timeout(Duration::from_secs(60))
+        .expect("the restore commits");
 
     std::thread::scope(|scope| {
         let resume = resume;
         // The response to this request waits for the blocked commit.
-        scope.spawn(|| ok(&world, &ann, "PATCH /api/projects/home/members/ed", json!({ "role": "viewer" })));
+        scope.spawn(|| {
+            ok(
+                &world,
+                &ann,
+                "PATCH /api/projects/home/members/ed",
+                json!({ "role": "viewer" }),
+            )
+        });
         state(&world, &ed, job, |state| state["cancelled"] == true);
         resume.send(()).expect("the restore waits");
     });
-    assert_eq!(state(&world, &ed, job, |state| !state["status"].is_null())["status"], 503);
+    assert_eq!(
+        state(&world, &ed, job, |state| !state["status"].is_null())["status"],
+        503
+    );
     assert_eq!(names(&read(&world, &ann, "entries")), ["a"]);
 }

@@ -17,20 +17,35 @@ fn call(
 ) -> Result<Value, ErrorKind> {
     let drive = world.services.home();
     let (method, path) = line.split_once(' ').expect("there is a method");
-    let call = RestCall { method: method.to_owned(), path: format!("/api/projects/home/{path}"), body };
+    let call = RestCall {
+        method: method.to_owned(),
+        path: format!("/api/projects/home/{path}"),
+        body,
+    };
     let may_read = |node: &Node| node.size_bytes() != 7;
     let user = writable_path.map(|writable_path| {
-        let found = DrivePath::parse(writable_path).and_then(|writable_path| drive.resolve(&writable_path));
-        MountUser { node: found.expect("the path exists").id, may_read: &may_read }
+        let found =
+            DrivePath::parse(writable_path).and_then(|writable_path| drive.resolve(&writable_path));
+        MountUser {
+            node: found.expect("the path exists").id,
+            may_read: &may_read,
+        }
     });
-    call.run_on_drive(drive, actor(), user).map_err(|error| error.kind())
+    call.run_on_drive(drive, actor(), user)
+        .map_err(|error| error.kind())
 }
 
 #[test]
 fn mount_user_sees_only_readable_files() {
     let world = World::new();
-    let deltas = json!({ "deltas": [{ "op": "mkdir", "path": "d" }, { "op": "mkdir", "path": "other" }] });
-    ok(&world, &caller(&world, "ann"), "POST /api/projects/home/changes", deltas);
+    let deltas =
+        json!({ "deltas": [{ "op": "mkdir", "path": "d" }, { "op": "mkdir", "path": "other" }] });
+    ok(
+        &world,
+        &caller(&world, "ann"),
+        "POST /api/projects/home/changes",
+        deltas,
+    );
     for content in ["private", "one", "last"] {
         world.clock.advance(1_000_000_000);
         world.put(NodeId::ROOT, "a", content.as_bytes());
@@ -57,7 +72,10 @@ fn mount_user_sees_only_readable_files() {
             "{writable_path}: {line} {body:?}"
         );
     }
-    assert_eq!(call(&world, Some(""), "GET members", None), Err(ErrorKind::Unsupported));
+    assert_eq!(
+        call(&world, Some(""), "GET members", None),
+        Err(ErrorKind::Unsupported)
+    );
     let restored = call(&world, Some("a"), restore, Some(json!({ "path": "a" })));
     assert_eq!(restored.expect("the user may read it")["file"]["size"], 3);
 }
@@ -76,8 +94,14 @@ fn pages_of_versions_fit_through_a_mount() {
         let page = call(&world, Some("a"), &line, None).expect("the user may list them");
         assert!(page.to_string().len() < 32 << 10);
         let items = page["items"].as_array().expect("there is a list");
-        numbers.extend(items.iter().filter_map(|version| version["number"].as_u64()));
-        let Some(next) = page["next_cursor"].as_str() else { break };
+        numbers.extend(
+            items
+                .iter()
+                .filter_map(|version| version["number"].as_u64()),
+        );
+        let Some(next) = page["next_cursor"].as_str() else {
+            break;
+        };
         cursor = next.to_owned();
     }
     assert_eq!(numbers, (1..=300).rev().collect::<Vec<u64>>());

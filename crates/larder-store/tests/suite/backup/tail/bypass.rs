@@ -32,7 +32,11 @@ impl Cluster {
     fn start(machine: Machine) -> Self {
         let database = Arc::default();
         let store = take_over(&machine, &database, i64::MAX).expect("the primary starts");
-        Self { machine, database, store }
+        Self {
+            machine,
+            database,
+            store,
+        }
     }
 
     /// Stores chunks while the uploader does not run.
@@ -43,7 +47,8 @@ impl Cluster {
     /// Stores chunks, and runs the uploader after each one. Only the writer's errors are returned.
     fn upload(&self, seeds: Range<u64>) -> Result<()> {
         for body in seeds.map(chunk) {
-            self.store.put(&self.store.lease(), &ChunkId::from_body(&body), &body)?;
+            self.store
+                .put(&self.store.lease(), &ChunkId::from_body(&body), &body)?;
             _ = backup(&self.store).tick();
         }
         Ok(())
@@ -52,7 +57,9 @@ impl Cluster {
     /// Commits durably, and returns the number of bytes that the commit had to send to the database.
     fn commit(&self) -> Result<usize> {
         let before = self.database_bytes();
-        self.store.kv().wait_durable(try_write(&self.store, 0, 0)?)?;
+        self.store
+            .kv()
+            .wait_durable(try_write(&self.store, 0, 0)?)?;
         Ok(self.database_bytes() - before)
     }
 
@@ -61,7 +68,8 @@ impl Cluster {
     }
 
     fn fail_over(&self) -> Arc<LogStore> {
-        take_over(&self.machine.other_machine(), &self.database, i64::MAX).expect("the next primary starts")
+        take_over(&self.machine.other_machine(), &self.database, i64::MAX)
+            .expect("the next primary starts")
     }
 }
 
@@ -69,7 +77,12 @@ impl Cluster {
 fn assert_committed(store: &Arc<LogStore>, seeds: Range<u64>) {
     assert_intact(store, &Files::from([(0, 0)]));
     for body in seeds.map(chunk) {
-        assert!(store.get(&ChunkId::from_body(&body)).expect("the chunk survives") == body);
+        assert!(
+            store
+                .get(&ChunkId::from_body(&body))
+                .expect("the chunk survives")
+                == body
+        );
     }
 }
 
@@ -79,14 +92,33 @@ fn only_the_ends_of_a_large_upload_reach_the_database() {
     for seed in 0..60 {
         // Outside `home`, a possession record precedes each chunk. Other users get responses meanwhile.
         let key = [&b"z"[..], &[seed as u8; 36]].concat();
-        let batch = WriteBatch { edits: vec![(key, Some(Vec::new()))], changes: Vec::new() };
-        cluster.store.kv().apply(batch).expect("the record is stored");
+        let batch = WriteBatch {
+            edits: vec![(key, Some(Vec::new()))],
+            changes: Vec::new(),
+        };
+        cluster
+            .store
+            .kv()
+            .apply(batch)
+            .expect("the record is stored");
         cluster.upload(seed..seed + 1).expect("the chunk is stored");
-        cluster.store.wait_replicated().expect("a response may be sent");
+        cluster
+            .store
+            .wait_replicated()
+            .expect("a response may be sent");
     }
-    assert!(backup(&cluster.store).offload_all().expect("segments are offloaded") > 0);
+    assert!(
+        backup(&cluster.store)
+            .offload_all()
+            .expect("segments are offloaded")
+            > 0
+    );
     cluster.commit().expect("the upload is acknowledged");
-    assert!(cluster.database_bytes() < 6 * CHUNK_BYTES, "{}", cluster.database_bytes());
+    assert!(
+        cluster.database_bytes() < 6 * CHUNK_BYTES,
+        "{}",
+        cluster.database_bytes()
+    );
     assert_committed(&cluster.fail_over(), 0..60);
 }
 
@@ -126,11 +158,16 @@ fn only_the_first_of_many_commits_waits_for_the_window() {
     cluster.write(6..12);
     for seed in 12..24 {
         assert!(cluster.commit().expect("the commit is durable") < ROW_BYTES);
-        cluster.upload(seed..seed + 1).expect("the upload continues");
+        cluster
+            .upload(seed..seed + 1)
+            .expect("the upload continues");
     }
     let before = cluster.database_bytes();
     cluster.upload(24..44).expect("the upload continues");
-    assert!(cluster.database_bytes() - before < ROW_BYTES, "the bypass resumes");
+    assert!(
+        cluster.database_bytes() - before < ROW_BYTES,
+        "the bypass resumes"
+    );
 }
 
 #[test]
@@ -155,7 +192,10 @@ fn upload_survives_a_bucket_outage_that_starts_at_any_request() {
         let cluster = Cluster::start(machine(400 << 10));
         let budget = RequestBudget(AtomicI64::new(requests));
         cluster.machine.objects.set_hook(move |_, _| budget.spend());
-        cluster.upload(0..8).and_then(|()| cluster.commit()).expect("the upload is acknowledged");
+        cluster
+            .upload(0..8)
+            .and_then(|()| cluster.commit())
+            .expect("the upload is acknowledged");
         assert_committed(&cluster.fail_over(), 0..8);
         if cluster.machine.objects.get("none", None).is_ok() {
             break;
@@ -167,7 +207,10 @@ fn upload_survives_a_bucket_outage_that_starts_at_any_request() {
 fn failover_during_any_put_prevents_the_acknowledgment() {
     for puts in 0.. {
         let cluster = Cluster::start(machine(400 << 10));
-        cluster.upload(0..6).and_then(|()| cluster.commit()).expect("the upload is acknowledged");
+        cluster
+            .upload(0..6)
+            .and_then(|()| cluster.commit())
+            .expect("the upload is acknowledged");
         cluster.write(6..10);
         let position = try_write(&cluster.store, 1, 1).expect("the commit is appended");
         let (next, database) = (cluster.machine.other_machine(), cluster.database.clone());
@@ -184,9 +227,15 @@ fn failover_during_any_put_prevents_the_acknowledgment() {
         if cluster.database.lock().epoch == 1 {
             break;
         }
-        assert!(cluster.store.kv().wait_durable(position).is_err(), "the bucket alone acknowledged a write");
+        assert!(
+            cluster.store.kv().wait_durable(position).is_err(),
+            "the bucket alone acknowledged a write"
+        );
         let found = files(&cluster.fail_over());
-        assert!(found.contains_key(&0) && found.contains_key(&2), "{found:?}");
+        assert!(
+            found.contains_key(&0) && found.contains_key(&2),
+            "{found:?}"
+        );
     }
 }
 
@@ -207,10 +256,22 @@ fn running_sync_skips_bytes_that_reach_the_bucket_first() {
 fn failover_rejects_a_backup_that_lacks_the_skipped_bytes() {
     for segment_bytes in [200 << 10, 8 << 20] {
         let cluster = Cluster::start(machine(segment_bytes));
-        let stale = cluster.machine.other_machine_with(cluster.machine.objects.snapshot());
-        cluster.upload(0..10).and_then(|()| cluster.commit()).expect("the upload is acknowledged");
-        let error = take_over(&stale, &cluster.database, i64::MAX).err().expect("the gap is noticed");
-        assert!(error.to_string().contains("the database is ahead of the backup"), "{error}");
+        let stale = cluster
+            .machine
+            .other_machine_with(cluster.machine.objects.snapshot());
+        cluster
+            .upload(0..10)
+            .and_then(|()| cluster.commit())
+            .expect("the upload is acknowledged");
+        let error = take_over(&stale, &cluster.database, i64::MAX)
+            .err()
+            .expect("the gap is noticed");
+        assert!(
+            error
+                .to_string()
+                .contains("the database is ahead of the backup"),
+            "{error}"
+        );
         assert_committed(&cluster.fail_over(), 0..10);
     }
 }
